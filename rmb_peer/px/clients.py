@@ -56,6 +56,7 @@ class Lines:
         self._seq = 0
         self._refused: list[int] = []
         self._moved = asyncio.Event()
+        self._asked: dict[int, asyncio.Future[int]] = {}
         self.open: dict[int, bytes] = {}
 
     def add(self, data: bytes) -> None:
@@ -63,6 +64,12 @@ class Lines:
         self._seq += 1
         self.open[self._seq] = data
         self._clients.submit(self._id, self._seq, data, self._told)
+
+    async def number_of(self, data: bytes) -> int:
+        """Add a line and wait for its number."""
+        self.add(data)
+        number = self._asked[self._seq] = asyncio.get_running_loop().create_future()
+        return await asyncio.shield(number)
 
     async def wait_below(self, most: int) -> None:
         """Until fewer lines than that have no number."""
@@ -74,6 +81,8 @@ class Lines:
         if isinstance(outcome, Agreed):
             del self.open[outcome.seq]
             self._moved.set()
+            if outcome.seq in self._asked:
+                self._asked.pop(outcome.seq).set_result(outcome.number)
             self._agreed(outcome.number)
         else:
             if not self._refused:

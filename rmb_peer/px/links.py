@@ -103,6 +103,7 @@ class Links:
         async with self._carrier.listen(self._accept), asyncio.TaskGroup() as tasks:
             for peer in self._settings.peers:
                 tasks.create_task(self._keep(peer))
+            await asyncio.Event().wait()  # also in a cluster of one
 
     # --- as dialler ---------------------------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
+from rmb_peer.px.application import Application
 from rmb_peer.px.carriers import make_carrier
 from rmb_peer.px.certs import Credentials
 from rmb_peer.px.clients import Clients, Lines
@@ -40,13 +41,14 @@ class NodeError(Exception):
 class Node:
     """Journal, links, pipes and socket around one member."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, application: Application | None = None) -> None:
         """Prepare a member.
 
         Raises:
             ValueError, OSError, JournalError, ImportError: something that it needs cannot be used.
         """
         self._settings = settings
+        self._application = application
         credentials = Credentials(settings.certificate, settings.key, settings.roots)
         if credentials.days_left() < WARN_DAYS:
             event(_log, logging.WARNING, "the certificate ends soon; make new ones: px certs renew FOLDER",
@@ -58,8 +60,9 @@ class Node:
             settings, self._member.me, credentials, carrier, received=self._received, linked=self._link_changed
         )
         self._clients = Clients(self._member.me, self._submit)
-        self._inputs = [open_input(way) for way in settings.inputs]
-        self._output = open_output(settings.output)
+        self._inputs = [open_input(way) for way in settings.inputs if way != "-" or application is None]
+        self._output = open_output(settings.output) if settings.output != "-" or application is None else None
+        self._own = Lines(self._clients)
         self._stop = asyncio.Event()
         self._wake = asyncio.Event()
         self._writes: list[ev.Write] = []
@@ -88,7 +91,13 @@ class Node:
         self._member = self._blank()
         self._history = History(self._replay)
         for deliver in self._member.restore(self._journal.read()):
-            self._history.add(deliver)
+            self._deliver(deliver)
+
+    def _deliver(self, deliver: ev.Deliver) -> None:
+        self._history.add(deliver)
+        if self._application is not None:
+            for number, message in enumerate(deliver.messages, deliver.first):
+                self._application.apply(number, message.data)
 
     def _blank(self) -> Member:
         me, life = member_id(self._settings.name, self._journal.storage), secrets.randbits(62)
@@ -186,7 +195,7 @@ class Node:
                     self._writes.append(action)
                     self._wake.set()
                 case ev.Deliver():
-                    self._history.add(action)
+                    self._deliver(action)
                 case ev.Agreed() | ev.Busy() | ev.Gap():
                     self._clients.answer(action)
                 case ev.AnswerRead(query, number):
@@ -237,6 +246,16 @@ class Node:
                 await asyncio.sleep(NO_ROOM_S)
 
     # --- status -------------------------------------------------------------------------------------------------------
+
+    async def submit(self, data: bytes) -> int:
+        """Put a message into the order, once. Returns its number when it is applied here.
+
+        Raises:
+            ValueError: it is too long.
+        """
+        if len(data) > self._settings.message_bytes_max:
+            raise ValueError(f"a message may have {self._settings.message_bytes_max} bytes")
+        return await self._own.number_of(data)
 
     def read(self) -> asyncio.Future[int]:
         """The number up to which everything is known here that was confirmed anywhere before this call."""
