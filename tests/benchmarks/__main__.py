@@ -20,6 +20,7 @@ from rmb_peer.protocol.signatures import KeyType
 from tests.benchmarks.curves import curves
 from tests.benchmarks.helper import BenchmarkFailed
 from tests.benchmarks.machine import description
+from tests.benchmarks.other_make import PROGRAMS
 from tests.benchmarks.parts.all import PARTS
 from tests.benchmarks.progress import Told, progress
 from tests.benchmarks.result import Entry, Result, compared
@@ -35,12 +36,15 @@ EXAMPLES = """examples:
       a first look, about a minute
   python -m tests.benchmarks --parts relay --json
       the relay by itself, for a script
+  python -m tests.benchmarks --against ../original
+      the same requests through ours and through the gateway and relay in that folder, in turns
   python -m tests.benchmarks --out run.json && python -m tests.benchmarks.report run.json
       the tables, and the same in docs/performance.md
 
 The machine should have nothing else to do. Figures of different runs differ; ratios within a run say more."""
 
-QUICK_PARTS = [name for name in PARTS if name != "failover"]
+OWN_PARTS = [name for name in PARTS if name != "against"]
+QUICK_PARTS = [name for name in OWN_PARTS if name != "failover"]
 EXIT_OK, EXIT_FAILED, EXIT_STOPPED = 0, 1, 130
 
 
@@ -52,9 +56,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         are wrong.
     """
     words = list(sys.argv[1:] if arguments is None else arguments)
-    flags = _parser().parse_args(words)
+    parser = _parser()
+    flags = parser.parse_args(words)
     settings = _settings(flags)
-    names = flags.parts or (QUICK_PARTS if flags.quick else list(PARTS))
+    names = flags.parts or (QUICK_PARTS if flags.quick else OWN_PARTS)
+    if flags.against is not None:
+        names = ["against", *(flags.parts or ())]
+    elif "against" in names:
+        parser.error("the part `against` needs --against FOLDER")
     result = Result(
         command=shlex.join(["python", "-m", "tests.benchmarks", *words]),
         began=time.strftime("%d %B %Y, %H:%M UTC", time.gmtime()),
@@ -93,6 +102,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--quick", action="store_true", help="one short round, sr25519 and rmb.2, without failover")
     parser.add_argument("--parts", nargs="+", choices=tuple(PARTS), metavar="PART", help="(default: all)")
+    parser.add_argument(
+        "--against", type=_programs, metavar="FOLDER", help="compare with the programs rmb-peer and rmb-relay in it"
+    )
     parser.add_argument("--keys", nargs="+", choices=get_args(KeyType), help="(default: both)")
     parser.add_argument("--protocols", nargs="+", choices=FULL.protocols, help="(default: both)")
     parser.add_argument("--in-flight", nargs="+", type=_positive, metavar="N", help="(default: 1 16 256)")
@@ -114,6 +126,14 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
+def _programs(text: str) -> Path:
+    folder = Path(text).absolute()
+    for name in PROGRAMS:
+        if not os.access(folder / name, os.X_OK):
+            raise argparse.ArgumentTypeError(f"there is no program {name} in {text}")
+    return folder
+
+
 def _positive(text: str) -> int:
     if not text.isdecimal() or int(text) == 0:
         raise argparse.ArgumentTypeError("expected a number from 1")
@@ -131,7 +151,7 @@ def _seconds(text: str) -> float:
 
 
 def _settings(flags: argparse.Namespace) -> Settings:
-    names = ("keys", "protocols", "in_flight", "payload_bytes", "rounds", "seconds")
+    names = ("keys", "protocols", "in_flight", "payload_bytes", "rounds", "seconds", "against")
     given: dict[str, Any] = {name: getattr(flags, name) for name in names if getattr(flags, name) is not None}
     return replace(QUICK if flags.quick else FULL, **given)
 

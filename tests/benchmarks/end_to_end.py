@@ -11,7 +11,9 @@ from pathlib import Path
 from statistics import median
 
 import aiohttp
+from redis.asyncio import Redis
 
+from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.signatures import KeyType
 from tests.benchmarks.helper import BenchmarkFailed, Helper, helper
 from tests.benchmarks.machine import children, cpu_s
@@ -62,19 +64,14 @@ class Seen:
 class Route:
     """A running network and the programs at its ends."""
 
-    def __init__(self, relays: Sequence[RelayProgram], sites: Sequence[Site], asker: Helper) -> None:
+    def __init__(
+        self, asker: Helper, pids: dict[str, list[int]], stores: Sequence[Redis], relays: Sequence[RelayProgram] = ()
+    ) -> None:
+        """`pids` by role; `stores` are those of the gateways; `relays` those whose metrics count frames."""
         self._asker = asker
-        self._sites = sites
+        self._pids = pids
+        self._stores = stores
         self._relays = relays
-        stores = [place.store.pid for place in sites]
-        self._pids: dict[str, list[int]] = {
-            "gateways": [place.gateway.pid for place in sites],
-            "relay": [relay.pid for relay in relays],
-            "valkeys": [
-                *(pid for relay in relays for pid in children(relay.pid)),
-                *(pid for pid in stores if pid is not None),
-            ],
-        }
 
     async def run(self, load: Load, duration_s: float) -> Seen:
         """Measure once.
@@ -103,8 +100,8 @@ class Route:
 
     async def _commands(self) -> float:
         total = 0
-        for place in self._sites:
-            total += (await place.redis.info("stats"))["total_commands_processed"]
+        for store in self._stores:
+            total += (await store.info("stats"))["total_commands_processed"]
         return float(total)
 
     async def links(self) -> float:
@@ -161,9 +158,21 @@ async def federated_route(folder: Path, key_type: KeyType, protocol: str) -> Asy
 @asynccontextmanager
 async def _programs(relays: Sequence[RelayProgram], sites: Sequence[Site]) -> AsyncIterator[Route]:
     near, far = sites
+    pids = {
+        "gateways": [place.gateway.pid for place in sites],
+        "relay": [relay.pid for relay in relays],
+        "valkeys": [*(pid for relay in relays for pid in children(relay.pid)), near.store.pid, far.store.pid],
+    }
+    async with programs_at_the_ends(near.store, far.store, far.twin) as asker:
+        yield Route(asker, pids, [near.redis, far.redis], relays)
+
+
+@asynccontextmanager
+async def programs_at_the_ends(near: EmbeddedValkey, far: EmbeddedValkey, twin: int) -> AsyncIterator[Helper]:
+    """A service at the far store, whose gateway is this twin, and the program that asks it from the near one."""
     module = "tests.benchmarks.programs"
     async with (
-        helper(module, "answer", str(far.store.port), COMMAND),
-        helper(module, "ask", str(near.store.port), COMMAND, str(far.twin)) as asker,
+        helper(module, "answer", str(far.port), COMMAND),
+        helper(module, "ask", str(near.port), COMMAND, str(twin)) as asker,
     ):
-        yield Route(relays, sites, asker)
+        yield asker

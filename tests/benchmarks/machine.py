@@ -4,6 +4,7 @@ import ctypes
 import os
 import platform
 import re
+import sysconfig
 import time
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
@@ -50,9 +51,17 @@ def description() -> dict[str, str]:
         "processor": model[1] if model else platform.machine(),
         "cores": str(os.cpu_count()),
         "system": f"{platform.system()} {platform.release()}",
-        "python": platform.python_version(),
+        "python": f"{platform.python_version()} ({_build()})",
         **{name: _version(name) for name in PACKAGES + PACKAGES_FAST},
     }
+
+
+def _build() -> str:
+    """How the interpreter was built: that changes the time of a gateway by a sixth."""
+    flags = sysconfig.get_config_var("CONFIG_ARGS") or ""
+    if "--enable-optimizations" in flags:
+        return "optimised build"
+    return "the system's build" if "'--prefix=/usr'" in flags else "built without --enable-optimizations"
 
 
 def _version(name: str) -> str:

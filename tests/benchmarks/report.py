@@ -2,6 +2,7 @@
 
     python -m tests.benchmarks.report FILE.json              puts it between the markers of docs/performance.md
     python -m tests.benchmarks.report FILE.json --print      prints it
+    python -m tests.benchmarks.report FILE.json --place px   for a run of some parts: the place marked `--place px`
 
 FILE.json is what `python -m tests.benchmarks --out FILE.json` has written. The picture of the curves, if there are any,
 goes beside the page.
@@ -41,6 +42,7 @@ def main(arguments: list[str] | None = None) -> int:
     where = parser.add_mutually_exclusive_group()
     where.add_argument("--into", type=Path, default=PAGE, metavar="FILE.md", help="another page with these markers")
     where.add_argument("--print", action="store_true", help="print it instead")
+    parser.add_argument("--place", default="", metavar="NAME", help="another place of the page")
     flags = parser.parse_args(arguments)
     try:
         result = Result.from_json(json.loads(flags.file.read_bytes()))
@@ -48,7 +50,7 @@ def main(arguments: list[str] | None = None) -> int:
         if flags.print:
             print(text)
             return 0
-        flags.into.write_text(put(flags.into.read_text(), text))
+        flags.into.write_text(put(flags.into.read_text(), text, flags.place))
         drawn = curves(result)
         if drawn is not None:
             (flags.into.parent / PICTURE).write_text(drawn)
@@ -71,17 +73,18 @@ def report(result: Result) -> str:
     return "\n\n".join(parts)
 
 
-def put(document: str, text: str) -> str:
+def put(document: str, text: str, place: str = "") -> str:
     """A document with this text between its markers, instead of what was there.
 
     Raises:
         NoMarkers: there is not one of each, in this order.
     """
-    before, begin, rest = document.partition(BEGIN)
+    marker = BEGIN.replace(" -->", f" --place {place} -->") if place else BEGIN
+    before, begin, rest = document.partition(marker)
     _, end, after = rest.partition(END)
-    if not begin or not end or BEGIN in after:
-        raise NoMarkers(f"expected one line {BEGIN!r} and after it one {END!r}")
-    return f"{before}{BEGIN}\n\n{text}\n\n{END}{after}"
+    if not begin or not end or marker in after:
+        raise NoMarkers(f"expected one line {marker!r} and after it one {END!r}")
+    return f"{before}{marker}\n\n{text}\n\n{END}{after}"
 
 
 def _section(table: Table, numbers: bool = True) -> str:

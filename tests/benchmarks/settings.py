@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 from rmb_peer.protocol.signatures import KeyType
 from tests.benchmarks.end_to_end import Load
@@ -27,6 +28,7 @@ class Settings:
         curve_sessions, curve_mailbox, curve_queued, curve_payload_bytes: where the points of the curves are.
         failover_requests: for each kind of failure.
         large_bytes: a payload that small messages have to pass.
+        against: the folder with the programs of another make.
     """
 
     keys: Sequence[KeyType] = ("sr25519", "ed25519")
@@ -45,6 +47,7 @@ class Settings:
     curve_payload_bytes: Sequence[int] = (100, KIB, 8 * KIB, 64 * KIB, 512 * KIB, 4096 * KIB)
     failover_requests: int = 500
     large_bytes: int = 16 * 1024 * KIB
+    against: Path | None = None
 
     @property
     def loads(self) -> list[Load]:

@@ -56,6 +56,24 @@ ON_CURVE = REQUESTS[3:]
 ENVELOPES = (("per s and core", "per_core_s"), ("per s", "per_s"), ("store µs", "store_us"))
 
 SHAPES = {
+    "against": Shape(
+        "Beside another make",
+        "requests",
+        (
+            ("per s", "per_s"),
+            ("theirs", "their_per_s"),
+            ("x theirs", "per_s_by_theirs"),
+            ("p50 ms", "p50_ms"),
+            ("theirs", "their_p50_ms"),
+            ("gateways µs", "gateways_us"),
+            ("theirs", "their_gateways_us"),
+            ("relay µs", "relay_us"),
+            ("theirs", "their_relay_us"),
+            ("Valkeys µs", "valkeys_us"),
+            ("theirs", "their_valkeys_us"),
+        ),
+        "µs: processor time for one request and its response. A ratio is the median of the ratios of the rounds.",
+    ),
     "requests": Shape(
         "Requests end to end",
         "requests",

@@ -146,6 +146,21 @@ def test_a_document_without_a_place_is_refused(document: str) -> None:
         put(document, "text")
 
 
+def test_a_run_of_some_parts_has_its_own_place() -> None:
+    """The other places stay."""
+    named = "<!-- begin: written by python -m tests.benchmarks.report --place px -->"
+    document = f"{BEGIN}\nall\n{END}\n{named}\nold\n{END}"
+    assert put(document, "new", "px") == document.replace("old", "\nnew\n")
+
+
+def test_another_make_is_judged_by_ratios() -> None:
+    """Many requests by their number and their processor time, a lone one by its latency."""
+    many = {"in_flight": 256, "per_s_by_theirs": 6.0, "gateways_us": 251}
+    lone = {"in_flight": 1, "p50_by_theirs": 1.01}
+    entries = [Entry("against", "against", f"{one['in_flight']} in flight, 100 B", one) for one in (many, lone)]
+    assert judged(*entries) == [("6.00 x", True), ("251 µs", False), ("1.01 x", False)]
+
+
 def test_our_page_has_a_place() -> None:
     """docs/performance.md has its markers, and the picture lies beside it."""
     assert "new text" in put(PAGE.read_text(), "new text")

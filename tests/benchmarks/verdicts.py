@@ -10,6 +10,8 @@ from tests.benchmarks.tables import Table, number
 SATURATED, LONE = 256, 1
 """Requests in flight."""
 
+BY_THEIRS_MIN = {"256 in flight, 100 B": 6, "16 in flight, 100 B": 3, "16 in flight, 64 KiB": 2}
+GATEWAYS_US_MAX = 250
 CPU_BY_FLOOR_MAX = {"rmb.2": 2.0, "rmb.1": 2.6}
 LONE_MORE_MS_MAX = 1.0
 PER_CORE_S_MIN = 50_000
@@ -45,6 +47,21 @@ def verdict_table(found: list[Verdict]) -> Table:
     """For people."""
     rows = [(one.target, one.measured, "yes" if one.met else "no") for one in found]
     return Table("Targets", ("target", "measured", "met"), rows, "")
+
+
+def _against(result: Result) -> Iterator[Verdict]:
+    for entry in result.group("against"):
+        name, figures = entry.name, entry.figures
+        if figures["in_flight"] == LONE:
+            ratio = figures["p50_by_theirs"]
+            yield Verdict(f"{name}: p50 at most theirs", f"{number(ratio)} x", ratio <= 1)
+        else:
+            ratio, least = figures["per_s_by_theirs"], BY_THEIRS_MIN[name]
+            yield Verdict(f"{name}: at least {least} x their requests", f"{number(ratio)} x", ratio >= least)
+        if figures["in_flight"] == SATURATED:
+            used_us = figures["gateways_us"]
+            target = f"{name}: at most {GATEWAYS_US_MAX} µs in both gateways"
+            yield Verdict(target, f"{number(used_us)} µs", used_us <= GATEWAYS_US_MAX)
 
 
 def _processor(result: Result) -> Iterator[Verdict]:
@@ -148,6 +165,7 @@ def _protocol(route: str) -> str:
 
 
 _JUDGES: tuple[Callable[[Result], Iterator[Verdict]], ...] = (
+    _against,
     _processor,
     _lone,
     _relay,

@@ -1,10 +1,22 @@
 """All parts, in the order in which they run."""
 
-from tests.benchmarks.parts import bridges, curves, end_to_end, failover, federation, large, objects, relay, sessions
+from tests.benchmarks.parts import (
+    against,
+    bridges,
+    curves,
+    end_to_end,
+    failover,
+    federation,
+    large,
+    objects,
+    relay,
+    sessions,
+)
 
 PARTS = {
     part.name: part
     for part in (
+        against.PART,
         end_to_end.PART,
         relay.PART,
         sessions.PART,

@@ -9,7 +9,7 @@ from typing import Any
 
 from rmb_peer.protocol.ss58 import decode_account
 from tests.support.chain.blocks import Block
-from tests.support.chain.codec import u32
+from tests.support.chain.codec import text, u32
 from tests.support.chain.node import Node, Refused, Status
 
 Notify = Callable[[str, str, Any], None]
@@ -163,6 +163,8 @@ class Session:
         return name
 
     def rpc_state_call(self, method: str, parameters: str, at: str | None = None) -> Any:
+        if method == "Metadata_metadata":
+            return _hex(text(self._state(at).runtime.metadata))
         if method != "AccountNonceApi_account_nonce":
             raise Refused(4003, f"Client error: Execution failed: {method} is not part of the stand-in")
         self._state(at)
