@@ -80,6 +80,7 @@ async def open_carrier(
     from rmb_peer.bridges.node_carrier import NodeCarrier
     from rmb_peer.bridges.relay_carrier import RelayCarrier
     from rmb_peer.direct.quic import open_socket
+    from rmb_peer.registry.known_twins import open_known_twins
     from rmb_peer.registry.opening import open_registry
 
     direct = settings.direct
@@ -101,8 +102,10 @@ async def open_carrier(
             if direct.iroh_relays and not own.relay:
                 event(_LOG, logging.WARNING, "no iroh relay answers", relays=" ".join(direct.iroh_relays))
         if settings.relays:
+            known = await stack.enter_async_context(open_known_twins(settings.redis or settings.data))
             registry = open_registry(settings.registry or "relay:", relays=settings.relays)
             stack.push_async_callback(registry.close)
+            registry.remember(known)
             yield RelayCarrier(settings, identity, registry, answer, socket, may_know)
         else:
             assert direct is not None, "a bridge has relays or direct links"

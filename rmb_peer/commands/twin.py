@@ -31,7 +31,7 @@ exit codes:
   1  there is no such twin, or the registry refused
   2  wrong usage
   3  the registry does not answer
-  5  accept: Redis cannot be used
+  5  accept: Redis or the folder cannot be used
 """
 
 

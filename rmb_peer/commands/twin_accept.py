@@ -2,6 +2,7 @@
 
 import argparse
 import json
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import (
@@ -30,6 +31,7 @@ def add_accept(parser: argparse.ArgumentParser) -> None:
         help="forget who all twins were, when their registry was set up anew; then restart the gateway",
     )
     add_redis_flag(parser)
+    parser.add_argument("--data", metavar="FOLDER", type=Path, help="for a bridge or client without Redis: its folder")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
 
 
@@ -44,25 +46,21 @@ def accept(arguments: argparse.Namespace) -> int:
         return asyncio.run(_accept(arguments))
     except (*AWAY, ValueError) as error:
         reason = str(error) if isinstance(error, ValueError) else reason_of(error)
-        complain(PROG, redis_unreachable(arguments.redis, reason))
+        complain(PROG, str(error) if arguments.data else redis_unreachable(arguments.redis, reason))
         return EXIT_NO_STORE
 
 
 async def _accept(arguments: argparse.Namespace) -> int:
-    from rmb_peer.queues.keys import KNOWN_TWINS
-    from rmb_peer.registry.known_twins import KnownTwins
-    from rmb_peer.store.library import open_redis
+    from rmb_peer.registry.known_twins import FILE, open_known_twins
 
-    redis = open_redis(arguments.redis)
-    try:
-        known = KnownTwins(redis.execute_command, KNOWN_TWINS)
+    if arguments.data is not None and not (arguments.data / FILE).exists():
+        raise OSError(f"there is no {FILE} in {arguments.data}: name the folder `data` of the bridge")
+    async with open_known_twins(arguments.data or arguments.redis) as known:
         if arguments.all:
             return await _forget(known, arguments.json)
         changes = await known.accept(arguments.id)
-    finally:
-        await redis.aclose()
     if not changes:
-        complain(PROG, f"the gateway has seen no change of twin {arguments.id} that waits to be accepted")
+        complain(PROG, f"no change of twin {arguments.id} waits to be accepted")
         return EXIT_FAILED
     for change in changes:
         _print(arguments.id, change, arguments.json)

@@ -94,7 +94,6 @@ async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterato
     if redis_url is None:
         yield
         return
-    from rmb_peer.queues.keys import KNOWN_TWINS
     from rmb_peer.registry.known_twins import KnownTwins
     from rmb_peer.store.errors import reason_of
     from rmb_peer.store.library import AWAY, open_redis
@@ -108,7 +107,7 @@ async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterato
     try:
         try:
             await redis.ping()
-            registry.remember(KnownTwins(redis.execute_command, KNOWN_TWINS))
+            registry.remember(KnownTwins.in_redis(redis.execute_command))
         except AWAY as error:
             reason = printable(reason_of(error)).rstrip(".")
             complain(

@@ -41,7 +41,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import JournalLimits
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.keys import FORMAT, KNOWN_TWINS, twin_key
+from rmb_peer.queues.keys import FORMAT, twin_key
 from rmb_peer.queues.lease_events import LeaseEvent, listen
 from rmb_peer.queues.opening import connect
 from rmb_peer.queues.redis_queues import RedisQueues
@@ -157,7 +157,7 @@ class Gateway:
                 )
                 event(_LOG, logging.INFO, "http listening", address=address)
             registry = await stack.enter_async_context(self._registry())
-            registry.remember(KnownTwins(queues.call, KNOWN_TWINS))
+            registry.remember(KnownTwins.in_redis(queues.call))
             kept = KeptTwins(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)

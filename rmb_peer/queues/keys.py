@@ -165,11 +165,6 @@ OWN_RECORD = "rmb:own-record"
 """String. Our record as the registry last had it, for a start while the registry is away."""
 
 
-KNOWN_TWINS = "rmb:known-twins"
-"""Hash. Account and version of each twin that was looked up, so that a registry cannot give its id to another one. With
-`:changed` behind the name: those that the operator has not accepted yet."""
-
-
 def twin_key(twin_id: int) -> str:
     """String. The record of another twin as the registry last had it, for a start while the registry is away."""
     return f"rmb:twin:{twin_id}"

@@ -1,6 +1,6 @@
 """Who each twin was, beyond the life of this process: what `known_hosts` is for ssh.
 
-A hash in the gateway's store has the account and the latest version of each twin that was looked up. A second one has
+A table (`pin_tables.py`) has the account and the latest version of each twin that was looked up. A second one has
 those whose record contradicts it, until the operator has accepted them (`rmb-peer twin accept`).
 
 Ids mean something within one registry only. So each entry names the registry by what the operator has chosen: its
@@ -10,17 +10,27 @@ another one.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+import shlex
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any
+from pathlib import Path
 
 from redis.exceptions import NoPermissionError, RedisError
 
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
-from rmb_peer.registry.pins import Pin
+from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
+from rmb_peer.registry.kept import Call
+from rmb_peer.registry.pin_tables import FilePinTable, PinTable, RedisPinTable
+from rmb_peer.registry.pins import Pin, another_account
 from rmb_peer.runtime.logs import event, get_logger
+
+KNOWN_TWINS = "rmb:known-twins"
+"""The hash in a gateway's Redis; with `:changed` behind it, the second one."""
+
+FILE = "known-twins.db"
+"""In the data folder of a program without Redis."""
 
 KNOWN_MAX = 100_000
 """Twins that are remembered, about 15 MB. Anybody can make twins, so later ones must not push out earlier ones: they
@@ -30,11 +40,7 @@ STORE_S_MAX = 5.0
 """Longest wait for the store. What it does not say is no reason to believe a registry."""
 
 _FAILURES = (RedisError, OSError, TimeoutError)
-_SCAN_COUNT = 1000
 _LOG = get_logger("registry")
-
-Call = Callable[..., Awaitable[Any]]
-"""Sends one command to a store, such as `execute_command` of redis-py."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,25 +57,58 @@ class Change:
 
 
 class KnownTwins:
-    """What is known of the twins of one registry."""
+    """What is known of the twins of one registry. Nothing is read before it is needed."""
 
-    def __init__(self, call: Call, key: str, names: Sequence[str] = ()) -> None:
-        """Nothing is read before it is needed.
+    def __init__(self, pins: PinTable, changed: PinTable, names: Sequence[str] = (), flags: str = "") -> None:
+        """See `in_redis` and `in_folder`.
 
         Args:
-            call: sends one command to the store.
-            key: of the hash; with `:changed` behind it, of the second one.
+            pins: who the twins are.
+            changed: what waits to be accepted.
             names: of the registry; new entries get the first.
+            flags: what `twin accept` needs to find these tables.
         """
-        self._call = call
-        self._key = key
+        self._pins = pins
+        self._changed = changed
         self._names = tuple(names)
+        self._flags = flags
         self._contradicted: set[int] = set()
         self._told = False
 
+    @classmethod
+    def in_redis(cls, call: Call) -> "KnownTwins":
+        """Those of a gateway; `call` sends one command to its store."""
+        return cls(RedisPinTable(call, KNOWN_TWINS), RedisPinTable(call, f"{KNOWN_TWINS}:changed"))
+
+    @classmethod
+    def in_folder(cls, folder: Path) -> "KnownTwins":
+        """Those of a program without Redis."""
+        folder = folder.absolute()
+        pins, changed = (FilePinTable(folder / FILE, kind) for kind in ("known", "changed"))
+        return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}")
+
     def under(self, names: Sequence[str]) -> "KnownTwins":
         """The same store, for the registry of these names."""
-        return KnownTwins(self._call, self._key, names)
+        return KnownTwins(self._pins, self._changed, names, self._flags)
+
+    def advice(self, twin_id: int) -> str:
+        """What to do about a twin that has changed."""
+        return f"if that is right, accept it with `rmb-peer twin accept {twin_id}{self._flags}`"
+
+    async def check_account(self, twin: Twin) -> None:
+        """Remember the account of a twin whose record has neither signature nor version, or compare it.
+
+        Raises:
+            TwinChanged: it was another one.
+            RegistryUnavailable: the store does not say.
+        """
+        before = (await self.read([twin.id])).get(twin.id)
+        if before is not None and before.account != twin.account:
+            await self.contradicted(twin)
+            reason = f"twin {twin.id} {another_account(before, twin)}; {self.advice(twin.id)}"
+            event(_LOG, logging.ERROR, "the registry's answer is refused", registry=self._names[0], reason=reason)
+            raise TwinChanged(reason)
+        await self.note(twin, before)
 
     async def read(self, twin_ids: Sequence[int]) -> dict[int, Pin]:
         """Those of these twins that are known.
@@ -82,7 +121,7 @@ class KnownTwins:
         fields = [_field(twin_id, name) for name in self._names for twin_id in twin_ids]
         try:
             async with asyncio.timeout(STORE_S_MAX):
-                found = await self._call("HMGET", self._key, *fields)
+                found = await self._pins.get(fields)
         except NoPermissionError as error:
             if not self._told:
                 self._told = True
@@ -105,12 +144,12 @@ class KnownTwins:
         try:
             async with asyncio.timeout(STORE_S_MAX):
                 if twin.id in self._contradicted:  # the registry says again what it said before
-                    await self._call("HDEL", self._changed, _field(twin.id, self._names[0]))
+                    await self._changed.delete(_field(twin.id, self._names[0]))
                     self._contradicted.remove(twin.id)
-                if before is None and int(await self._call("HLEN", self._key)) >= KNOWN_MAX:
+                if before is None and await self._pins.count() >= KNOWN_MAX:
                     event(_LOG, logging.DEBUG, "too many twins to remember another one", twin=twin.id, most=KNOWN_MAX)
                     return
-                await self._call("HSET", self._key, _field(twin.id, self._names[0]), _encode(pin))
+                await self._pins.put(_field(twin.id, self._names[0]), _encode(pin))
         except NoPermissionError:
             return  # that was told when it was read
         except _FAILURES as error:
@@ -121,7 +160,7 @@ class KnownTwins:
         self._contradicted.add(twin.id)
         try:
             async with asyncio.timeout(STORE_S_MAX):
-                await self._call("HSET", self._changed, _field(twin.id, self._names[0]), _encode(Pin.of(twin)))
+                await self._changed.put(_field(twin.id, self._names[0]), _encode(Pin.of(twin)))
         except _FAILURES as error:
             event(_LOG, logging.WARNING, "a changed twin cannot be noted", twin=twin.id, reason=str(error))
 
@@ -132,17 +171,12 @@ class KnownTwins:
             RedisError, OSError: the store does not do it.
         """
         changes = []
-        cursor: Any = None
-        while cursor not in (0, b"0", "0"):
-            cursor, found = await self._call(
-                "HSCAN", self._changed, cursor or 0, "MATCH", f"{twin_id} *", "COUNT", _SCAN_COUNT
-            )
-            for field, raw in _pairs(found):
-                now = _decode(raw)
-                if now is not None:
-                    changes.append(Change(_decode(await self._call("HGET", self._key, field)), now))
-                    await self._call("HSET", self._key, field, _encode(now))
-                await self._call("HDEL", self._changed, field)
+        for field, raw in (await self._changed.matching(_field(twin_id, "*"))).items():
+            now = _decode(raw)
+            if now is not None:
+                changes.append(Change(_decode((await self._pins.get([field]))[0]), now))
+                await self._pins.put(field, _encode(now))
+            await self._changed.delete(field)
         return changes
 
     async def forget(self) -> int:
@@ -151,13 +185,29 @@ class KnownTwins:
         Raises:
             RedisError, OSError: the store does not do it.
         """
-        known = int(await self._call("HLEN", self._key))
-        await self._call("DEL", self._key, self._changed)
+        known = await self._pins.count()
+        await self._pins.clear()
+        await self._changed.clear()
         return known
 
-    @property
-    def _changed(self) -> str:
-        return f"{self._key}:changed"
+
+@asynccontextmanager
+async def open_known_twins(where: str | Path) -> AsyncIterator[KnownTwins]:
+    """Those in the Redis of a URL, or in a folder.
+
+    Raises:
+        ValueError: the URL is none of a Redis.
+    """
+    if isinstance(where, Path):
+        yield KnownTwins.in_folder(where)
+        return
+    from rmb_peer.store.library import open_redis
+
+    redis = open_redis(where)
+    try:
+        yield KnownTwins.in_redis(redis.execute_command)
+    finally:
+        await redis.aclose()
 
 
 def _field(twin_id: int, name: str) -> str:
@@ -176,10 +226,3 @@ def _decode(raw: bytes | None) -> Pin | None:
     except ValueError:
         return None
     return pin if len(pin.account) == ACCOUNT_BYTES else None
-
-
-def _pairs(found: Any) -> list[tuple[bytes, bytes]]:
-    """Fields and values, which some clients give as a dictionary."""
-    if isinstance(found, dict):
-        return list(found.items())
-    return list(zip(found[::2], found[1::2], strict=True))

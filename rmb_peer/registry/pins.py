@@ -57,6 +57,11 @@ class Pin:
         return cls(twin.account, twin.version)
 
 
+def another_account(before: Pin, twin: Twin) -> str:
+    """Words for a changed account, to follow "twin 7"."""
+    return f"was another account before (fingerprint {fingerprint(before.account)}, now {fingerprint(twin.account)})"
+
+
 class Pins:
     """The latest record seen of each twin.
 
@@ -112,8 +117,7 @@ class Pins:
             seen = None
         before = known if seen is None else Pin.of(seen)
         if before is not None and twin.account != before.account:
-            then, now = fingerprint(before.account), fingerprint(twin.account)
-            raise self._contradiction(f"was another account before (fingerprint {then}, now {now})", twin)
+            raise self._contradiction(another_account(before, twin), twin)
         if seen is not None and asked_knowing is not None and asked_knowing <= twin.version < seen.version:
             return seen
         if before is not None and twin.version < before.version:

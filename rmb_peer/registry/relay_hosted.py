@@ -168,7 +168,7 @@ class RelayHostedRegistry(Registry):
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
         self._known = known.under(names or [self._audience])
-        self._pins.advice = "if that is right, accept it with `rmb-peer twin accept {}`".format
+        self._pins.advice = known.advice
 
     def on_return(self, call: Callable[[], None]) -> None:
         self._returned = call

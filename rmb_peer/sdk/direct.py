@@ -15,6 +15,7 @@ import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
 from typing import Self
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
@@ -82,7 +83,7 @@ class DirectClient(Asker):
         session: str | None = None,
         register: bool = False,
         ticket: str | None = None,
-        known_twins: str | None = None,
+        known_twins: str | Path | None = None,
         any_schema: bool = False,
     ) -> None:
         """Describe it.
@@ -96,8 +97,8 @@ class DirectClient(Asker):
             register: write our record (with these relays) if there is none yet, or if it says something else. Do not
                 set it where a gateway with the same identity uses other relays.
             ticket: for relays that ask for one; all relays here are shown the same.
-            known_twins: URL of a Redis that remembers who each twin was, such as a gateway's. Without it a registry is
-                believed anew by each client. An open `registry` is left as it is.
+            known_twins: URL of a Redis that remembers who each twin was, such as a gateway's, or a folder for that.
+                Without it a registry is believed anew by each client. An open `registry` is left as it is.
             any_schema: take requests whose content type is none, see docs/gateway.md.
 
         Raises:
@@ -119,7 +120,7 @@ class DirectClient(Asker):
         if len(self.session) > SESSION_CHARS_MAX or not self.session.isascii():
             raise ValueError(f"a session id has at most {SESSION_CHARS_MAX} ASCII characters")
         self._registry = registry
-        self._known_twins = None if known_twins is None else normal_url(known_twins)
+        self._known_twins = normal_url(known_twins) if isinstance(known_twins, str) else known_twins
         self._register = register
         self._any_schema = any_schema
         self._commands = Commands()
@@ -221,13 +222,9 @@ class DirectClient(Asker):
             registry = open_registry(self._registry or "relay:", relays=self._relays)
             stack.push_async_callback(registry.close)
             if self._known_twins is not None:
-                from rmb_peer.queues.keys import KNOWN_TWINS
-                from rmb_peer.registry.known_twins import KnownTwins
-                from rmb_peer.store.library import open_redis
+                from rmb_peer.registry.known_twins import open_known_twins
 
-                redis = open_redis(self._known_twins)
-                stack.push_async_callback(redis.aclose)
-                registry.remember(KnownTwins(redis.execute_command, KNOWN_TWINS))
+                registry.remember(await stack.enter_async_context(open_known_twins(self._known_twins)))
             yield registry
 
     async def _own_twin(self, registry: Registry) -> Twin:

@@ -3,23 +3,31 @@
 The host is a real HTTP server whose answers the test writes; each `run` is a new client on the same Valkey.
 """
 
+import asyncio
 import logging
+import shlex
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 import pytest
 from redis.asyncio import Redis
 
+from rmb_peer.bridges.carrier import open_carrier
+from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.cli import main
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues.keys import KNOWN_TWINS
 from rmb_peer.registry import known_twins
 from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.discovered import DiscoveredRegistry
-from rmb_peer.registry.known_twins import KnownTwins
+from rmb_peer.registry.known_twins import KNOWN_TWINS, KnownTwins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
+from tests.support.chain import keys as chain_keys
+from tests.support.chain import needs_chain_data, stand_in_node
+from tests.support.chain_client import chain_registry, new_identity
 from tests.support.hosted_registry import ScriptedHost, record, scripted_host, signer
 
 
@@ -48,7 +56,7 @@ async def host() -> AsyncIterator[Host]:
 async def run(host: Host, redis: Redis, names: Sequence[str] = ()) -> AsyncIterator[RelayHostedRegistry]:
     """A program from its start to its end."""
     registry = RelayHostedRegistry(host.url)
-    registry.remember(KnownTwins(redis.execute_command, KNOWN_TWINS), names)
+    registry.remember(KnownTwins.in_redis(redis.execute_command), names)
     try:
         yield registry
     finally:
@@ -82,7 +90,7 @@ async def test_a_host_cannot_give_an_id_to_its_own_key_after_a_restart(host: Hos
 
 async def test_a_change_that_the_operator_accepts(host: Host, redis: Redis) -> None:
     """A program that runs believes it, too, without a restart."""
-    known = KnownTwins(redis.execute_command, KNOWN_TWINS)
+    known = KnownTwins.in_redis(redis.execute_command)
     async with run(host, redis) as registry:
         host.says("a", 5)
         await registry.get(7)
@@ -111,7 +119,7 @@ async def test_a_change_that_was_none_is_not_offered_any_more(host: Host, redis:
             await registry.get(7)
         host.says("a", 5)
         await registry.get(7)
-    assert await KnownTwins(redis.execute_command, KNOWN_TWINS).accept(7) == []
+    assert await KnownTwins.in_redis(redis.execute_command).accept(7) == []
 
 
 async def test_another_registry_has_other_twins(host: Host, redis: Redis) -> None:
@@ -129,7 +137,7 @@ async def test_a_relay_cannot_begin_anew_with_another_registry(host: Host, redis
 
     async def offered(url: str) -> Twin | None:
         registry = DiscoveredRegistry(["ws://relay.test"])
-        registry.remember(KnownTwins(redis.execute_command, KNOWN_TWINS))
+        registry.remember(KnownTwins.in_redis(redis.execute_command))
         found = RelayHostedRegistry(url)
         for tell in registry._untold:  # as when the relay has offered it
             tell(found)
@@ -182,3 +190,71 @@ async def test_a_store_that_may_not_remember(
     finally:
         await few.aclose()
         await redis.execute_command("ACL", "DELUSER", "few")
+
+
+@pytest.mark.parametrize("has_redis", [False, True])
+async def test_a_bridge_knows_twins_after_a_restart(has_redis, redis, redis_url, tmp_path, monkeypatch):
+    """In the gateway's Redis or in its own folder; the command that the error names accepts the change."""
+    monkeypatch.setenv("RMB_REDIS", redis_url)
+    async with scripted_host() as (answers, url):
+        settings = BridgeSettings(
+            nats=NatsLogin(()),
+            relays=("ws://relay.test",),
+            registry=url,
+            data=tmp_path / "my data",
+            redis=redis_url if has_redis else None,
+        )
+
+        async def twin_of(name):
+            account = signer(name).account
+            answers.answers[f"GET /accounts/{account.hex()}"] = (200, record(name, 7).to_json())
+            async with open_carrier(settings, new_identity(), None, bool) as carrier:
+                return await carrier.peers_of(account)
+
+        assert await twin_of("a") == (7,)
+        with pytest.raises(TwinChanged) as caught:
+            await twin_of("host")
+        words = shlex.split(str(caught.value).split("`")[1])[1:]
+        assert await asyncio.to_thread(main, words) == 0
+        assert await asyncio.to_thread(main, words) == 1
+        assert await twin_of("host") == (7,)
+        assert await asyncio.to_thread(main, ["--all" if word == "7" else word for word in words]) == 0
+        assert await twin_of("a") == (7,)
+    assert [file.stat().st_mode & 0o777 for file in tmp_path.glob("*/*.db")] == ([] if has_redis else [0o600])
+
+
+async def test_a_folder_that_is_wrong_or_damaged(tmp_path, capsys):
+    """Both are named, and a damaged file is no reason to believe a registry."""
+    words = ["twin", "accept", "7", "--data", str(tmp_path)]
+    assert await asyncio.to_thread(main, words) == 5
+    assert "there is no known-twins.db" in capsys.readouterr().err
+    (tmp_path / known_twins.FILE).write_text("something else")
+    assert await asyncio.to_thread(main, words) == 5
+    with pytest.raises(RegistryUnavailable, match=r"known-twins\.db: file is not a database"):
+        await KnownTwins.in_folder(tmp_path).under(["a"]).read([7])
+
+
+@pytest.mark.slow
+@needs_chain_data
+async def test_a_node_of_tfchain_cannot_give_a_known_id_to_another_account(redis):
+    """The twin itself may change its record."""
+    known = KnownTwins.in_redis(redis.execute_command)
+    owner, other = new_identity(), new_identity()
+    async with stand_in_node() as node:
+        node.write_state(chain_keys.TWIN_COUNT, (6).to_bytes(4, "little"))
+        node.put_twin(owner.account, relay="a.test", pk=None)
+        async with chain_registry(node.url) as registry:
+            registry.remember(known)
+            await registry.get(7)
+            node.put_twin(owner.account, relay="b.test", pk=owner.public_key)
+            assert (await registry.get(7)).relays == {"b.test"}
+        node.write_state(chain_keys.twin_of_account(other.account), (7).to_bytes(4, "little"))
+        node.put_twin(other.account, relay="b.test", pk=other.public_key)
+        async with chain_registry(node.url) as registry:
+            registry.remember(known)
+            with pytest.raises(TwinChanged, match=r"twin 7 was another account .*twin accept 7`"):
+                await registry.get(7)
+            with pytest.raises(TwinChanged):
+                await registry.get_by_account(other.account)
+            assert len(await known.accept(7)) == 1
+            assert (await registry.get(7)).account == other.account

@@ -8,7 +8,8 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
+from urllib.parse import urlsplit
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.signatures import Signer
@@ -39,6 +40,9 @@ from rmb_peer.registry.tfchain.terms import Terms
 from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.registry.tfchain.writing import WRITE_S_MAX, Change, Written, write
 from rmb_peer.runtime.logs import event, get_logger
+
+if TYPE_CHECKING:
+    from rmb_peer.registry.known_twins import KnownTwins
 
 _LOG = get_logger("chain")
 Result = TypeVar("Result")
@@ -89,14 +93,15 @@ class TfchainRegistry(Registry):
         self._read_s_max = read_s_max
         self._write_s_max = write_s_max
         self._putting = asyncio.Lock()
+        self._known: KnownTwins | None = None
 
     async def get(self, twin_id: int) -> Twin | None:
         if not 1 <= twin_id <= TWIN_ID_MAX:
             return None
-        return _readable(await self._batches.get(twin_id))
+        return await self._compared(_readable(await self._batches.get(twin_id)))
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        return _readable(await self._read(lambda node: read_twin_of(node, account)))
+        return await self._compared(_readable(await self._read(lambda node: read_twin_of(node, account))))
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
         """Make the record of the signer's account say this. An equal record is left alone, since writing costs a fee.
@@ -160,9 +165,18 @@ class TfchainRegistry(Registry):
         await asyncio.Event().wait()
         yield Twin(0, b"", frozenset(), None)  # never reached: makes this a generator
 
+    def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
+        """Under the names of the nodes: one that could name its chain itself could begin anew."""
+        self._known = known.under(names or [f"tfchain:{urlsplit(url).netloc.lower()}" for url in self._urls])
+
     async def close(self) -> None:
         await self._batches.close()
         await self._reads.close()
+
+    async def _compared(self, twin: Twin | None) -> Twin | None:
+        if twin is not None and self._known is not None:
+            await self._known.check_account(twin)
+        return twin
 
     async def _read_twins(self, ids: Sequence[int], at: str | None = None) -> Mapping[int, Record]:
         return await self._read(lambda node: read_twins(node, ids, at))

@@ -1,0 +1,122 @@
+"""Where known twins are written down: in two hashes of a Redis, or in a file for programs that have no Redis."""
+
+import asyncio
+import os
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Protocol
+
+from rmb_peer.registry.kept import Call
+
+_SCAN_COUNT = 1000
+
+
+class PinTable(Protocol):
+    """Lines of text under names. Each method raises `RedisError` or `OSError` when its store does not do it."""
+
+    async def get(self, fields: Sequence[str]) -> list[bytes | None]:
+        """The value of each field."""
+        ...
+
+    async def put(self, field: str, value: str) -> None:
+        """Write a field."""
+        ...
+
+    async def delete(self, field: str) -> None:
+        """Remove a field, if it is there."""
+        ...
+
+    async def matching(self, pattern: str) -> dict[str, bytes]:
+        """The fields that fit a pattern with `*`, and their values."""
+        ...
+
+    async def count(self) -> int:
+        """How many fields there are."""
+        ...
+
+    async def clear(self) -> None:
+        """Remove all fields."""
+        ...
+
+
+class RedisPinTable(PinTable):
+    """A hash."""
+
+    def __init__(self, call: Call, key: str) -> None:
+        self._call = call
+        self._key = key
+
+    async def get(self, fields: Sequence[str]) -> list[bytes | None]:
+        return list(await self._call("HMGET", self._key, *fields))
+
+    async def put(self, field: str, value: str) -> None:
+        await self._call("HSET", self._key, field, value)
+
+    async def delete(self, field: str) -> None:
+        await self._call("HDEL", self._key, field)
+
+    async def matching(self, pattern: str) -> dict[str, bytes]:
+        fields: dict[bytes, bytes] = {}
+        cursor: Any = None
+        while cursor not in (0, b"0", "0"):
+            cursor, found = await self._call("HSCAN", self._key, cursor or 0, "MATCH", pattern, "COUNT", _SCAN_COUNT)
+            # Some clients give a dictionary.
+            fields.update(found if isinstance(found, dict) else zip(found[::2], found[1::2], strict=True))
+        return {field.decode(errors="replace"): value for field, value in fields.items()}
+
+    async def count(self) -> int:
+        return int(await self._call("HLEN", self._key))
+
+    async def clear(self) -> None:
+        await self._call("DEL", self._key)
+
+
+class FilePinTable(PinTable):
+    """A table of SQLite, so that `twin accept` can write beside a program that runs.
+
+    The file is open for one statement at a time: a twin is looked up once in minutes.
+    """
+
+    def __init__(self, path: Path, kind: str) -> None:
+        """The rows of this kind in a file, which is made when it is needed."""
+        self._path = path
+        self._kind = kind
+
+    async def get(self, fields: Sequence[str]) -> list[bytes | None]:
+        found = [await self._run("SELECT value FROM pins WHERE kind = ? AND field = ?", field) for field in fields]
+        return [rows[0][0].encode() if rows else None for rows in found]
+
+    async def put(self, field: str, value: str) -> None:
+        await self._run("REPLACE INTO pins VALUES (?, ?, ?)", field, value)
+
+    async def delete(self, field: str) -> None:
+        await self._run("DELETE FROM pins WHERE kind = ? AND field = ?", field)
+
+    async def matching(self, pattern: str) -> dict[str, bytes]:
+        rows = await self._run("SELECT field, value FROM pins WHERE kind = ? AND field GLOB ?", pattern)
+        return {field: value.encode() for field, value in rows}
+
+    async def count(self) -> int:
+        return int((await self._run("SELECT count(*) FROM pins WHERE kind = ?"))[0][0])
+
+    async def clear(self) -> None:
+        await self._run("DELETE FROM pins WHERE kind = ?")
+
+    async def _run(self, statement: str, *values: str) -> list[Any]:
+        return await asyncio.to_thread(self._execute, statement, (self._kind, *values))
+
+    def _execute(self, statement: str, values: Sequence[str]) -> list[Any]:
+        import sqlite3
+
+        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not self._path.exists():  # closing a file that is in use would drop the locks of this process
+            os.close(os.open(self._path, os.O_CREAT, 0o600))
+        try:
+            with closing(sqlite3.connect(self._path, isolation_level=None)) as file:
+                file.execute(
+                    "CREATE TABLE IF NOT EXISTS pins (kind TEXT, field TEXT, value TEXT, PRIMARY KEY (kind, field))"
+                )
+                return file.execute(statement, values).fetchall()
+        except sqlite3.Error as error:
+            raise OSError(f"{self._path}: {error}") from None
