@@ -79,7 +79,7 @@ async def test_handlers_answer(redis_url: str, redis: Redis) -> None:
     assert (request.tag, request.schema, request.payload) == ("t", "application/json", b"[1,2]")
     assert request.sealed is True
     assert await redis.sismember(keys.COMMANDS, "calc.thread"), "a gateway with --known-commands-only would refuse it"
-    assert request.ends_at_s == json.loads(entry())["now"] + 600
+    assert request.ends_at_s == json.loads(entry())["now"] + json.loads(entry())["exp"]
 
 
 async def test_errors_of_a_handler_become_error_answers(redis_url: str, redis: Redis) -> None:

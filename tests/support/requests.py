@@ -10,11 +10,14 @@ from redis.asyncio import Redis
 NOW_S = int(time.time())
 """One instant for all requests of a run, so that two that are made alike are equal."""
 
+LIFE_S = 6 * 3600
+"""Longer than any run of the tests."""
+
 
 def entry(payload: bytes = b"", **fields: Any) -> bytes:
     """An incoming request of spec rmb 5.3, with some fields changed."""
     made = {
-        "ver": 1, "ref": "u-1", "src": "7:web", "cmd": "x", "exp": 600, "dat": base64.b64encode(payload).decode(),
+        "ver": 1, "ref": "u-1", "src": "7:web", "cmd": "x", "exp": LIFE_S, "dat": base64.b64encode(payload).decode(),
         "tag": None, "ret": "msgbus.system.reply", "shm": "application/json", "now": NOW_S,
     }  # fmt: skip
     return json.dumps(made | fields).encode()
