@@ -1,61 +1,70 @@
 -- Moves items from the two input lists into the outbox, oldest first, taking turns between the lists.
--- KEYS: waited-for requests, requests, waited-for replies, replies, outbox, a key that does not exist, number of takes
+-- KEYS: waited-for requests, requests, waited-for replies, replies, outbox, number of takes
 -- ARGV: bytes from which on an item is large, what the key of a large one begins with, largest count, bytes after which
---   to stop
--- Returns: the number of this take, or of the last one when nothing is taken; then for each item: outbox id, "q" or "r",
---   content; or "Q" or "R", roughly its bytes. A gap in the numbers shows that the answer to an earlier take is missing.
+--   to stop; behind a blocking move also: the number that this take must get, and "q" or "r" for the list of the move
+-- Returns: the number of this take, or of the last one when nothing is taken; 1 if it stopped at a limit, else 0; then for
+--   each item: outbox id, "q" or "r", content; or "Q" or "R", roughly its bytes.
+--   Nil, and nothing is taken, when it would get another number than it must.
 -- Items that a blocking move already fetched (1 and 3) are older than those in the lists behind them (2 and 4).
 -- A large item that is alone in its list, for example after a move, is not read: its list is renamed, and the outbox entry
 -- refers to it. To read 22 MB into script, stream and answer would block the store for 60 to 95 ms.
+local OUTBOX, TAKES = KEYS[5], KEYS[6]
+local unseen = redis.call("EXISTS", KEYS[1], KEYS[2], KEYS[3], KEYS[4]) -- lists that hold something
+if unseen == 0 then return { tonumber(redis.pcall("GET", TAKES)) or 0, 0 } end
+
+-- The first write fails when memory is full, so that nothing is taken.
+local number = redis.pcall("INCR", TAKES)
+if type(number) ~= "number" or number < 1 then -- a damaged number costs a look into the outbox, and no item
+  number = 0
+  redis.call("SET", TAKES, 0)
+  if ARGV[5] then return false end
+elseif ARGV[5] and number ~= tonumber(ARGV[5]) then
+  redis.call("DECR", TAKES)
+  return false
+end
+
 local large_bytes, prefix = tonumber(ARGV[1]), ARGV[2]
 local count_max, bytes_max = tonumber(ARGV[3]), tonumber(ARGV[4])
-local taken, bytes = { 0 }, 0
-local sources = { { "q", { KEYS[1], KEYS[2] } }, { "r", { KEYS[3], KEYS[4] } } }
+local taken, bytes = { number, 0 }, 0
+local source, other = { kind = "q", at = 0, last = 2, left = 0 }, { kind = "r", at = 2, last = 4, left = 0 }
+if ARGV[6] == "r" then source, other = other, source end
 
-local left = {} -- how many a list still holds; asked once, so that no list is popped in vain
-
--- The oldest item; or the size of a large one, and the list that holds nothing else.
-local function pop(lists)
-  while lists[1] do
-    local list = lists[1]
-    if not left[list] then
-      left[list] = redis.call("LLEN", list)
-      local size = left[list] == 1 and redis.pcall("MEMORY", "USAGE", list)
-      if type(size) == "number" and size >= large_bytes then
-        left[list] = 0
-        return size, list
-      end
-    end
-    if left[list] > 0 then
-      left[list] = left[list] - 1
-      return redis.call("RPOP", list)
-    end
-    table.remove(lists, 1)
-  end
+local function add(kind, item)
+  local id = redis.pcall("XADD", OUTBOX, "*", kind, item)
+  local at = #taken
+  taken[at + 1], taken[at + 2], taken[at + 3] = id, kind, item
+  return id
 end
 
-redis.call("XLEN", KEYS[5]) -- fails if it is no stream, before anything is popped that could then go nowhere
-redis.call("SETRANGE", KEYS[6], 0, "") -- changes nothing; fails when memory is full, so that nothing is taken
-
-while sources[1] and #taken < count_max * 3 + 1 and bytes < bytes_max do
-  local source = table.remove(sources, 1)
-  local item, list = pop(source[2])
-  if item then
-    local kind = list and string.upper(source[1]) or source[1]
-    local id = redis.call("XADD", KEYS[5], "*", kind, item)
-    if list then
+while source and #taken < count_max * 3 + 2 and bytes < bytes_max do
+  local size
+  while source.left == 0 and source.at < source.last and unseen > 0 do
+    source.at = source.at + 1
+    source.left = redis.call("LLEN", KEYS[source.at])
+    if source.left > 0 then unseen = unseen - 1 end
+    size = source.left == 1 and redis.pcall("MEMORY", "USAGE", KEYS[source.at])
+  end
+  local list = KEYS[source.at]
+  if source.left == 0 then
+    source, other = other, nil
+  else
+    if type(size) == "number" and size >= large_bytes then
+      local id = add(string.upper(source.kind), tostring(size))
+      if type(id) == "table" then return id end
       redis.call("RENAME", list, prefix .. id)
       redis.call("PERSIST", prefix .. id) -- whatever the list had
-      bytes, item = bytes + item, tostring(item)
     else
-      bytes = bytes + #item
+      local item = redis.call("RPOP", list)
+      local id = add(source.kind, item)
+      if type(id) == "table" then -- the outbox is no stream
+        redis.call("RPUSH", list, item)
+        return id
+      end
+      size = #item
     end
-    taken[#taken + 1] = id
-    taken[#taken + 1] = kind
-    taken[#taken + 1] = item
-    sources[#sources + 1] = source
+    bytes, source.left = bytes + size, source.left - 1
+    if other then source, other = other, source end
   end
 end
--- A damaged number costs a look into the outbox, and no item.
-taken[1] = tonumber(redis.pcall(taken[2] and "INCR" or "GET", KEYS[7])) or 0
+if source then taken[2] = 1 end
 return taken

@@ -6,12 +6,15 @@
 
 1. While both input lists are empty, a blocking move waits at each, on a connection of its own.
 2. When one of them has fetched an item, `take.lua` moves all items of these four lists into the outbox, and returns
-   them. The next take begins after the answer, so items come in the order of the outbox.
+   them. It was sent behind the move, so this costs no further round trip.
 3. At every instant an item is in exactly one of these places. After a crash the next run finds it there.
 
 The answer to a take can get lost with its connection, and the store may run a take after its connection was given up.
 Then the outbox holds items that were not returned. Therefore each take that moves something gets the next number
 (`rmb:outbox:takes`). If a number is not the expected one, everything behind the last entry is read from the outbox.
+
+A take behind a move does nothing if another take has come first since it was sent; an ordinary one follows then. So at
+most one of them takes, and it comes before an ordinary one that is under way: items come in the order of the outbox.
 """
 
 import asyncio
@@ -24,9 +27,10 @@ from rmb_peer.queues.base import DeadLetter, MessageKind, TakenItem
 from rmb_peer.queues.large_values import LARGE_BYTES, LargeValues
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.connection import pack
+from rmb_peer.store.connection import Packed, pack
 from rmb_peer.store.script import Script
 
 TAKE_BYTES_MAX = 8 * 1024 * 1024
@@ -41,7 +45,6 @@ _KEYS = [
     keys.TAKING_REPLIES,
     keys.LOCAL_REPLIES,
     keys.OUTBOX,
-    keys.PROBE,
     keys.TAKES,
 ]
 _KINDS: dict[bytes, MessageKind] = {b"q": "request", b"r": "response"}
@@ -53,24 +56,17 @@ _LOG = get_logger("queues")
 class _ListWatch:
     """Waits for an item of one input list, and moves it to a list that the next take empties first."""
 
-    def __init__(self, address: StoreAddress, source: str, target: str, answer_s_max: float) -> None:
+    def __init__(self, address: StoreAddress, source: str, target: str, kind: bytes, answer_s_max: float) -> None:
         self._client = StoreClient(address, answer_s_max=WAIT_S + answer_s_max)
         self._move = pack(("BLMOVE", source, target, "RIGHT", "LEFT", WAIT_S))
+        self.kind = kind
+        self.counts = False  # whether the answer of its take can hold anything that was not found otherwise
         self.moving: asyncio.Future[list[Any]] | None = None
 
-    def begin(self) -> asyncio.Future[list[Any]]:
-        """The move that is under way; a new one if there is none."""
-        if self.moving is None:
-            self.moving = self._client.begin([self._move])
-        return self.moving
-
-    def collect(self) -> Exception | None:
-        """Forget a move that is done; what went wrong with it, if something did."""
-        if self.moving is None or not self.moving.done():
-            return None
-        moving, self.moving = self.moving, None
-        answer = moving.exception() or moving.result()[0]
-        return answer if isinstance(answer, Exception) else None
+    def begin(self, take: Packed, done: SingleWaiterEvent) -> None:
+        """Send a move, and a take behind it."""
+        self.moving, self.counts = self._client.begin([self._move, take]), True
+        self.moving.add_done_callback(lambda _: done.set())
 
     async def close(self) -> None:
         """Release the connection."""
@@ -108,8 +104,8 @@ class Taker:
         self._large_values = large_values
         self._bury = bury
         self._watches = (
-            _ListWatch(address, keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS, answer_s_max),
-            _ListWatch(address, keys.LOCAL_REPLIES, keys.TAKING_REPLIES, answer_s_max),
+            _ListWatch(address, keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS, b"q", answer_s_max),
+            _ListWatch(address, keys.LOCAL_REPLIES, keys.TAKING_REPLIES, b"r", answer_s_max),
         )
         self._script = Script(script_source("take.lua"), _KEYS, (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX))
         self.large: set[str] = set()
@@ -117,7 +113,8 @@ class Taker:
         self._last_entry = b"0-0"  # of the outbox, up to which all were found
         self._takes = 0  # number of the last take whose items were found
         self._outbox_is_read = False  # whether no entry is behind `_last_entry`
-        self._is_quiet = False  # whether to wait before the next take
+        self._is_quiet = False  # whether every item that is left will end a move
+        self._moved = SingleWaiterEvent()
 
     async def take(self, count_max: int) -> list[TakenItem]:
         """The next items, at least one. One attempt: a later one returns what this one could not.
@@ -132,8 +129,7 @@ class Taker:
             elif not self._outbox_is_read:
                 await self._read_outbox(count_max)
             elif self._is_quiet:
-                self._is_quiet = False
-                await self._wait()
+                await self._wait(count_max)
             else:
                 await self._take(count_max)
 
@@ -142,29 +138,54 @@ class Taker:
         for watch in self._watches:
             await watch.close()
 
-    async def _wait(self) -> None:
+    async def _wait(self, count_max: int) -> None:
         """Wait until a move has fetched an item, or `WAIT_S` are over."""
-        await asyncio.wait([watch.begin() for watch in self._watches], return_when=asyncio.FIRST_COMPLETED)
-        for failure in [watch.collect() for watch in self._watches]:
-            if failure is not None:
-                raise failure
+        for watch in self._watches:
+            if watch.moving is None:
+                watch.begin(self._script.packed((count_max, TAKE_BYTES_MAX, self._takes + 1, watch.kind)), self._moved)
+        await self._moved.wait()
+        self._moved.clear()
+        self._collect_moves()
+
+    def _collect_moves(self) -> None:
+        """Accept what was taken behind moves that have ended. Where that is nothing, an ordinary take has to follow."""
+        for watch in self._watches:
+            moving = watch.moving
+            if moving is None or not moving.done():
+                continue
+            watch.moving = None
+            was_quiet, self._is_quiet = self._is_quiet, False
+            moved, taken = moving.result()
+            if isinstance(moved, Exception):
+                raise moved
+            if isinstance(taken, list) and watch.counts and self._is_next(taken):
+                self._is_quiet = self._accept(taken) and was_quiet
 
     async def _take(self, count_max: int) -> None:
         self._outbox_is_read = False  # if the answer gets lost, the items are there
-        number, *answer = await self._store.run(self._script, (count_max, TAKE_BYTES_MAX))
-        rows = list(zip(answer[::3], answer[1::3], answer[2::3], strict=True))
-        size_bytes = sum(int(raw) if kind in _LARGE_KINDS else len(raw) for _, kind, raw in rows)
-        is_cut_off = len(rows) >= count_max or size_bytes >= TAKE_BYTES_MAX  # it left items that wake no move
-        self._is_quiet = len(rows) <= 1 and not is_cut_off  # behind several items, more have often come meanwhile
-        if number != self._takes + bool(rows):
-            return  # the answer to an earlier take is missing: its items are in the outbox, in front of these
-        self._takes, self._outbox_is_read = number, True
-        if rows:
-            self._last_entry = rows[-1][0]
-            self._found = [self._item(entry, kind, raw) for entry, kind, raw in rows]
+        taken = await self._store.run(self._script, (count_max, TAKE_BYTES_MAX))
+        self._is_quiet = True
+        self._collect_moves()
+        # If it is not the next one, an earlier answer is missing: its items are in the outbox, in front of these.
+        self._outbox_is_read = self._is_next(taken)
+        self._is_quiet = self._outbox_is_read and self._accept(taken) and self._is_quiet
+
+    def _is_next(self, taken: list[Any]) -> bool:
+        """Whether this answer follows the last one without a gap."""
+        return bool(taken[0] == self._takes + (len(taken) > 2))
+
+    def _accept(self, taken: list[Any]) -> bool:
+        """Keep the items of the next answer; whether it has emptied the lists."""
+        self._takes = taken[0]
+        for at in range(2, len(taken), 3):
+            self._last_entry = taken[at]
+            self._found.append(self._item(taken[at], taken[at + 1], taken[at + 2]))
+        return not taken[1]
 
     async def _read_outbox(self, count_max: int) -> None:
         """Find entries behind the last one: those of an earlier run, and those of a take without an answer."""
+        for watch in self._watches:
+            watch.counts = False
         # The number is read first, so the entries of all takes up to it are among those that are read.
         (takes, remembered), rows = await self._store.call_many(
             [
@@ -174,7 +195,7 @@ class Taker:
         )
         if not rows:
             self._takes = int(takes) if takes is not None and takes.isdigit() else 0
-            self._outbox_is_read = True
+            self._outbox_is_read, self._is_quiet = True, False
             return
         last_remembered = entry_order(remembered or b"")
         found = []

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -49,6 +50,34 @@ async def test_a_lone_item_costs_one_take(tmp_path: Path) -> None:
             calls = await program.info("commandstats")
             assert calls["cmdstat_evalsha"]["calls"] == 1  # what waits again asks only to be woken
         waiting.cancel()
+
+
+async def test_a_gateway_that_takes_no_more_leaves_the_lists_alone(tmp_path: Path) -> None:
+    """The take behind a move that has waited since before another take does nothing."""
+    async with setup(tmp_path) as (queues, program):
+        waiting = await armed(queues, program)
+        await program.lpush(keys.LOCAL_REQUESTS, "0")
+        await waiting
+        await program.lpush(keys.LOCAL_REPLIES, "1", "2")
+        await queues._taker._watches[1].moving
+        assert (await program.xlen(keys.OUTBOX), await program.llen(keys.LOCAL_REPLIES)) == (1, 1)
+        assert [(item.raw, item.found_since_s) for item in await queues.take(100)] == [(b"1", None), (b"2", None)]
+
+
+async def test_both_lists_at_once_never_wait_for_a_move_to_give_up(tmp_path: Path, monkeypatch) -> None:
+    """However takes of three connections meet, each item comes at once, once, and in the order of the outbox."""
+    monkeypatch.setattr(taking, "WAIT_S", 3600.0)
+    chance = random.Random(1)
+    async with setup(tmp_path) as (queues, program):
+        items = []
+        for _ in range(300):
+            lists = chance.choices([keys.LOCAL_REQUESTS, keys.LOCAL_REPLIES], k=chance.randint(1, 5))
+            pushing = asyncio.gather(*(program.lpush(name, "x") for name in lists))
+            expected = len(items) + len(lists)
+            while len(items) < expected:
+                items += await queues.take(chance.choice([1, 2, 100]))
+            await pushing
+        assert [item.entry for item in items] == [entry.decode() for entry, _ in await program.xrange(keys.OUTBOX)]
 
 
 async def push_and_lose_the_answer(queues: RedisQueues, program: Any, item: str) -> None:
@@ -157,7 +186,7 @@ async def test_a_take_that_is_given_up_loses_nothing(tmp_path: Path) -> None:
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
         await program.lpush(keys.LOCAL_REQUESTS, "1")
-        while not await program.llen(keys.TAKING_REQUESTS):
+        while not await program.xlen(keys.OUTBOX):
             await asyncio.sleep(0.002)  # polls what another process does
         assert [(item.raw, item.found_since_s) for item in await queues.take(100)] == [(b"1", None)]
 
