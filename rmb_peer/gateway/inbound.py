@@ -43,6 +43,7 @@ from rmb_peer.queues.keys import LIST_ENTRIES_MAX, command_list
 from rmb_peer.queues.large_json import encoded, with_dat
 from rmb_peer.queues.messages import incoming_request, incoming_response
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 _STALE_RECORD_CODES = (InvalidSignature.code, CannotDecrypt.code)
 _COPY_CODES = (MessageExpired.code, ServiceQueueFull.code)
@@ -90,7 +91,7 @@ class Inbound:
         self._known = known
         self._letters = letters or LetterRoom(DeadLetterLimits())
         self._ready: list[Arrival] = []
-        self._something_ready = asyncio.Event()
+        self._something_ready = SingleWaiterEvent()
         self._delivering = False
         self._batches = 0
         self._batch_ended = asyncio.Event()
@@ -119,7 +120,7 @@ class Inbound:
 
     async def _deliver(self, batch: Sequence[Arrival]) -> None:
         answers = [arrival.envelope.uid for arrival in batch if arrival.kind != "request"]
-        waiting = iter(await self._remembered.recall(answers))
+        waiting = iter(await self._remembered.recall(answers) if answers else ())
         await self._learn_commands(batch)
         deliveries: list[tuple[Arrival, Delivery]] = []
         for arrival in batch:
@@ -216,16 +217,25 @@ class Inbound:
         return Delivery(waiting.reply_to, value, arrival.marks, arrival.ttl_s, _ending(waiting, arrival))
 
     def _delivered(self, arrival: Arrival, delivery: Delivery, result: DeliveryResult) -> None:
+        if result is not DeliveryResult.DELIVERED:
+            self._not_delivered(arrival, delivery, result)
+            return
         envelope = arrival.envelope
+        source, list_name = str(arrival.source), delivery.list_name
+        self._endpoint.counts["delivered"] += 1
+        if _LOG.isEnabledFor(logging.DEBUG):
+            event(_LOG, logging.DEBUG, "delivered", uid=envelope.uid, list=list_name)
+        if arrival.kind == "error":
+            code, text = envelope.error.code, envelope.error.message
+            self._journal.note(envelope.uid, "answered-error", source=source, list=list_name, code=code, text=text)
+        else:
+            step = "queued" if arrival.kind == "request" else "answered"
+            self._journal.note(envelope.uid, step, source=source, list=list_name)
+
+    def _not_delivered(self, arrival: Arrival, delivery: Delivery, result: DeliveryResult) -> None:
+        envelope, source = arrival.envelope, str(arrival.source)
         self._endpoint.counts[result.value] += 1
-        source = str(arrival.source)
-        if result is DeliveryResult.DELIVERED:
-            if _LOG.isEnabledFor(logging.DEBUG):
-                event(_LOG, logging.DEBUG, "delivered", uid=envelope.uid, list=delivery.list_name)
-            code = {"request": "queued", "response": "answered"}.get(arrival.kind, "answered-error")
-            error = {"code": envelope.error.code, "text": envelope.error.message} if arrival.kind == "error" else {}
-            self._journal.note(envelope.uid, code, source=source, list=delivery.list_name, **error)
-        elif result is DeliveryResult.REPEATED:
+        if result is DeliveryResult.REPEATED:
             event(_LOG, logging.DEBUG, "repeat recognised", uid=envelope.uid, source=source)
             self._journal.note(envelope.uid, "repeated", source=source)
         elif result in (DeliveryResult.LATE, DeliveryResult.GONE):

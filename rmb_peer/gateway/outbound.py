@@ -51,6 +51,9 @@ YIELD_EVERY = 32
 """Messages after which other work gets its turn: signing this many takes one to two milliseconds. They leave in one
 frame; half as many would wake relay and receiver twice as often."""
 
+FIRST_FRAME = 8
+"""Messages of a small batch that leave ahead of the rest, so that relay and receiver work while we do."""
+
 _TURNS_UNTIL_WRITTEN = 2
 """Of the event loop, until a command to the store has left: its task begins, then the connection writes."""
 
@@ -161,7 +164,7 @@ class Outbound:
                     await self._room.wait()
                 self._send(plan, ticket, index, held)
                 count += 1
-                if count % YIELD_EVERY == 0:
+                if count % YIELD_EVERY == 0 or (count == FIRST_FRAME and count < len(outgoing) <= YIELD_EVERY):
                     await asyncio.sleep(0)
 
     async def _remember(self, requests: Sequence[PendingRequest], hold: SendBarrier) -> None:
@@ -294,7 +297,7 @@ class Outbound:
 
     def _arrived(self, plan: _Outgoing, ticket: Ticket, envelope: Envelope, reached: Reached) -> None:
         """It is known how far the message has come."""
-        self._journal.note(envelope.uid, reached.value, twin=envelope.destination.twin)
+        self._journal.note(envelope.uid, str(reached), twin=envelope.destination.twin)
         self._ended(plan, ticket)
 
     def _postponed(self, plan: _Outgoing, error: RmbError) -> None:

@@ -198,6 +198,8 @@ class RedisQueues(LocalQueues):
     async def deliver(self, deliveries: Sequence[Delivery]) -> list[DeliveryResult]:
         admitted = await self.service_lists.admit(deliveries, self._retrying)
         lives_s = [answer for answer in admitted if isinstance(answer, int)]
+        if len(lives_s) == len(deliveries):
+            return await self._write(deliveries, (), (), bury_failed=False, lives_s=lives_s)
         kept = [one for one, answer in zip(deliveries, admitted, strict=True) if isinstance(answer, int)]
         written = iter(await self._write(kept, (), (), bury_failed=False, lives_s=lives_s))
         return [next(written) if isinstance(answer, int) else answer for answer in admitted]
@@ -245,16 +247,15 @@ class RedisQueues(LocalQueues):
         self._taker.large.difference_update(large_entries)
         outcomes = []
         for delivery, answer in zip(deliveries, answers, strict=True):
-            if delivery.sender:
-                self.service_lists.pushed(delivery, -answer if isinstance(answer, int) and answer < 0 else 0)
-            outcome = (
-                _OUTCOMES.get(max(answer, 0), DeliveryResult.FAILED)
-                if isinstance(answer, int)
-                else DeliveryResult.FAILED
-            )
-            if outcome is DeliveryResult.FAILED:
+            if isinstance(answer, int):
+                length = -answer if answer < 0 else 0
+                outcomes.append(_OUTCOMES[0 if length else answer])
+            else:
+                length = 0
+                outcomes.append(DeliveryResult.FAILED)
                 event(_LOG, logging.ERROR, "the store refused a push", list=delivery.list_name, reason=str(answer))
-            outcomes.append(outcome)
+            if delivery.sender:
+                self.service_lists.pushed(delivery, length)
         return outcomes
 
     async def _write_parcels(self, arguments: Sequence[bytes | str | int | float], parcels: Sequence[int]) -> Any:

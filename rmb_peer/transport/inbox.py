@@ -45,12 +45,18 @@ class Inbox:
 
     async def put(self, frame: Received) -> None:
         """Add a frame, after waiting for room."""
-        while not self.has_room():
+        while not self.offer(frame):
             self._room.clear()
             await self._room.wait()
+
+    def offer(self, frame: Received) -> bool:
+        """Add a frame if there is room; whether there was."""
+        if not self.has_room():
+            return False
         self._frames.append(frame)
         self._bytes += len(frame.data)
         self._filled.set()
+        return True
 
     async def wait_filled(self) -> None:
         """Return when there is at least one frame."""
@@ -58,10 +64,12 @@ class Inbox:
 
     def take(self, count_max: int) -> list[Received]:
         """Up to `count_max` frames, oldest first; none when it is empty."""
-        count = min(count_max, len(self._frames))
-        frames = [self._frames.popleft() for _ in range(count)]
-        self._bytes -= sum(len(frame.data) for frame in frames)
-        if not self._frames:
+        if len(self._frames) <= count_max:
+            frames, self._bytes = list(self._frames), 0
+            self._frames.clear()
             self._filled.clear()
+        else:
+            frames = [self._frames.popleft() for _ in range(count_max)]
+            self._bytes -= sum(len(frame.data) for frame in frames)
         self._room.set()
         return frames

@@ -13,6 +13,7 @@ from websockets.exceptions import ConnectionClosed
 from rmb_peer.protocol.large_envelope import destination_twin
 from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX, FRAME_OVERHEAD_BYTES, Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode, Window
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.inbox import Received
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
@@ -29,6 +30,8 @@ well below the second in which another relay is to take over (`relay_pool`)."""
 
 LAST_WORDS_S_MAX = 0.5
 """How long a relay that takes nothing holds up our end, as for its Close."""
+
+_REACHED = {OutcomeCode.SAFE: Reached.STORED_AT_RELAY, OutcomeCode.AT_PEER: Reached.STORED_AT_PEER}
 
 _WRITTEN = None
 """What the pings need to know: that something was written."""
@@ -54,7 +57,7 @@ class Rmb2(Speaker):
             WINDOW, destination_twin, envelope_bytes_max=frame_bytes_max(around.message_bytes_max)
         )
         self.understood = False
-        self._soon = asyncio.Event()
+        self._soon = SingleWaiterEvent()
         self._timer: asyncio.TimerHandle | None = None
         socket.on_ping = lambda messages_before, payload: self.pulse.heard()
 
@@ -104,7 +107,9 @@ class Rmb2(Speaker):
                 self._end(parcel, outcome)
             self._soon.set()  # there may be room now
             for number, envelope in heard.envelopes:
-                await self._put_in_inbox(Received(envelope, partial(self._settle, number)))
+                frame = Received(envelope, partial(self._settle, number))
+                if not self._around.inbox.offer(frame):
+                    await self._put_in_inbox(frame)
 
     async def _write(self) -> None:
         while True:
@@ -157,10 +162,7 @@ class Rmb2(Speaker):
         self._soon.set()
 
     def _end(self, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:
-        match outcome.ending:
-            case OutcomeCode.SAFE:
-                self._around.arrived(parcel, Reached.STORED_AT_RELAY)
-            case OutcomeCode.AT_PEER:
-                self._around.arrived(parcel, Reached.STORED_AT_PEER)
-            case OutcomeCode.REFUSED:
-                self._around.refused(parcel, outcome)
+        if (reached := _REACHED.get(outcome.ending)) is not None:
+            self._around.arrived(parcel, reached)
+        else:
+            self._around.refused(parcel, outcome)

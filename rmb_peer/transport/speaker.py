@@ -42,15 +42,9 @@ class Surroundings:
 
     def log_sent(self, parcel: OutgoingEnvelope) -> None:
         """Write the log line of a parcel that goes out."""
-        event(
-            _LOG,
-            logging.DEBUG,
-            "sent",
-            uid=parcel.uid,
-            destination=parcel.destination,
-            relay=self.url,
-            bytes=len(parcel.data),
-        )
+        if _LOG.isEnabledFor(logging.DEBUG):
+            about = {"uid": parcel.uid, "destination": parcel.destination, "relay": self.url, "bytes": len(parcel.data)}
+            event(_LOG, logging.DEBUG, "sent", **about)
 
 
 class Speaker(Protocol):
