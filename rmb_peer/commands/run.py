@@ -155,6 +155,18 @@ def build_parser() -> argparse.ArgumentParser:
         help="twins that take part in topics, such as 7,8: whom to ask when a program names none",
     )
     parser.add_argument(
+        "--topic-members", action="append", metavar="TOPIC=TWINS", help="only these take part, such as news=7,8; repeat"
+    )
+    parser.add_argument(
+        "--topic-ticket-file", type=path_type, metavar="FILE", help="tickets of closed topics: `rmb-peer topic ticket`"
+    )
+    parser.add_argument(
+        "--direct-listen",
+        metavar="[IP]:PORT",
+        help="UDP port on which topics go past the relays; your router is asked to forward it (default: none)",
+    )
+    parser.add_argument("--iroh-relay", action="append", metavar="URL", help="for direct links between two behind NAT")
+    parser.add_argument(
         "--journal-bytes", type=int, metavar="N", help="journal for `rmb-peer where` (default 32 MiB; 0: none)"
     )
     parser.add_argument("--journal-age", type=int, metavar="SECONDS", help="how long it is kept (default a day)")
@@ -219,7 +231,7 @@ def main(argv: list[str]) -> int:
         gateway.reloads.reload(lambda: config_of(layers_of(flags)))
 
     try:
-        run_until_signalled(make, "gateway", reload if flags.get("config") else None)
+        run_until_signalled(make, "gateway", reload if flags.get("config") or config.topic_ticket_file else None)
     except BadRequest as error:
         return _fail(str(error), 2)
     except LocalError as error:

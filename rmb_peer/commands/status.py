@@ -132,7 +132,10 @@ def _topics(topics: Any, counts: Any) -> dict[str, str]:
         return {}
     alone = sum(not topic.get("neighbors") for topic in topics)
     shown = ", ".join(f"{number} {name}" for name, number in counts.items() if number) or "nothing said yet"
-    return {"topics": f"{len(topics)}{f', {alone} of them without others' if alone else ''}; {shown}"}
+    neighbors, direct = ({peer for topic in topics for peer in topic.get(name, ())} for name in ("neighbors", "direct"))
+    per_s = sum(topic.get("per_s", 0) for topic in topics)
+    now = f"{len(neighbors)} neighbors ({len(direct)} direct), {per_s:.1f} messages a second"
+    return {"topics": f"{len(topics)}{f', {alone} of them without others' if alone else ''}; {now}; {shown}"}
 
 
 def _refused(refused: Any) -> dict[str, str]:

@@ -2,10 +2,11 @@
 
 import argparse
 import asyncio
+import os
 import sys
 from collections.abc import AsyncIterator, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
@@ -20,15 +21,19 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import add_store_flags, print_json, with_store
-from rmb_peer.commands.topic_join import add_join, join
+from rmb_peer.commands.topic_join import PROG, add_join, join
+from rmb_peer.runtime.settings import path_type
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
     from rmb_peer.sdk.topics import TopicMessage
 
-PROG = "rmb-peer topic"
-
 EXIT_NO_GATEWAY = 3
+
+READ_BYTES = 64 * 1024
+
+LINE_BYTES_MAX = 2 * 1024 * 1024
+"""A line is not read further: the gateway refuses it anyway."""
 
 _EPILOG = f"""\
 examples:
@@ -39,6 +44,8 @@ examples:
   rmb-peer topic listen builds --count 1 --raw > latest.json
   rmb-peer topic peers
   rmb-peer topic join news --iroh 5ab0…  --peer ae58…@192.0.2.7:4711
+  rmb-peer topic join news --ticket lkyf…
+  rmb-peer topic ticket payroll --peer 7 --out topic-tickets
 
 Gateways find each other through the registry that their relay hosts. In large networks, and on tfchain, name one twin
 that takes part with --peer.
@@ -54,7 +61,7 @@ exit codes:
 def build_parser() -> argparse.ArgumentParser:
     """The flags of this command."""
     parser = make_parser(PROG, "One message to everybody who listens.", _EPILOG)
-    actions = parser.add_subparsers(dest="action", required=True, metavar="listen|say|join|peers")
+    actions = parser.add_subparsers(dest="action", required=True, metavar="listen|say|join|ticket|peers")
     listen = add_action(actions, "listen", "print what is said", _EPILOG)
     listen.add_argument("topic", metavar="TOPIC")
     listen.add_argument("--last", type=int, default=0, metavar="N", help="so many earlier messages first, up to 256")
@@ -71,6 +78,10 @@ def build_parser() -> argparse.ArgumentParser:
         add_redis_flag(action)
     joining = add_action(actions, "join", "carry a topic of iroh-gossip to gateways and back", _EPILOG)
     add_join(joining)
+    ticket = add_action(actions, "ticket", "make a ticket that closes a topic, for --topic-ticket-file", _EPILOG)
+    ticket.add_argument("topic", metavar="TOPIC")
+    ticket.add_argument("--peer", type=_twins, default=(), metavar="TWINS", help="twins that its holders ask first")
+    ticket.add_argument("--out", type=path_type, metavar="FILE", help="add it to this file instead of printing it")
     peers = add_action(actions, "peers", "show topics of this gateway, and its neighbors there", _EPILOG)
     peers.add_argument("topic", metavar="TOPIC", nargs="?", help="only this one")
     add_store_flags(peers)
@@ -82,6 +93,8 @@ def main(argv: list[str]) -> int:
     arguments = build_parser().parse_args(argv)
     if arguments.action == "peers":
         return with_store(PROG, arguments.redis, lambda store: _peers(store, arguments))
+    if arguments.action == "ticket":
+        return _ticket(arguments)
     from rmb_peer.direct.errors import CannotListen
     from rmb_peer.sdk.errors import CallError, NotTaken, StoreUnavailable
 
@@ -107,7 +120,9 @@ async def _listen(arguments: argparse.Namespace) -> int:
     from rmb_peer.sdk.client import Client
 
     client = Client(arguments.redis)
-    wanted = client.topic(arguments.topic, last=arguments.last, authors=arguments.authors, via=arguments.peer)
+    wanted = client.topic(
+        arguments.topic, last=arguments.last, authors=arguments.authors, via=arguments.peer, durable=True
+    )
     async with wanted as topic:
         count = 0
         async for message in topic:
@@ -139,19 +154,61 @@ async def _say(arguments: argparse.Namespace) -> int:
     client = Client(arguments.redis)
     topic = client.topic(arguments.topic, via=arguments.peer)
     try:
-        async for line in _lines(arguments.text):
-            await topic.say(line)
+        async for lines in _lines(arguments.text):
+            await topic.say_all(lines)
     finally:
         await topic.close()
     return EXIT_OK
 
 
-async def _lines(text: str) -> AsyncIterator[bytes]:
+async def _lines(text: str) -> AsyncIterator[list[bytes]]:
+    """As many lines as are there at a time."""
     if text != "-":
-        yield text.encode()
+        yield [os.fsencode(text)]
         return
-    while line := await asyncio.to_thread(sys.stdin.buffer.readline):
-        yield line.rstrip(b"\r\n")
+    begun = b""
+    while more := await _read(sys.stdin.fileno()):
+        *lines, begun = (begun + more).split(b"\n")
+        yield [line.rstrip(b"\r") for line in lines]
+        if len(begun) > LINE_BYTES_MAX:
+            break
+    if begun:
+        yield [begun]
+
+
+async def _read(descriptor: int) -> bytes:
+    """Without a thread where that is possible: Ctrl-C would wait for it."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    try:
+        loop.add_reader(descriptor, readable.set)
+    except (PermissionError, NotImplementedError):  # a file; Windows
+        return await asyncio.to_thread(os.read, descriptor, READ_BYTES)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(descriptor)
+    return os.read(descriptor, READ_BYTES)
+
+
+def _ticket(arguments: argparse.Namespace) -> int:
+    from rmb_peer.gossip.core.tickets import SECRET_BYTES, Ticket
+    from rmb_peer.protocol.errors import BadRequest
+
+    try:
+        text = Ticket(arguments.topic, os.urandom(SECRET_BYTES), arguments.peer).to_text()
+        if arguments.out is None:
+            print(text)
+            return EXIT_OK
+        with os.fdopen(os.open(arguments.out, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as file:
+            file.write(f"\n# {arguments.topic!r}\n{text}\n".encode())
+    except BadRequest as error:
+        complain(PROG, str(error))
+        return EXIT_USAGE
+    except OSError as error:
+        complain(PROG, f"cannot write {arguments.out or 'the ticket'}: {error.strerror}")
+        return EXIT_FAILED
+    print(f"copy {arguments.out} to each member, and name it to the gateway with --topic-ticket-file", file=sys.stderr)
+    return EXIT_OK
 
 
 def _peers(store: "StoreReader", arguments: argparse.Namespace) -> int:
@@ -162,23 +219,37 @@ def _peers(store: "StoreReader", arguments: argparse.Namespace) -> int:
             print_json(topic)
     else:
         rows = [_row(topic) for topic in topics]
-        heads = ("topic", "neighbors", "lists", "published", "received", "missed")
-        print_table(heads, rows, numbers={2, 3, 4, 5})
+        heads = (
+            "topic",
+            "neighbors",
+            "lists",
+            "published",
+            "received",
+            "missed",
+            "duplicates",
+            "per s",
+            "direct",
+            "closed by",
+        )
+        print_table(heads, rows, numbers={2, 3, 4, 5, 6, 7})
     if not status["running"]:
         complain(PROG, "the gateway does not run")
         return EXIT_NO_GATEWAY
     return EXIT_OK if any(topic["neighbors"] for topic in topics) else EXIT_FAILED
 
 
-def _row(topic: dict[str, object]) -> Sequence[str]:
-    neighbors = topic["neighbors"]
-    shown = " ".join(map(str, neighbors)) if isinstance(neighbors, list) and neighbors else "none"
-    numbers = (str(topic[name]) for name in ("subscribers", "published", "received", "missed"))
-    return (printable(str(topic["name"])), shown, *numbers)
+def _row(topic: dict[str, Any]) -> Sequence[str]:
+    neighbors, direct, closed_by = (
+        " ".join(map(str, topic.get(name, ()))) for name in ("neighbors", "direct", "closed_by")
+    )
+    numbers = (
+        str(topic.get(name, 0)) for name in ("subscribers", "published", "received", "missed", "duplicates", "per_s")
+    )
+    return (printable(str(topic["name"])), neighbors or "none", *numbers, direct or "-", closed_by or "-")
 
 
 def _twins(text: str) -> tuple[int, ...]:
-    twins = text.split(",")
-    if not all(twin.isascii() and twin.isdigit() and 1 <= int(twin[:11]) < 2**32 for twin in twins):
+    twins = text.replace(",", " ").split()
+    if not twins or not all(twin.isascii() and twin.isdigit() and 1 <= int(twin[:11]) < 2**32 for twin in twins):
         raise argparse.ArgumentTypeError(f"{text[:40]!r}: expected twin ids such as 7,8")
     return tuple(map(int, twins))

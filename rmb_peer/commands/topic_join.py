@@ -3,52 +3,59 @@
 import argparse
 import asyncio
 import os
+import signal
 import sys
-from collections import Counter
-from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any, Protocol
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_OK, add_redis_flag, complain
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.address import address_text, parse_address
+from rmb_peer.runtime.setting_values import plain
+from rmb_peer.runtime.settings import path_type
 
 if TYPE_CHECKING:
+    from rmb_peer.direct.core.addresses import Address
     from rmb_peer.gossip.iroh_topic import IrohTopic
+    from rmb_peer.sdk.topics import Topic
+
+PROG = "rmb-peer topic"
 
 KEY_BYTES = 32
+
+FROM_IROH = "application/octet-stream; from=iroh-gossip"
+"""The content type of what nodes say. We hear it again among gateways, and do not carry it back."""
 
 RETRY_S = 1.0
 """Pause before the gateway is given a message again."""
 
 
-class GatewayTopic(Protocol):
-    """The part of `rmb_peer.sdk.Topic` that is used here."""
-
-    twin: int
-
-    async def say(self, value: object) -> int:
-        """Say something."""
-        ...
-
-    def __aiter__(self) -> AsyncIterator[Any]:
-        """What is said; each is a `TopicMessage`."""
-        ...
-
-
 def add_join(parser: argparse.ArgumentParser) -> None:
     """The flags of this action."""
-    parser.add_argument("topic", metavar="TOPIC", nargs="?", help="its name among gateways (default: that of --iroh)")
-    parser.add_argument("--iroh", type=key, required=True, metavar="ID", help="the topic: 64 hexadecimal digits")
+    parser.add_argument("topic", metavar="TOPIC", nargs="?", help="its name among gateways (default: its 64 digits)")
+    which = parser.add_mutually_exclusive_group(required=True)
+    which.add_argument("--iroh", type=key, metavar="ID", help="the topic: 64 hexadecimal digits")
+    which.add_argument(
+        "--ticket", help="topic and nodes in one word, as a node prints it; - reads it from standard input"
+    )
     parser.add_argument(
         "--peer",
         type=node,
         action="append",
         default=[],
-        metavar="ID[@IP:PORT]",
+        metavar="ID[@HOST:PORT]",
         help="a node that takes part; repeat. Without any, others have to join you",
     )
     parser.add_argument("--direct-listen", default=":0", metavar="[IP]:PORT", help="UDP port (default: any)")
     parser.add_argument(
         "--iroh-relay", action="append", default=[], metavar="URL", help="relay of the iroh project that you host"
+    )
+    parser.add_argument(
+        "--key-file", type=path_type, metavar="FILE", help="keeps this node's id over restarts; made if it is not there"
+    )
+    parser.add_argument(
+        "--alpn", type=alpn, default="/iroh-gossip/1", help="if the swarm has a protocol name of its own"
     )
     add_redis_flag(parser)
 
@@ -56,7 +63,7 @@ def add_join(parser: argparse.ArgumentParser) -> None:
 def key(text: str) -> bytes:
     """A key or topic in hexadecimal digits."""
     try:
-        value = bytes.fromhex(text)
+        value = bytes.fromhex(plain(text))
     except ValueError:
         value = b""
     if len(value) != KEY_BYTES:
@@ -67,7 +74,17 @@ def key(text: str) -> bytes:
 def node(text: str) -> tuple[bytes, tuple[str, ...]]:
     """A node: its id, and perhaps where it is."""
     identity, _, address = text.partition("@")
-    return key(identity), (address,) if address else ()
+    try:
+        return key(identity), (address_text(*parse_address(address)),) if address else ()
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"{address[:80]!r}: expected HOST:PORT behind the @") from None
+
+
+def alpn(text: str) -> bytes:
+    """The name of a protocol in a TLS handshake."""
+    if not 1 <= len(name := os.fsencode(text)) <= 255:
+        raise argparse.ArgumentTypeError("expected 1 to 255 bytes")
+    return name
 
 
 async def join(arguments: argparse.Namespace) -> int:
@@ -76,59 +93,105 @@ async def join(arguments: argparse.Namespace) -> int:
     Raises:
         CallError, StoreUnavailable: as `Topic`.
         CannotListen: the package `iroh` is missing, or its socket cannot be had.
+        ValueError: the ticket, a peer or the key file cannot be used.
     """
     from rmb_peer.gossip.iroh_topic import open_iroh_topic
     from rmb_peer.sdk.client import Client
 
-    name = arguments.topic or arguments.iroh.hex()
+    identity, peers = await _swarm(arguments)
+    name, seed = arguments.topic or identity.hex(), _seed(arguments.key_file)
+    options = {"listen": arguments.direct_listen, "relays": arguments.iroh_relay, "alpn": arguments.alpn}
     async with (
-        Client(arguments.redis).topic(name) as topic,
-        open_iroh_topic(
-            arguments.iroh,
-            dict(arguments.peer),
-            seed=os.urandom(KEY_BYTES),
-            listen=arguments.direct_listen,
-            relays=arguments.iroh_relay,
-        ) as iroh,
+        Client(arguments.redis).topic(name, durable=True) as topic,
+        open_iroh_topic(identity, peers, seed=seed, **options) as iroh,
+        asyncio.TaskGroup() as tasks,
     ):
+        carrying = tasks.create_task(carry(topic, iroh))
+        with suppress(NotImplementedError):  # Windows
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, carrying.cancel)
+        iroh.changed = lambda peer: _tell(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
         at = " ".join(f"{iroh.address.key.hex()}@{address}" for address in iroh.address.addresses)
-        print(f"topic {name!r} joins {arguments.iroh.hex()}; others can join {at}", file=sys.stderr, flush=True)
-        await carry(topic, iroh)
+        _tell(f"topic {name!r} joins {identity.hex()}; others can join {at}, or by this ticket:")
+        print(iroh.ticket, flush=True)
     return EXIT_OK
 
 
-async def carry(topic: GatewayTopic, iroh: "IrohTopic") -> None:
+def _tell(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
+
+
+async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]:
+    """The topic, and the nodes that are dialled."""
+    from rmb_peer.direct.core.addresses import Address
+    from rmb_peer.direct.nodes import look_up
+    from rmb_peer.gossip.core.tickets import PREFIX
+    from rmb_peer.gossip.iroh_topic import read_ticket
+
+    identity, peers = arguments.iroh, list[Address]()
+    if arguments.ticket is not None:
+        text = "".join(plain(sys.stdin.readline() if arguments.ticket == "-" else arguments.ticket).split())
+        if text.lower().startswith(PREFIX):
+            raise ValueError("this ticket is for a topic of gateways: give it to the gateway with --topic-ticket-file")
+        identity, peers = read_ticket(text)
+    named: dict[bytes, list[str]] = {}
+    for node_key, addresses in arguments.peer:
+        named.setdefault(node_key, []).extend([found for address in addresses for found in await look_up(address)])
+    peers += [Address(node_key, tuple(addresses)) for node_key, addresses in named.items()]
+    if peers and not arguments.iroh_relay and not any(peer.addresses for peer in peers):
+        relay = next((peer.relay[:200] for peer in peers if peer.relay), "URL")
+        raise ValueError(f"no address of a node is known: add --peer ID@HOST:PORT, or --iroh-relay {relay}")
+    return identity, peers
+
+
+def _seed(file: Path | None) -> bytes:
+    """The secret key of our node."""
+    from rmb_peer.commands.shared.secret import SECRET_BYTES_MAX, write_secret
+    from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+
+    if file is None:
+        return os.urandom(KEY_BYTES)
+    try:
+        with suppress(FileExistsError):
+            write_secret(file, os.urandom(KEY_BYTES).hex())
+        return key(read_text_file(file, SECRET_BYTES_MAX))
+    except OSError as error:
+        raise ValueError(f"cannot use the key file {file}: {error.strerror}") from None
+    except (NotText, TooLarge, argparse.ArgumentTypeError):
+        raise ValueError(f"{file} holds no key of {2 * KEY_BYTES} hexadecimal digits: name a new file") from None
+
+
+async def carry(topic: "Topic", iroh: "IrohTopic") -> None:
     """Carry messages between the two until cancelled."""
     from rmb_peer.protocol.errors import MessageTooLarge
-    from rmb_peer.sdk.errors import RmbSdkError
-
-    ours: Counter[bytes] = Counter()
-    """What we said among gateways: it comes back, and is known to the nodes of iroh."""
+    from rmb_peer.sdk.errors import NotTaken, RmbSdkError
+    from rmb_peer.sdk.payloads import Payload
 
     async def inwards() -> None:
-        async for data in iroh:
-            ours[data] += 1
-            while True:
+        while True:
+            said = [Payload(data, FROM_IROH) for data in await iroh.take()]
+            if iroh.missed:
+                complain(PROG, f"{iroh.missed} messages of iroh-gossip are lost: the gateway did not keep up")
+                iroh.missed = 0
+            while said:
                 try:
-                    await topic.say(data)
-                    break
-                except RmbSdkError as error:  # the gateway or its store is away
-                    complain("rmb-peer topic", f"trying again: {printable(str(error))}")
+                    await topic.say_all(said)
+                except NotTaken:
+                    complain(PROG, "the gateway does not run; messages wait for it in its Redis")
+                except RmbSdkError as error:
+                    complain(PROG, f"trying again: {printable(str(error))}")
                     await asyncio.sleep(RETRY_S)
+                    continue
+                said = []
 
     async def outwards() -> None:
         async for message in topic:
-            if message.twin == topic.twin and ours[message.payload]:
-                ours[message.payload] -= 1
-                if not ours[message.payload]:
-                    del ours[message.payload]
-                continue
+            if message.missed:
+                complain(PROG, f"{len(message.missed)} messages of twin {message.twin} are missing here")
             try:
-                iroh.say(message.payload)
+                if message.schema != FROM_IROH:
+                    await iroh.say(message.payload)
             except MessageTooLarge:
-                complain(
-                    "rmb-peer topic", f"message {message.number} of twin {message.twin} is too large for iroh-gossip"
-                )
+                complain(PROG, f"message {message.number} of twin {message.twin} is too large for iroh-gossip")
 
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(inwards())

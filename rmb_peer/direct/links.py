@@ -138,6 +138,17 @@ class Links:
         async for incoming in self._socket.incoming():
             self._tasks.create_task(self._welcome(incoming))
 
+    def is_open(self, peer: int) -> bool:
+        """Whether there is a link to a peer."""
+        return peer in self._current
+
+    def close(self, peer: int) -> None:
+        """End all links to a peer."""
+        self._current.pop(peer, None)
+        for link in self._all:
+            if link.of.peer == peer:
+                link.of.connection.close()
+
     def state(self, peer: int) -> LinkState:
         """How a peer is reached now."""
         link = self._current.get(peer)

@@ -34,7 +34,7 @@ class Nodes:
         named = self._nodes.get(key or b"", ())
         if key is None or not (named or self._relay):
             raise NoDirectLink(f"nobody says where {peer_name(peer)} can be dialled: add it to `nodes`")
-        found = await asyncio.gather(*(_look_up(one) for one in named))
+        found = await asyncio.gather(*(look_up(one) for one in named))
         addresses = tuple(dict.fromkeys(address for several in found for address in several))
         if not (addresses or self._relay):
             raise NoDirectLink(f"no address is known for {' '.join(named)}")
@@ -53,10 +53,11 @@ class Nodes:
         return peer_of_key(key)
 
 
-async def _look_up(address: str) -> list[str]:
+async def look_up(address: str) -> list[str]:
+    """Each `IP:PORT` that a `HOST:PORT` stands for."""
     host, port = parse_address(address)
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-    except OSError:
+    except (OSError, UnicodeError):
         return []
     return [address_text(str(where[0]), port) for *_, where in found]

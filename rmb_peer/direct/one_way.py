@@ -1,6 +1,6 @@
 """Connections with one-way streams, as nodes of iroh-gossip use them. A frame is a length and a body."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -12,6 +12,9 @@ LENGTH_BYTES = 4
 STREAMS_MAX = 256
 """Streams that one peer may have open."""
 
+READ_BYTES = 32 * 1024
+"""Read at a time: a call into the package costs more than many frames."""
+
 
 class Outgoing:
     """A stream to a peer."""
@@ -19,14 +22,14 @@ class Outgoing:
     def __init__(self, stream: Any) -> None:
         self._stream = stream
 
-    async def write(self, body: bytes) -> None:
-        """Write a frame.
+    async def write(self, bodies: Iterable[bytes]) -> None:
+        """Write frames.
 
         Raises:
             NoDirectLink: the connection is gone.
         """
         with told():
-            await self._stream.write_all(len(body).to_bytes(LENGTH_BYTES) + body)
+            await self._stream.write_all(b"".join(len(body).to_bytes(LENGTH_BYTES) + body for body in bodies))
 
     async def finish(self) -> None:
         """Write no more, and wait until the peer has everything.
@@ -47,14 +50,18 @@ class Incoming:
 
     async def frames(self, bytes_max: int) -> AsyncIterator[bytes]:
         """Bodies until the stream ends, or a frame is too large."""
-        with suppress(NoDirectLink):
-            while True:
-                with told():
-                    size = int.from_bytes(await self._stream.read_exact(LENGTH_BYTES))
-                    if size > bytes_max:
+        unread = bytearray()
+        with suppress(NoDirectLink), told():
+            while more := await self._stream.read(READ_BYTES):
+                unread += more
+                while len(unread) >= LENGTH_BYTES:
+                    end = LENGTH_BYTES + int.from_bytes(unread[:LENGTH_BYTES])
+                    if end > LENGTH_BYTES + bytes_max:
                         return
-                    body = bytes(await self._stream.read_exact(size)) if size else b""
-                yield body
+                    if end > len(unread):
+                        break
+                    yield bytes(unread[LENGTH_BYTES:end])
+                    del unread[:end]
 
 
 class Connection:
@@ -107,15 +114,22 @@ class Knock:
         with told():
             return Connection(await (await self._incoming.accept()).connect())
 
+    async def refuse(self) -> None:
+        """Send it away."""
+        with suppress(NoDirectLink), told():
+            await self._incoming.refuse()
+
 
 class Socket:
     """A UDP port that dials and is dialled.
 
     Attributes:
         key: our public key.
+        relays: the iroh relays of the operator, as the package writes them.
     """
 
-    def __init__(self, endpoint: Any, alpn: bytes) -> None:
+    def __init__(self, endpoint: Any, alpn: bytes, relays: tuple[str, ...]) -> None:
+        self.relays = relays
         self._endpoint, self._alpn = endpoint, alpn
         self.key = bytes(endpoint.id().to_bytes())
 
@@ -152,5 +166,5 @@ class Socket:
 @asynccontextmanager
 async def open_one_way(seed: bytes, listen: str, relays: Sequence[str], alpn: bytes) -> AsyncIterator[Socket]:
     """Open a socket for a protocol with one-way streams; see `open_endpoint`."""
-    async with open_endpoint(seed, listen, relays, alpn) as (endpoint, _):
-        yield Socket(endpoint, alpn)
+    async with open_endpoint(seed, listen, relays, alpn) as (endpoint, known):
+        yield Socket(endpoint, alpn, known)

@@ -88,6 +88,14 @@ class Twins:
             self._keys.popitem(last=False)
         return address.dialled_from(own.addresses, self._relays)
 
+    def key_of(self, twin: int) -> bytes | None:
+        """The key that a twin has last called its own."""
+        return self._keys.get(twin)
+
+    def forget(self, twin: int) -> None:
+        """Let nobody in as this twin until it names a key again."""
+        self._keys.pop(twin, None)
+
     def knows(self, key: bytes) -> bool:
         """See `greeting.Peers`."""
         return key in self._keys.values()

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
-from rmb_peer.protocol.names import check_command
+from rmb_peer.protocol.names import check_command, check_topic
 
 EVERYBODY = EVERYTHING = "*"
 
@@ -81,6 +81,25 @@ class Access:
     def names(self, command: str) -> bool:
         """Whether a rule in `allow` is about this command, and not about all."""
         return any(rule.commands is not None and rule.covers_command(command) for rule in self._allow)
+
+
+def topic_members(lists: Iterable[str], groups: Iterable[str]) -> dict[str, frozenset[int]]:
+    """By topic, out of texts such as `news=7,8,friends`. Several lists of one topic add up.
+
+    Raises:
+        BadRequest: one cannot be read; the text shows it and how it should be.
+    """
+    known, found = dict(map(_group, groups)), dict[str, frozenset[int]]()
+    for text in lists:
+        topic, _, who = (part.strip() for part in text.rpartition("="))
+        names = who.replace(",", " ").split()
+        try:
+            check_topic(topic)
+            found[topic] = found.get(topic, frozenset()).union(*(_twins(name, text, known) for name in names or [""]))
+        except BadRequest:
+            form = "expected TOPIC=TWINS with ids or known groups, such as news=7,8"
+            raise BadRequest(f"topic-members {text[:80]!r}: {form}") from None
+    return found
 
 
 def _group(text: str) -> tuple[str, frozenset[int]]:

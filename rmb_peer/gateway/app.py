@@ -31,8 +31,9 @@ from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.registration import Wish
 from rmb_peer.gateway.relay_comparison import compare_relays
 from rmb_peer.gateway.status import Observation, Parts
+from rmb_peer.gossip.closed import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
-from rmb_peer.gossip.topics import Topics
+from rmb_peer.gossip.topics import Topics, direct_socket
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
@@ -98,6 +99,11 @@ class Gateway:
         self._check_access: Callable[[Arrival], None] | None = None
         """Raises for what the operator's rules forbid; `None` without rules."""
         self.reloads.on_changes(("allow", "deny", "group"), self._decide_access)
+        self._closed_topics = ClosedTopics()
+        self._topics: Topics | None = None
+        self.reloads.on_changes(("topic_members", "topic_ticket_file"), self._close_topics)
+        if config.topic_members or config.topic_ticket_file:
+            self._close_topics(config)
         self._offers = offers
         self._identity = identity
         self._stop = asyncio.Event()
@@ -193,7 +199,7 @@ class Gateway:
         relays = Relays(self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max)
         writer, remembered = OutboxWriter(queues), Remembered(queues)
         uid_key = await self._unless_stopped(queues.uid_key())
-        async with until_stopped() as tasks:
+        async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
             endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal)
             self._decide_access(config)
             endpoint.admit_by(self._admit)
@@ -203,7 +209,17 @@ class Gateway:
                 endpoint, queues, remembered, writer, tasks, journal, known, LetterRoom(config.dead_letters)
             )
             topic_store = TopicStore(StoreAddress.of(open_redis(self.redis_url)))
-            topics = Topics(endpoint, cache, queues, topic_store, tasks, peers=config.topic_peers)
+            self._topics = topics = Topics(
+                endpoint,
+                cache,
+                queues,
+                topic_store,
+                tasks,
+                peers=config.topic_peers,
+                closed=self._closed_topics,
+                socket=socket,
+                permits=lambda twin, command: self._access.permits(twin, command),
+            )
             observation.parts = Parts(endpoint, outbound, Prober(endpoint, time.monotonic, os.urandom), workers, topics)
             observation.state = "running"
             if workers is not None:
@@ -238,6 +254,8 @@ class Gateway:
             observation.state = "stopping"
             # The order of stopping: take nothing new; let what is under way arrive; write how it ended; cut the links.
             taking.cancel()
+            self._topics = None
+            topics.say_goodbye()
             talking.cancel()
             try:
                 async with asyncio.timeout(DRAIN_S_MAX):
@@ -256,6 +274,12 @@ class Gateway:
         self._access = config.access
         rules = config.allow or config.deny
         self._check_access = self._access.check_for(self.twin.id) if rules and self.twin is not None else None
+
+    def _close_topics(self, config: GatewayConfig) -> None:
+        self._closed_topics = config.closed_topics()
+        if self._topics is not None:
+            self._topics.close_by(self._closed_topics)
+        self.reloads.on_reload("closed topics", lambda: self._close_topics(self._config))  # the file, and groups
 
     def _admit(self, request: Arrival) -> None:
         if self._check_access is not None:

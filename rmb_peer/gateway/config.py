@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, get_args, get_type_hints
+from typing import TYPE_CHECKING, Any, get_args, get_type_hints
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
-from rmb_peer.gateway.access import Access
+from rmb_peer.gateway.access import Access, topic_members
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.errors import BadRequest
@@ -20,12 +20,16 @@ from rmb_peer.queues.dead_letters import DeadLetterLimits
 from rmb_peer.queues.journal import AGE_S_DEFAULT, BYTES_DEFAULT
 from rmb_peer.queues.shares import WaitingLimits
 from rmb_peer.registry.tfchain.urls import check_node_urls
+from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import LogFormat
 from rmb_peer.runtime.memory import memory_bytes
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, plain, several, switch, whole_number
 from rmb_peer.runtime.settings import merge_layers, read_toml
 from rmb_peer.store.url import FORMS, PORT_MAX, normal_url
+
+if TYPE_CHECKING:
+    from rmb_peer.gossip.closed import ClosedTopics
 
 EMBEDDED_PORT = 6379
 """Of the store that is started here, where programs look for Redis by themselves."""
@@ -80,6 +84,9 @@ class GatewayConfig:
         sealed_only: send and take no payload in clear.
         any_schema: take requests whose content type is none.
         topic_peers: twins that are asked for topics, when a program names none.
+        topic_members, topic_ticket_file: close topics, see `gossip.closed`.
+        direct_listen: UDP address for direct links of topics; without it and `iroh_relay` there are none.
+        iroh_relay: URLs of iroh relays, which lead to those who cannot be dialled.
         http: `HOST:PORT` for metrics and health; `None` offers none.
         status_token_file: file with what opens the status page from other machines.
         journal_bytes: how much of the journal is kept; 0 keeps none.
@@ -112,6 +119,10 @@ class GatewayConfig:
     sealed_only: bool = False
     any_schema: bool = False
     topic_peers: tuple[int, ...] = ()
+    topic_members: tuple[str, ...] = ()
+    topic_ticket_file: Path | None = None
+    direct_listen: str | None = None
+    iroh_relay: tuple[str, ...] = ()
     http: str | None = None
     status_token_file: Path | None = None
     journal_bytes: int = BYTES_DEFAULT
@@ -148,6 +159,16 @@ class GatewayConfig:
         """Who may ask what."""
         return Access.read(self.allow, self.deny, self.group)
 
+    def closed_topics(self) -> "ClosedTopics":
+        """Who may take part in which topic; reads the file with tickets.
+
+        Raises:
+            BadRequest: that file cannot be used.
+        """
+        from rmb_peer.gossip.closed import ClosedTopics, read_tickets
+
+        return ClosedTopics(read_tickets(self.topic_ticket_file), topic_members(self.topic_members, self.group))
+
     def check(self) -> "GatewayConfig":
         """Return this value if it makes sense.
 
@@ -177,6 +198,8 @@ class GatewayConfig:
             Access.read(self.allow, (), self.group)
         with _naming("deny"):
             Access.read((), self.deny, self.group)
+        with _naming("topic_members"):
+            topic_members(self.topic_members, self.group)
         if not 1 <= self.sender_share <= 100:
             raise WrongSetting(
                 "sender_share", f"sender-share must be a percentage from 1 to 100, not {self.sender_share}"
@@ -297,6 +320,15 @@ def _groups(value: Any) -> tuple[str, ...]:
     return tuple(f"{name}={','.join(map(str, ids if isinstance(ids, list) else [ids]))}" for name, ids in value.items())
 
 
+def _member_lists(value: Any) -> tuple[str, ...]:
+    """As groups are given; in a list or table the name of a topic may have blanks."""
+    return tuple(map(_text, value)) if isinstance(value, (list, tuple)) else _groups(value)
+
+
+def _udp_address(value: Any) -> str:
+    return address_text(*listen_address(_address(value)))
+
+
 def _twins(value: Any) -> tuple[int, ...]:
     texts = value.replace(",", " ").split() if isinstance(value, str) else map(str, value)
     twins = tuple(map(whole_number, (part for text in texts for part in text.replace(",", " ").split())))
@@ -334,6 +366,8 @@ _KIND_OF_TYPE: Mapping[Any, _Kind] = {
 _KINDS = {name: _KIND_OF_TYPE[hint] for name, hint in get_type_hints(GatewayConfig).items()} | {
     "relay": ("a URL or a list of URLs", _relays),
     "http": ("HOST:PORT or PORT", _address),
+    "direct_listen": ("IP:PORT, :PORT or PORT", _udp_address),
+    "topic_members": ("a table of topics, such as news = [7, 8]", _member_lists),
     "allow": ("a list of rules, such as 7:vm.*", _rules),
     "deny": ("a list of rules, such as 7:vm.*", _rules),
     "group": ("a table of groups, such as friends = [7, 8]", _groups),

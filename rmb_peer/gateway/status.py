@@ -252,11 +252,13 @@ def _of_topics(topics: list[dict[str, Any]], counts: dict[str, int]) -> list[str
         return []
     family = prometheus.family
     neighbors = sum(len(topic["neighbors"]) for topic in topics)
+    direct = sum(len(topic["direct"]) for topic in topics)
     alone = sum(not topic["neighbors"] for topic in topics)
     numbers: list[prometheus.Sample] = [({"what": "all"}, len(topics)), ({"what": "without neighbors"}, alone)]
     return [
         *family("rmb_gateway_topics", "gauge", "Topics that this gateway takes part in.", numbers),
         *family("rmb_gateway_topic_neighbors", "gauge", "Neighbors in all topics.", [({}, neighbors)]),
+        *family("rmb_gateway_topic_direct_neighbors", "gauge", "Of these, those with a direct link.", [({}, direct)]),
         *family(
             "rmb_gateway_topic_messages_total",
             "counter",

@@ -5,24 +5,27 @@ being fetched from others.
 """
 
 import asyncio
+import heapq
+from itertools import count
 from typing import NamedTuple, Protocol
 
+from rmb_peer.endpoint.allowance import Allowance
 from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import Topic
-from rmb_peer.runtime.lru import Lru
+from rmb_peer.gossip.store import Position
 
-GAP_S = 5.0
-"""How long the first message after a restart waits for those before it. Neighbors find them within a second or two."""
+GAP_S = 20.0
+"""How long the first message after a restart waits for the next of those before it: as long as the core looks."""
 
-WAITING_MAX = 10_000
-"""Publications of one author that wait. More are missed."""
+WAITING_MAX, WAITING_BYTES_MAX = 100_000, 64 * 1024 * 1024
+"""Publications that wait, and their data. More are missed."""
 
-AUTHORS_MAX = 65_536
-"""Authors in topics of whom the last number is remembered."""
+AUTHORS_MAX = 16_384
+"""Authors in a topic of whom the last number is remembered: as many as the core remembers."""
 
-Lane = tuple[str, PeerId]
+Lane = tuple[Topic, PeerId]
 """A topic and an author."""
 
 
@@ -34,12 +37,14 @@ class Arrival(NamedTuple):
         life: incarnation of its author.
         via: who sent it.
         replayed: see `Delivered`.
+        batch: see `Position`.
     """
 
     publication: Publication
     life: int
     via: PeerId
     replayed: bool
+    batch: int = 0
 
 
 class Give(Protocol):
@@ -56,50 +61,53 @@ class Arrivals:
     def __init__(self, large: LargeData, give: Give, tasks: asyncio.TaskGroup) -> None:
         """`tasks` owns what waits."""
         self._large, self._give, self._tasks = large, give, tasks
-        self._last: Lru[Lane, tuple[int, int, int]] = Lru(AUTHORS_MAX)
-        self._waiting: dict[Lane, list[Arrival]] = {}
+        self._waiting: dict[Lane, list[tuple[int, int, int, Arrival]]] = {}
+        """Heaps, by epoch, number and order of arrival."""
+        self._order = count()
+        self._room = Allowance(WAITING_MAX, WAITING_BYTES_MAX)
 
     def came(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
         """Give it to subscribers, now or in its turn."""
-        lane = (topic.name, author)
-        waiting = self._waiting.get(lane)
-        if waiting is not None:
-            if len(waiting) < WAITING_MAX:
-                waiting.append(arrival)
-            return
-        if arrival.publication.reference is None and not self._is_early(lane, arrival):
-            self._hand_over(topic, author, arrival, arrival.publication)
-            return
-        self._waiting[lane] = [arrival]
-        self._tasks.create_task(self._in_turn(topic, author, lane))
+        lane, publication = (topic, author), arrival.publication
+        if lane not in self._waiting:
+            if publication.reference is None and not _is_early(topic.positions.get(author), arrival):
+                self._hand_over(topic, author, arrival, publication)
+                return
+            self._waiting[lane] = []
+            self._tasks.create_task(self._in_turn(topic, author))
+        if self._room.enter(len(publication.data)):
+            heapq.heappush(self._waiting[lane], (publication.epoch, publication.number, next(self._order), arrival))
 
-    def _is_early(self, lane: Lane, arrival: Arrival) -> bool:
-        """Whether its author has another life by now, and something between the two has not come."""
-        last = self._last.get(lane)
-        if last is None:
-            return False
-        epoch, number, life = last
-        publication = arrival.publication
-        return life != arrival.life and publication.epoch == epoch and publication.number > number + 1
-
-    async def _in_turn(self, topic: Topic, author: PeerId, lane: Lane) -> None:
-        waiting = self._waiting[lane]
+    async def _in_turn(self, topic: Topic, author: PeerId) -> None:
+        waiting = self._waiting[topic, author]
         clock = asyncio.get_running_loop().time
         until_s = clock() + GAP_S
         while waiting:
-            first = min(waiting, key=lambda arrival: arrival.publication[:2])
-            if self._is_early(lane, first) and clock() < until_s:
+            first = waiting[0][-1]
+            if _is_early(topic.positions.get(author), first) and clock() < until_s:
                 await asyncio.sleep(0.05)
                 continue
-            waiting.remove(first)
-            publication = await self._large.fill(first.publication, (first.via, author, *topic.neighbors))
-            if publication is None:
-                topic.counts["missed"] += 1
-            else:
+            heapq.heappop(waiting)
+            self._room.leave(len(first.publication.data))
+            publication = await self._large.fill(topic, first.publication, (first.via, author))
+            if publication is not None:
                 self._hand_over(topic, author, first, publication)
-        del self._waiting[lane]
+                until_s = clock() + GAP_S
+        del self._waiting[topic, author]
 
     def _hand_over(self, topic: Topic, author: PeerId, arrival: Arrival, publication: Publication) -> None:
-        last = (publication.epoch, publication.number, arrival.life)
-        self._last.put((topic.name, author), max(last, self._last.get((topic.name, author)) or last))
+        now = Position(publication.epoch, publication.number, arrival.life, arrival.batch)
+        last = topic.positions.pop(author, now)
+        topic.positions[author] = max(last, now)
+        if len(topic.positions) > AUTHORS_MAX:
+            del topic.positions[next(iter(topic.positions))]
+        if now.epoch == last.epoch and now.number > last.number + 1:
+            topic.counts["missed"] += now.number - last.number - 1
         self._give(topic, author, publication, replayed=arrival.replayed)
+
+
+def _is_early(last: Position | None, arrival: Arrival) -> bool:
+    """Whether its author has another life by now, and something between the two has not come."""
+    if last is None or last.life == arrival.life:
+        return False
+    return arrival.publication.epoch == last.epoch and arrival.publication.number > last.number + 1

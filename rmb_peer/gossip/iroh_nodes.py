@@ -6,14 +6,17 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import groupby
 
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.peers import KEY_BYTES, peer_of_key
 from rmb_peer.direct.errors import NoDirectLink
+from rmb_peer.direct.greeting import DIAL_S
 from rmb_peer.direct.one_way import Connection, Incoming, Knock, Outgoing, Socket
 from rmb_peer.gossip.core import postcard
 from rmb_peer.gossip.core.messages import TOPIC_BYTES, Message, PeerId, TopicId
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.runtime.address import address_text, parse_address
 from rmb_peer.runtime.lru import Lru
 
 ALPN = b"/iroh-gossip/1"
@@ -21,11 +24,20 @@ ALPN = b"/iroh-gossip/1"
 MESSAGE_BYTES_MAX = 4096
 """As nodes of iroh-gossip have it by default (spec gossip 2.3)."""
 
-WAITING_MAX = 1024
+WAITING_MAX = 8192
 """Messages that wait for one peer. With more it counts as lost."""
 
 CLOSE_S = 5.0
 """Longest wait until a peer has what we said before we leave it."""
+
+AHEAD_MAX = 256
+"""With so many waiting for one peer, whoever speaks here should wait."""
+
+GUESTS_MAX = 256
+"""Connections that others have made. Further ones are sent away."""
+
+GUEST_S = 30.0
+"""A connection is closed when its peer is no neighbor after this time."""
 
 ADDRESSES_MAX = 1024
 
@@ -35,7 +47,17 @@ class _Link:
     """What goes to one peer. `None` in the queue: close it when all has left."""
 
     connection: Connection | None = None
+    older: Connection | None = None
     queue: asyncio.Queue[Message | None] = field(default_factory=lambda: asyncio.Queue(WAITING_MAX))
+
+    def use(self, connection: Connection) -> None:
+        """Speak on the newest connection: the older one may be of a program that was killed.
+
+        That one stays open, because two that have dialled each other may each speak on another one.
+        """
+        if self.older is not None:
+            self.older.close()
+        self.older, self.connection = self.connection, connection
 
 
 class IrohNodes:
@@ -44,6 +66,7 @@ class IrohNodes:
     Attributes:
         counts: what was dropped, and why.
         received, lost: set them before `run`: a message came; a peer cannot be reached.
+        is_neighbor: likewise.
     """
 
     def __init__(self, socket: Socket, tasks: asyncio.TaskGroup) -> None:
@@ -51,6 +74,8 @@ class IrohNodes:
         self.counts: Counter[str] = Counter()
         self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
         self.lost: Callable[[PeerId], None] = lambda peer: None
+        self.is_neighbor: Callable[[PeerId], bool] = lambda peer: True
+        self._guests = 0
         self._socket, self._tasks = socket, tasks
         self._links: dict[PeerId, _Link] = {}
         self._addresses: Lru[PeerId, Address] = Lru(ADDRESSES_MAX)
@@ -58,21 +83,27 @@ class IrohNodes:
     @property
     def own_data(self) -> bytes:
         """How others reach us, as peer data."""
-        address = self._socket.address()
-        sockets = []
-        for text in address.addresses:
-            host, _, port = text.rpartition(":")
-            sockets.append((ipaddress.ip_address(host.strip("[]")).packed, int(port)))
-        return postcard.encode_address(postcard.Address(address.relay or None, tuple(sockets)))
+        return postcard.encode_address(packed(self._socket.address()))
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether a peer takes less than it is sent."""
+        return any(link.queue.qsize() > AHEAD_MAX for link in self._links.values())
 
     async def run(self) -> None:
         """Let others in until cancelled."""
         async for knock in self._socket.knocks():
-            self._tasks.create_task(self._let_in(knock))
+            if self._guests < GUESTS_MAX:
+                self._guests += 1
+                self._tasks.create_task(self._let_in(knock))
+            else:
+                await knock.refuse()
 
-    def named(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        """The operator says where a peer is."""
-        self._addresses.put(peer, Address(peer.to_bytes(KEY_BYTES), addresses))
+    def named(self, peer: PeerId, addresses: tuple[str, ...], relay: str = "") -> None:
+        """The operator says where a peer is. Only the operator's own relays are used; by default the first."""
+        relays = self._socket.relays
+        relay = relay if relay in relays else next(iter(relays), "")
+        self._addresses.put(peer, Address(peer.to_bytes(KEY_BYTES), addresses, relay))
 
     def learn(self, peer: PeerId, data: bytes) -> None:
         """See `Carrier`. Others wrote it, so not every address is dialled (`Address.dialled_from`)."""
@@ -81,13 +112,9 @@ class IrohNodes:
         except InvalidPayloadData:
             self.counts["unreadable"] += 1
             return
-        texts = []
-        for packed, port in said.sockets:
-            ip = ipaddress.ip_address(packed)
-            texts.append(f"[{ip}]:{port}" if ip.version == 6 else f"{ip}:{port}")
-        own = self._socket.address()
-        found = Address(peer.to_bytes(KEY_BYTES), tuple(texts), said.relay or "")
-        found = found.dialled_from(own.addresses, (own.relay,) if own.relay else ())
+        found = unpacked(peer.to_bytes(KEY_BYTES), said).dialled_from(
+            self._socket.address().addresses, self._socket.relays
+        )
         if found.addresses or found.relay:
             self._addresses.put(peer, found)
 
@@ -95,7 +122,7 @@ class IrohNodes:
         """See `Carrier`."""
         link = self._links.get(peer)
         if link is None:
-            link = self._open(peer, None)
+            link = self._open(peer)
         try:
             link.queue.put_nowait(message)
         except asyncio.QueueFull:
@@ -106,20 +133,22 @@ class IrohNodes:
         """See `Carrier`."""
         link = self._links.pop(peer, None)
         if link is not None:
-            with suppress(asyncio.QueueFull):
+            try:
                 link.queue.put_nowait(None)
+            except asyncio.QueueFull:
+                self._drop(peer, link)
 
     # --- inside -------------------------------------------------------------------------------------------------------
 
-    def _open(self, peer: PeerId, connection: Connection | None) -> _Link:
-        link = self._links[peer] = _Link(connection)
+    def _open(self, peer: PeerId) -> _Link:
+        link = self._links[peer] = _Link()
         self._tasks.create_task(self._speak(peer, link))
         return link
 
     def _drop(self, peer: PeerId, link: _Link) -> None:
         """A peer is lost, unless there is another link to it by now."""
-        if link.connection is not None:
-            link.connection.close()
+        for connection in filter(None, (link.connection, link.older)):
+            connection.close()
         while not link.queue.empty():
             link.queue.get_nowait()
         link.queue.put_nowait(None)  # ends `_speak`
@@ -128,41 +157,60 @@ class IrohNodes:
             self.lost(peer)
 
     async def _let_in(self, knock: Knock) -> None:
-        with suppress(NoDirectLink):
-            connection = await knock.accept()
-            peer = peer_of_key(connection.key)
-            link = self._links.get(peer)
-            if link is None:
-                link = self._open(peer, connection)
-            await self._hear(peer, link, connection)
+        try:
+            with suppress(NoDirectLink):
+                connection = await knock.accept()
+                peer = peer_of_key(connection.key)
+                link = self._links.get(peer) or self._open(peer)
+                link.use(connection)
+                await self._hear(peer, link, connection)
+        finally:
+            self._guests -= 1
 
     async def _speak(self, peer: PeerId, link: _Link) -> None:
         """Send what is queued: a stream for each topic, which begins with the topic."""
-        streams: dict[TopicId, Outgoing] = {}
-        try:
-            if link.connection is None:
-                address = self._addresses.get(peer) or Address(peer.to_bytes(KEY_BYTES))
-                link.connection = await self._socket.dial(address)
-                self._tasks.create_task(self._hear(peer, link, link.connection))
-            while (message := await link.queue.get()) is not None:
-                stream = streams.get(message.topic)
-                if stream is None:
-                    stream = streams[message.topic] = await link.connection.open()
-                    await stream.write(message.topic)
-                await stream.write(postcard.encode(message.body))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CLOSE_S):
-                    for stream in streams.values():
-                        await stream.finish()
-            link.connection.close()
-        except NoDirectLink:
-            self._drop(peer, link)
+        streams: dict[tuple[Connection, TopicId], Outgoing] = {}
+        if link.connection is None:
+            await self._dial(peer, link)
+        ends = False
+        while not ends and link.connection is not None:
+            messages = [await link.queue.get(), *(link.queue.get_nowait() for _ in range(link.queue.qsize()))]
+            ends, connection = None in messages, link.connection
+            try:
+                for topic, some in groupby(filter(None, messages), lambda message: message.topic):
+                    frames = [postcard.encode(message.body) for message in some]
+                    if (connection, topic) not in streams:
+                        streams[connection, topic] = await connection.open()
+                        frames.insert(0, topic)
+                    await streams[connection, topic].write(frames)
+            except NoDirectLink:
+                ends = ends or connection is link.connection
+        with suppress(TimeoutError, NoDirectLink):
+            async with asyncio.timeout(CLOSE_S):
+                for stream in reversed(streams.values()):
+                    await stream.finish()
+        self._drop(peer, link)
+
+    async def _dial(self, peer: PeerId, link: _Link) -> None:
+        with suppress(NoDirectLink, TimeoutError):
+            async with asyncio.timeout(DIAL_S):
+                connection = await self._socket.dial(self._addresses.get(peer) or Address(peer.to_bytes(KEY_BYTES)))
+            link.use(connection)
+            self._tasks.create_task(self._hear(peer, link, connection))
 
     async def _hear(self, peer: PeerId, link: _Link, connection: Connection) -> None:
         """Read what a peer says until the connection ends."""
-        async for stream in connection.streams():
-            self._tasks.create_task(self._read(peer, stream))
+        looking = asyncio.get_running_loop().call_later(GUEST_S, self._drop_stranger, peer, link)
+        try:
+            async for stream in connection.streams():
+                self._tasks.create_task(self._read(peer, stream))
+        finally:
+            looking.cancel()
         if link.connection is connection:
+            self._drop(peer, link)
+
+    def _drop_stranger(self, peer: PeerId, link: _Link) -> None:
+        if not self.is_neighbor(peer):
             self._drop(peer, link)
 
     async def _read(self, peer: PeerId, stream: Incoming) -> None:
@@ -180,3 +228,15 @@ class IrohNodes:
                 self.counts["unreadable"] += 1
                 return
             self.received(peer, Message(topic, body))
+
+
+def packed(address: Address) -> postcard.Address:
+    """An address as peer data and tickets hold it."""
+    sockets = tuple((ipaddress.ip_address(host).packed, port) for host, port in map(parse_address, address.addresses))
+    return postcard.Address(address.relay or None, sockets)
+
+
+def unpacked(key: bytes, said: postcard.Address) -> Address:
+    """The inverse."""
+    texts = tuple(address_text(str(ipaddress.ip_address(ip)), port) for ip, port in said.sockets)
+    return Address(key, texts, said.relay or "")

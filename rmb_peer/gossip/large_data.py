@@ -14,9 +14,12 @@ import blake3
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.gossip.bundles import Route
 from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.core.publication import Publication, Reference
-from rmb_peer.protocol.errors import RmbError
+from rmb_peer.gossip.core.tickets import SEAL_BYTES
+from rmb_peer.gossip.membership import Topic
+from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 
 COMMAND = "rmb.topic.data"
 
@@ -42,10 +45,11 @@ class LargeData:
         counts: what happened.
     """
 
-    def __init__(self, endpoint: Endpoint) -> None:
+    def __init__(self, endpoint: Endpoint, route: Route) -> None:
         """Answer others from now on."""
         self.counts: Counter[str] = Counter()
-        self._endpoint = endpoint
+        self._route = route
+        self._served: set[bytes] = set()
         self._kept: dict[bytes, tuple[bytes, float]] = {}
         self._kept_bytes = 0
         self._fetching: dict[bytes, asyncio.Event] = {}
@@ -54,17 +58,21 @@ class LargeData:
     def keep(self, data: bytes) -> Reference:
         """Have it for others. Returns what a message says in its place."""
         key = blake3.blake3(data).digest()
-        self._forget(key)
+        if self._kept.pop(key, None) is None:
+            self._kept_bytes += len(data)
         self._kept[key] = data, time.monotonic() + KEPT_S
-        self._kept_bytes += len(data)
         while self._kept_bytes > KEPT_BYTES_MAX:
             self._forget(next(iter(self._kept)))
         return Reference(key, len(data))
 
+    def was_served(self, key: bytes) -> bool:
+        """Whether somebody has fetched this from us."""
+        return key in self._served
+
     async def get(self, reference: Reference, peers: Iterable[PeerId]) -> bytes | None:
         """The data, if one of these peers has it."""
         key, size_bytes = reference
-        if size_bytes > DATA_BYTES_MAX:
+        if size_bytes > DATA_BYTES_MAX + SEAL_BYTES:
             return None
         while key in self._fetching:
             await self._fetching[key].wait()
@@ -83,12 +91,15 @@ class LargeData:
             del self._fetching[key]
             done.set()
 
-    async def fill(self, publication: Publication, peers: Iterable[PeerId]) -> Publication | None:
+    async def fill(self, topic: Topic, publication: Publication, peers: Iterable[PeerId]) -> Publication | None:
         """A publication with its data in it; nothing if nobody has that."""
         if publication.reference is None:
             return publication
-        data = await self.get(publication.reference, peers)
-        return None if data is None else publication._replace(data=data, reference=None)
+        data = await self.get(publication.reference, (*peers, *topic.neighbors))
+        try:
+            return None if data is None else publication._replace(data=topic.open(data), reference=None)
+        except InvalidPayloadData:
+            return None
 
     def sweep(self) -> None:
         """Forget what is too old."""
@@ -98,19 +109,26 @@ class LargeData:
 
     async def _ask(self, peer: PeerId, reference: Reference) -> bytes | None:
         try:
-            answer = await self._endpoint.ask(peer, COMMAND, reference.blake3, timeout_s=ANSWER_S, tags="fail-fast")
+            data = await self._route.ask(peer, COMMAND, reference.blake3, ANSWER_S)
         except RmbError:
             await asyncio.sleep(0.1)
             return None
-        if len(answer.payload) == reference.size_bytes and blake3.blake3(answer.payload).digest() == reference.blake3:
+        if len(data) == reference.size_bytes and blake3.blake3(data).digest() == reference.blake3:
             self.counts["fetched"] += 1
-            return answer.payload
+            return data
         self.counts["wrong"] += 1
         return None
 
     async def _asked(self, request: Arrival) -> Answer:
         request.settle()  # it may take a while; whoever misses the answer asks again
-        key = request.payload
+        return Answer(await self.serve(request.payload))
+
+    async def serve(self, key: bytes) -> bytes:
+        """The data with this hash, for somebody who asks.
+
+        Raises:
+            ErrorAnswer: it is not here.
+        """
         if key in self._fetching:
             with suppress(TimeoutError):
                 async with asyncio.timeout(ANSWER_S / 2):
@@ -118,8 +136,9 @@ class LargeData:
         if key not in self._kept:
             raise ErrorAnswer(NOT_HERE, "this data is not here")
         self.counts["sent"] += 1
-        return Answer(self._kept[key][0])
+        self._served.add(key)
+        return self._kept[key][0]
 
     def _forget(self, key: bytes) -> None:
-        if key in self._kept:
-            self._kept_bytes -= len(self._kept.pop(key)[0])
+        self._served.discard(key)
+        self._kept_bytes -= len(self._kept.pop(key)[0])

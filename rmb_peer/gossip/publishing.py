@@ -5,20 +5,19 @@ from collections.abc import Callable, Sequence
 
 import orjson
 
-from rmb_peer.gossip.core.messages import PeerId, TopicId
-from rmb_peer.gossip.core.publication import Publication, decode, encode
+from rmb_peer.gossip.arrivals import Give
+from rmb_peer.gossip.core.messages import Digest, PeerId
+from rmb_peer.gossip.core.publication import SCHEMA_BYTES_MAX, Publication, decode, encode
 from rmb_peer.gossip.large_data import DATA_BYTES_MAX, LargeData
 from rmb_peer.gossip.membership import KEPT_S, TOO_MANY_TOPICS, Membership, Topic
+from rmb_peer.gossip.outbox import Outbox
 from rmb_peer.gossip.refusals import Refusals
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.swarm import Swarm
-from rmb_peer.protocol.errors import MessageTooLarge, RmbError
+from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
 from rmb_peer.queues.topic_messages import NewPublication, TooLarge, Wrong, complete, read_publication, topic_message
-
-INLINE_BYTES_MAX = 12 * 1024
-"""Largest data that travels within a message."""
 
 TELL_MARK_S = 3600
 """A program is told once how its publication ended, also after a crash."""
@@ -35,7 +34,7 @@ class Publisher:
         large: LargeData,
         queues: LocalQueues,
         store: TopicStore,
-        give: Callable[[Topic, PeerId, Publication], None],
+        give: Give,
         wall_clock: Callable[[], float],
     ) -> None:
         """`give` gives a publication to our own subscribers."""
@@ -44,20 +43,17 @@ class Publisher:
         self._queues, self._store, self._give, self._wall_clock = queues, store, give, wall_clock
         self._refusals = Refusals(queues, keys.PUBLICATIONS)
         self._numbers: dict[str, tuple[int, int]] = {}
-        self._kept: dict[str, float] = {}
-        """Entries of the outbox, and when each was published."""
-        self._done: set[str] = set()
+        self._outboxes: dict[Topic, Outbox] = {}
 
     async def recall(self) -> None:
         """Send again what nobody else had when an earlier run ended."""
         self._numbers = await self._store.numbers()
-        found = []
-        for entry, value in (await self._store.outbox()).items():
+        made = []
+        for value in (await self._store.outbox()).values():
             head, _, content = value.partition(b"\n")
-            found.append((decode(content), entry, orjson.loads(head)))
-        for publication, entry, (name, reply_to, reference, via) in sorted(found, key=lambda each: each[0][:2]):
-            self._kept[entry] = publication.sent_at_s
-            await self._spread([(NewPublication(reference, name, b"", None, reply_to, tuple(via)), publication)])
+            name, reply_to, reference, via = orjson.loads(head)
+            made.append((NewPublication(reference, name, b"", None, reply_to, tuple(via)), decode(content)))
+        await self._spread(sorted(made, key=lambda each: each[1][:2]), again=True)
 
     async def run(self) -> None:
         """Publish until cancelled."""
@@ -78,56 +74,57 @@ class Publisher:
                 numbers[new.topic] = epoch, number + 1
                 publication = Publication(epoch, number + 1, now_ms, new.schema, new.data)
                 head = orjson.dumps((new.topic, new.reply_to, new.reference, new.via))
-                entry = _entry(new.topic, publication)
-                entries[entry] = head + b"\n" + encode(publication)
-                self._kept[entry] = publication.sent_at_s
+                entries[_entry(new.topic, publication.number)] = head + b"\n" + encode(publication)
                 made.append((new, publication))
             await self._store.published(entries, numbers)
             self._numbers.update(numbers)
             await self._spread(made)
+            for name in numbers:
+                if outbox := self._outboxes.get(self._membership.join(name, ())):
+                    await outbox.room()
 
-    def left(self, topic: TopicId, content: bytes) -> None:
-        """Somebody else has one of our publications."""
-        found = self._membership.by_id(topic)
-        if found is not None:
-            self._done.add(_entry(found.name, decode(content)))
+    def confirm(self, topic: Topic, digest: Digest) -> None:
+        """A neighbor says what it has."""
+        if outbox := self._outboxes.get(topic):
+            for held in digest.entries:
+                if held.author == self._me:
+                    outbox.confirm(held)
 
-    async def forget(self) -> None:
-        """Take out of the store what others have, and what is too old."""
-        before_s = self._wall_clock() - KEPT_S
-        while self._kept and next(iter(self._kept.values())) < before_s:
-            entry = next(iter(self._kept))
-            self._done.add(entry)
-            del self._kept[entry]
-        if self._done:
-            done, self._done = self._done, set()
-            for entry in done:
-                self._kept.pop(entry, None)
-            await self._store.left(done)
+    def send_again(self, topic: Topic) -> None:
+        """We have entered a topic anew: send what nobody else has."""
+        if outbox := self._outboxes.get(topic):
+            outbox.send_again()
+
+    def flush(self) -> None:
+        """Send what waits for its batch."""
+        for outbox in self._outboxes.values():
+            outbox.flush()
+
+    def take_done(self) -> list[str]:
+        """The entries in the store that others have by now, or that are too old."""
+        done = [_entry(topic.name, number) for topic, outbox in self._outboxes.items() for number in outbox.take_done()]
+        self._outboxes = {topic: outbox for topic, outbox in self._outboxes.items() if not outbox.is_empty}
+        return done
 
     def _check(self, new: NewPublication) -> None:
         if len(new.data) > DATA_BYTES_MAX:
             text = f"`dat` has {len(new.data)} bytes: at most {DATA_BYTES_MAX}"
             raise TooLarge(text, new.topic, new.reply_to, new.reference)
+        if new.schema and len(new.schema.encode()) > SCHEMA_BYTES_MAX:
+            raise TooLarge(f"`shm` has at most {SCHEMA_BYTES_MAX} bytes", new.topic, new.reply_to, new.reference)
         if self._membership.is_full(new.topic):
             raise Wrong(TOO_MANY_TOPICS, new.topic, new.reply_to, new.reference)
 
-    async def _spread(self, made: Sequence[tuple[NewPublication, Publication]]) -> None:
+    async def _spread(self, made: Sequence[tuple[NewPublication, Publication]], *, again: bool = False) -> None:
         told = []
         for new, publication in made:
             topic = self._membership.join(new.topic, new.via)
-            topic.used_at_s = time.monotonic()
+            topic.stays_until_s = time.monotonic() + KEPT_S
             topic.counts["published"] += 1
-            light = publication
-            if len(publication.data) > INLINE_BYTES_MAX:
-                light = publication._replace(data=b"", reference=self._large.keep(publication.data))
-            try:
-                self._swarm.broadcast(topic.id, encode(light))
-            except MessageTooLarge as error:  # a content type of thousands of characters
-                await self._refusals.tell(new.reply_to, new.topic, new.reference, error)
-                self._done.add(_entry(new.topic, publication))
-                continue
-            self._give(topic, self._me, publication)
+            if topic not in self._outboxes:
+                self._outboxes[topic] = Outbox(topic, self._swarm, self._large)
+            self._outboxes[topic].add(publication)
+            self._give(topic, self._me, publication, replayed=again)
             if new.reply_to is not None:
                 told.append(self._told(new, publication))
         if told:
@@ -141,9 +138,9 @@ class Publisher:
             now_s=int(publication.sent_at_s),
             reference=new.reference,
         )
-        mark = f"topic:{publication.epoch}:{_entry(new.topic, publication)}"
+        mark = f"topic:{publication.epoch}:{_entry(new.topic, publication.number)}"
         return Delivery(new.reply_to or "", complete(value), (mark,), TELL_MARK_S)
 
 
-def _entry(topic: str, publication: Publication) -> str:
-    return f"{publication.number} {topic}"
+def _entry(topic: str, number: int) -> str:
+    return f"{number} {topic}"

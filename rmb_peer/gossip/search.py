@@ -36,10 +36,25 @@ class PeerSearch:
         is_looking: whether the first round is not over, and nobody is found.
     """
 
-    def __init__(self, registry: CachedRegistry, me: PeerId, ask: Callable[[tuple[PeerId, ...]], None]) -> None:
-        """`ask` asks twins for a link."""
+    def __init__(
+        self,
+        registry: CachedRegistry,
+        me: PeerId,
+        ask: Callable[[tuple[PeerId, ...]], None],
+        members: Callable[[], Collection[PeerId] | None] = lambda: None,
+        nobody: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Prepare.
+
+        Args:
+            registry: lists twins.
+            me: our own.
+            ask: asks twins for a link.
+            members: the topic's list, if it has one; it takes the place of the registry.
+            nobody: hears of each round that was in vain.
+        """
         self.is_looking = True
-        self._registry, self._me, self._ask = registry, me, ask
+        self._registry, self._me, self._ask, self._members, self._nobody = registry, me, ask, members, nobody
         self._highest = me
 
     async def run(self, neighbors: Collection[PeerId], *, asked: bool) -> None:
@@ -61,11 +76,15 @@ class PeerSearch:
                     self._ask(tuple(twins[:GROUP]))
                     del twins[:GROUP]
                     await _wait(neighbors, ANSWER_S)
+                if not neighbors:
+                    self._nobody()
             self.is_looking = False
             await asyncio.sleep(pauses.next_s())
 
     async def _some(self) -> list[PeerId]:
         """Twins in any order: all of a small registry, else a part around a random place."""
+        if (members := self._members()) is not None:
+            return random.sample(list(members), min(len(members), ROUND_MAX))
         try:
             twins = await self._registry.listed(0, ROUND_MAX)
             if len(twins) == ROUND_MAX:

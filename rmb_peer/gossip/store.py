@@ -7,6 +7,7 @@ found again.
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+import orjson
 from redis import exceptions
 
 from rmb_peer.queues import keys
@@ -17,8 +18,8 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.script import Script
 
-TAKE_COUNT = 64
-"""Items in one batch."""
+TAKE_COUNT, TAKE_BYTES = 256, 2 * 1024 * 1024
+"""A batch is closed at so many items, or bytes."""
 
 WAIT_S = 5.0
 """How long a blocking move waits before it is repeated."""
@@ -45,6 +46,20 @@ class Push(NamedTuple):
     value: bytes
 
 
+class Position(NamedTuple):
+    """How far subscribers are with an author.
+
+    Attributes:
+        epoch, number: of the last publication that they were given.
+        life, batch: incarnation and number of the last message of which they were given everything.
+    """
+
+    epoch: int
+    number: int
+    life: int
+    batch: int
+
+
 PUSHED, REPEATED, FULL, NO_LIST = range(4)
 """How a push ended."""
 
@@ -63,7 +78,7 @@ class InputList:
     async def take(self) -> list[bytes]:
         """Items in the order of their pushes, waiting for the first; they stay in the store until `done` is written."""
         while True:
-            batch: list[bytes] = await self._store.run(self._script, (TAKE_COUNT,))
+            batch: list[bytes] = await self._store.run(self._script, (TAKE_COUNT, TAKE_BYTES))
             if batch:
                 return batch[::-1]
             await self._store.call(self._move)
@@ -108,6 +123,19 @@ class TopicStore:
         texts = ((name, " ".join(map(str, peers))) for name, peers in neighbors.items())
         await self._store.call(("HSET", keys.TOPIC_NEIGHBORS, *(part for pair in texts for part in pair)))
 
+    async def positions(self) -> dict[str, dict[int, Position]]:
+        """By topic and author: how far an earlier run has come."""
+        found = await self._hash(keys.TOPIC_POSITIONS)
+        return {name: {author: Position(*at) for author, *at in orjson.loads(rows)} for name, rows in found.items()}
+
+    async def keep_positions(self, positions: Mapping[str, Mapping[int, Position] | None]) -> None:
+        """Remember them, for topics in which they have changed; `None` forgets a topic."""
+        rows = {
+            name: None if authors is None else orjson.dumps([(author, *at) for author, at in authors.items()])
+            for name, authors in positions.items()
+        }
+        await self._at_once(_changes(keys.TOPIC_POSITIONS, rows))
+
     async def subscribers(self) -> dict[str, bytes]:
         """Subscriptions of an earlier run."""
         return await self._hash(keys.TOPIC_SUBSCRIBERS)
@@ -123,11 +151,11 @@ class TopicStore:
 
     async def subscribed(self, changes: Mapping[str, bytes | None]) -> None:
         """Replace what was taken by what holds now; `None` for what has ended."""
-        await self._at_once([*_changes(changes), self.subscriptions.done])
+        await self._at_once([*_changes(keys.TOPIC_SUBSCRIBERS, changes), self.subscriptions.done])
 
     async def ended(self, fields: Iterable[str], lists: Iterable[str]) -> None:
         """Forget subscriptions, and what lists without another one were given."""
-        commands = _changes(dict.fromkeys(fields))
+        commands = _changes(keys.TOPIC_SUBSCRIBERS, dict.fromkeys(fields))
         for name in lists:
             commands += [("DEL", keys.TOPIC_READ_PREFIX + name), ("EXPIRE", name, keys.UNREAD_ERROR_S)]
         await self._at_once(commands)
@@ -166,8 +194,5 @@ class TopicStore:
         await self._store.until_done(once)
 
 
-def _changes(changes: Mapping[str, bytes | None]) -> list[Command]:
-    return [
-        ("HDEL", keys.TOPIC_SUBSCRIBERS, field) if value is None else ("HSET", keys.TOPIC_SUBSCRIBERS, field, value)
-        for field, value in changes.items()
-    ]
+def _changes(key: str, changes: Mapping[str, bytes | None]) -> list[Command]:
+    return [("HDEL", key, field) if value is None else ("HSET", key, field, value) for field, value in changes.items()]

@@ -31,7 +31,8 @@ class Subscriber:
         wants: what its program asked for.
         since_s: Unix time at which it began.
         ends_at_s: when it ends unless renewed.
-        filling: earlier messages are still to come; new ones wait behind them.
+        held: new messages with their authors, while they wait for earlier ones that are still to come.
+        held_bytes: their size.
         behind: authors of whom it has missed something, with the last publication that it missed.
         full_since_s: since when its list takes nothing (monotonic).
     """
@@ -39,7 +40,8 @@ class Subscriber:
     wants: Subscription
     since_s: float
     ends_at_s: float | None = None
-    filling: bool = False
+    held: list[tuple[PeerId, Publication]] | None = None
+    held_bytes: int = 0
     behind: dict[PeerId, tuple[int, int]] = field(default_factory=dict)
     full_since_s: float | None = None
 
@@ -70,6 +72,8 @@ class Subscribers:
         self._waiting: deque[_Waiting] = deque()
         self._waiting_bytes = 0
         self._something = asyncio.Event()
+        self._added = self._ended = 0
+        self._progress = asyncio.Event()
 
     async def run(self) -> None:
         """Push until cancelled."""
@@ -86,9 +90,25 @@ class Subscribers:
                 self._waiting_bytes -= size_bytes
                 for waiting, outcome in zip(batch, outcomes, strict=True):
                     self._pushed(waiting, outcome)
+                self._ended += len(batch)
+                self._progress.set()
+
+    async def written(self) -> None:
+        """Wait until the store has all that was given so far."""
+        added = self._added
+        while self._ended < added:
+            self._progress.clear()
+            await self._progress.wait()
 
     def give(
-        self, subscriber: Subscriber, author: PeerId, publication: Publication, value: bytes, *, old: bool = False
+        self,
+        subscriber: Subscriber,
+        author: PeerId,
+        publication: Publication,
+        value: bytes,
+        *,
+        old: bool = False,
+        earlier: bool = False,
     ) -> None:
         """Give a subscriber a publication.
 
@@ -98,13 +118,17 @@ class Subscribers:
             publication: what.
             value: its `message_of`.
             old: it was sent before the subscription began; so it counts only for those who know its author.
+            earlier: it is one of those that new messages wait for.
         """
         if subscriber.wants.authors and author not in subscriber.wants.authors:
             return
-        if self._waiting_bytes > WAITING_BYTES_MAX:
+        if self._waiting_bytes + subscriber.held_bytes > WAITING_BYTES_MAX:
             self._miss(subscriber, author, publication.epoch, publication.number)
-            return
-        self._add(subscriber, author, publication.epoch, publication.number, "o" if old else "m", value)
+        elif subscriber.held is None or earlier:
+            self._add(subscriber, author, publication.epoch, publication.number, "o" if old else "m", value)
+        elif not old:
+            subscriber.held.append((author, publication))
+            subscriber.held_bytes += len(value)
 
     def name_missed(self, subscriber: Subscriber) -> None:
         """Tell a subscriber that has not kept up what it lacks, as soon as its list has room."""
@@ -117,6 +141,7 @@ class Subscribers:
         name, topic = subscriber.key
         self._waiting.append(_Waiting(subscriber, author, Push(name, f"{author} {topic}", epoch, number, kind, value)))
         self._waiting_bytes += len(value)
+        self._added += 1
         self._something.set()
 
     def _pushed(self, waiting: _Waiting, outcome: int) -> None:

@@ -3,24 +3,25 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
+from itertools import islice
 from typing import Any
 
 import orjson
 
 from rmb_peer.gossip.core.messages import PeerId, Stamp
-from rmb_peer.gossip.core.publication import Publication, decode
+from rmb_peer.gossip.core.publication import Publication, decode_batch
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import TOO_MANY_TOPICS, Membership, Topic
 from rmb_peer.gossip.refusals import Refusals
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.gossip.swarm import Swarm
-from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
 from rmb_peer.queues.topic_messages import (
-    HISTORY_MAX,
     Subscription,
     Wrong,
     complete,
@@ -65,8 +66,7 @@ class Subscriptions:
         for value in (await self._store.subscribers()).values():
             fields = orjson.loads(value)
             wants = read_subscription(orjson.dumps(fields["wants"]))
-            subscriber = Subscriber(wants, fields["since_s"], fields["ends_at_s"])
-            self._begin(subscriber, HISTORY_MAX if wants.durable else 0)
+            self._begin(Subscriber(wants, fields["since_s"], fields["ends_at_s"]), 0)
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -81,9 +81,12 @@ class Subscriptions:
         """Give a publication to all subscribers of its topic."""
         value = message_of(topic.name, author, publication) if topic.subscribers else b""
         for subscriber in topic.subscribers.values():
-            if not subscriber.filling:  # else it gets this with the earlier ones
-                old = replayed and publication.sent_at_s < subscriber.since_s
-                self._lists.give(subscriber, author, publication, value, old=old)
+            old = replayed and publication.sent_at_s < subscriber.since_s
+            self._lists.give(subscriber, author, publication, value, old=old)
+
+    async def written(self) -> None:
+        """Wait until the store has all that was given so far."""
+        await self._lists.written()
 
     async def look_after(self) -> None:
         """End what has to end, tell who has missed something."""
@@ -93,7 +96,7 @@ class Subscriptions:
                 full_s = clock_s - (subscriber.full_since_s or clock_s)
                 if full_s > keys.UNREAD_ERROR_S or (subscriber.ends_at_s or now_s) < now_s:
                     self._end(subscriber)
-                elif subscriber.behind:
+                elif subscriber.behind and subscriber.held is None:
                     self._lists.name_missed(subscriber)
         ended, self._ended = self._ended, set()
         if ended:
@@ -116,6 +119,7 @@ class Subscriptions:
                 changes[_field(wants.list_name, wants.topic)] = None if subscriber is None else _stored(subscriber)
                 if subscriber is not None and wants.reference is not None:
                     begun.append(self._begun(wants))
+            self._membership.leave_unused()
             await self._store.subscribed(changes)
             if begun:
                 await self._queues.conclude(begun, (), ())
@@ -149,7 +153,7 @@ class Subscriptions:
         topic = self._membership.join(wants.topic, wants.via)
         topic.subscribers[wants.list_name] = subscriber
         if history:
-            subscriber.filling = True
+            subscriber.held = []
             self._start(self._fill(topic, subscriber, history))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
@@ -165,28 +169,30 @@ class Subscriptions:
             await asyncio.sleep(0.1)
             waits = self._swarm.node.awaits_history(topic.id) if topic.neighbors else topic.search.is_looking
             settled = 0 if waits else settled + 1
-        given: set[Stamp] = set()
-        while wanted := self._latest(topic, subscriber, count, given):
-            for stamp, content in wanted:
-                publication = await self._large.fill(decode(content), (stamp.author, *topic.neighbors))
-                if publication is not None:
-                    value = message_of(topic.name, stamp.author, publication)
-                    self._lists.give(subscriber, stamp.author, publication, value)
-                given.add(stamp)
-        subscriber.filling = False  # since the last look nothing has come: there was no wait
+        for author, light in reversed(list(islice(self._earlier(topic, subscriber), count))):
+            publication = await self._large.fill(topic, light, (author,))
+            if publication is not None:
+                self._lists.give(
+                    subscriber, author, publication, message_of(topic.name, author, publication), earlier=True
+                )
+        held, subscriber.held, subscriber.held_bytes = subscriber.held or [], None, 0
+        for author, publication in held:
+            self._lists.give(subscriber, author, publication, message_of(topic.name, author, publication))
 
-    def _latest(self, topic: Topic, subscriber: Subscriber, count: int, given: set[Stamp]) -> list[tuple[Stamp, bytes]]:
-        """The last messages for a subscriber; later only what came after those that it was given."""
+    def _earlier(self, topic: Topic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
+        """What is kept from before the messages that wait for a subscriber, the latest first."""
         authors = subscriber.wants.authors
-        kept = [
-            (message.id, message.content)
-            for message in self._swarm.node.latest(topic.id)
-            if isinstance(message.id, Stamp) and (not authors or message.id.author in authors)
-        ]
-        if not given:
-            return kept[-count:]
-        newest = max((index for index, (stamp, _) in enumerate(kept) if stamp in given), default=-1)
-        return [each for each in kept[newest + 1 :] if each[0] not in given]
+        before = {author: publication[:2] for author, publication in reversed(subscriber.held or ())}
+        for message in reversed(self._swarm.node.latest(topic.id)):
+            assert isinstance(message.id, Stamp)
+            author = message.id.author
+            if authors and author not in authors:
+                continue
+            with suppress(InvalidPayloadData):  # it was counted when it came
+                for publication in reversed(decode_batch(topic.open(message.content))):
+                    if author not in before or publication[:2] < before[author]:  # else it was sent again
+                        before[author] = publication[:2]
+                        yield author, publication
 
     def _end(self, subscriber: Subscriber) -> None:
         """A subscription has ended."""
@@ -194,7 +200,6 @@ class Subscriptions:
         topic = self._membership.topics.get(topic_name)
         if topic is not None and topic.subscribers.get(name) is subscriber:
             del topic.subscribers[name]
-            topic.used_at_s = time.monotonic()
             self._ended.add(subscriber.key)
 
 

@@ -23,7 +23,7 @@ from rmb_peer.gossip.core.events import (
     TopicEvent,
     UpdatePeerData,
 )
-from rmb_peer.gossip.core.messages import Message, PeerId, TopicId
+from rmb_peer.gossip.core.messages import Message, PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.node import GossipNode
 
 HISTORY_MAX = RepairConfig().history_max
@@ -75,14 +75,14 @@ class Swarm:
         self._now_s = 0.0
         self._loop = loop or asyncio.get_running_loop()
 
-    def join(self, topic: TopicId, peers: tuple[PeerId, ...]) -> None:
-        """Take part in a topic, or try more peers for it.
+    def join(self, topic: TopicId, peers: tuple[PeerId, ...], resume: tuple[Stamp, ...] | None = None) -> None:
+        """Take part in a topic, or try more peers for it; see `JoinTopic`.
 
         Messages of one author come in order. The first neighbor is asked for the latest ones: some may have been sent
         while we looked for it.
         """
         history = 0 if topic in self._met else HISTORY_MAX
-        self._feed(Command(topic, JoinTopic(peers, ordered=True, history=history)))
+        self._feed(Command(topic, JoinTopic(peers, ordered=True, history=history, resume=resume)))
 
     def broadcast(self, topic: TopicId, content: bytes) -> None:
         """Send to everybody else in a topic that we take part in.

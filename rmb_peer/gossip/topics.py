@@ -1,34 +1,78 @@
 """Topics for the programs of a gateway (docs/topics.md): puts the parts together. DESIGN.md says how they work."""
 
 import asyncio
+import logging
+import os
 import random
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import replace
-from typing import Any
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any
 
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gossip.arrivals import Arrival, Arrivals
+from rmb_peer.gossip.bundles import Bundles
+from rmb_peer.gossip.carrier import GatewayCarrier
+from rmb_peer.gossip.closed import ClosedTopics
 from rmb_peer.gossip.core import publication as publications
 from rmb_peer.gossip.core.config import Profile
-from rmb_peer.gossip.core.events import Delivered, Missed, TopicEvent
-from rmb_peer.gossip.core.messages import PeerId, Stamp, TopicId
+from rmb_peer.gossip.core.events import Delivered, NeighborDown, NeighborUp, TopicEvent
+from rmb_peer.gossip.core.messages import Digest, Gossip, Join, Message, Neighbor, PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.node import GossipNode
 from rmb_peer.gossip.envelopes import Envelopes
 from rmb_peer.gossip.large_data import LargeData
-from rmb_peer.gossip.membership import Membership
+from rmb_peer.gossip.membership import Membership, Topic
 from rmb_peer.gossip.publishing import Publisher
+from rmb_peer.gossip.signatures import Signatures
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribing import Subscriptions
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.lru import Lru
 
-MESSAGE_BYTES_MAX = 16 * 1024
-"""Largest message among gateways. Relays carry more, but every neighbor may send it once more than needed."""
+if TYPE_CHECKING:
+    from rmb_peer.direct.quic import Socket
 
 TICK_S = 1.0
+
+RATE_TICKS = 10
+"""Rates are the mean over so many."""
+
+COUNTED = (
+    *("published", "received", "batches", "duplicates", "missed"),
+    *("forged", "unreadable", "refused", "dropped", "delivered", "not delivered"),
+)
+
+OFFERS_DIRECT = b"direct/1"
+"""The peer data of a gateway that takes direct links."""
+
+OFFERS_MAX = 8192
+"""Peers of whom that is remembered: more than all topics have neighbors."""
+
+_LOG = get_logger("topics")
+
+
+@asynccontextmanager
+async def direct_socket(listen: str | None, iroh_relays: Sequence[str]) -> AsyncIterator["Socket | None"]:
+    """The socket for direct links, if the operator asks for any. Its key is new at each start.
+
+    Raises:
+        CannotListen: it cannot be had.
+    """
+    if listen is None and not iroh_relays:
+        yield None
+        return
+    from rmb_peer.direct.quic import open_socket
+
+    async with open_socket(os.urandom(32), listen or ":0", iroh_relays) as socket:
+        own = socket.address()
+        text = "topics take direct links; the router is asked to forward the port"
+        event(_LOG, logging.INFO, text, at=" ".join(own.addresses), iroh_relay=own.relay or "none")
+        yield socket
 
 
 class Topics:
@@ -43,6 +87,9 @@ class Topics:
         tasks: asyncio.TaskGroup,
         *,
         peers: Sequence[PeerId] = (),
+        closed: ClosedTopics,
+        socket: "Socket | None" = None,
+        permits: Callable[[PeerId, str], bool],
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
         """Set up, before the endpoint runs.
@@ -54,30 +101,44 @@ class Topics:
             store: what topics keep.
             tasks: owner of what waits for others.
             peers: twins that are asked in every topic.
+            closed: topics that not everybody may join.
+            socket: for direct links.
+            permits: whether the operator lets a twin ask for a command; the endpoint does not see direct links.
             wall_clock: Unix seconds.
         """
         who, me = endpoint.who, endpoint.who.twin_id
         self._store = store
-        self._received = 0
-        self._carrier = Envelopes(endpoint, registry, tasks, MESSAGE_BYTES_MAX)
-        profile = Profile.ours()
+        self._counts: Counter[str] = Counter()
+        self._samples: deque[tuple[float, dict[Topic, int]]] = deque([(time.monotonic(), {})], RATE_TICKS)
+        self._offers: Lru[PeerId, bool] = Lru(OFFERS_MAX)
+        relays = Envelopes(endpoint)
+        self._direct = None
+        if socket is not None:
+            from rmb_peer.gossip.direct_route import DirectRoute
+
+            self._direct = DirectRoute(socket, endpoint, relays, tasks, permits, self._neighbors)
+        self._bundles = Bundles(self._direct or relays)
+        self._large = LargeData(endpoint, self._direct or relays)
+        self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts)
+        carrier = GatewayCarrier(me, self._bundles, lambda: self._membership.closed, self._received, self._counts)
         node = GossipNode(
             me,
-            replace(profile, limits=replace(profile.limits, message_bytes_max=MESSAGE_BYTES_MAX)),
+            Profile.gateways(),
             random.SystemRandom(),
             incarnation=int(wall_clock() * 1000),
             sign=who.identity.signer.sign,
-            verify=self._carrier.is_genuine,
+            verify=self._signatures.is_genuine,
         )
-        swarm = Swarm(node, self._carrier, self)
-        self._large = LargeData(endpoint)
-        self._membership = Membership(swarm, registry, store, me, peers)
+        self._swarm = swarm = Swarm(node, carrier, self)
+        self._membership: Membership = Membership(swarm, registry, store, me, peers, closed)
         parts = (me, self._membership, swarm, self._large, queues, store)
         self._subscriptions = Subscriptions(*parts, wall_clock)
         self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock)
         self._arrivals = Arrivals(self._large, self._subscriptions.give, tasks)
-        self._carrier.received, self._carrier.lost = swarm.received, swarm.lost
-        self._carrier.left = self._publisher.left
+        relays.arrived, relays.lost, self._signatures.received = carrier.arrived, swarm.lost, swarm.received
+        if self._direct is not None:
+            swarm.reachable_at(OFFERS_DIRECT)
+            tasks.create_task(self._direct.run(self._large))
 
     async def run(self) -> None:
         """Work until cancelled; then leave all topics."""
@@ -92,59 +153,104 @@ class Topics:
             await self._membership.close()
             await self._store.close()
 
+    def say_goodbye(self) -> None:
+        """Hand the endpoint what waits, and tell neighbors that we leave."""
+        if self._direct is not None:
+            self._direct.stop()
+        self._publisher.flush()
+        self._swarm.close()
+        self._bundles.flush()
+
+    def close_by(self, closed: ClosedTopics) -> None:
+        """Take over what the operator has changed."""
+        for topic in self._membership.close_by(closed):
+            self._publisher.send_again(topic)
+
     def status(self) -> list[dict[str, Any]]:
         """What there is to see of each topic."""
+        since_s, before = self._samples[0]
+        span_s = max(TICK_S, time.monotonic() - since_s)
         return [
             {
                 "name": topic.name,
+                "closed_by": self._membership.closed.closed_by(topic.name),
                 "subscribers": len(topic.subscribers),
                 "neighbors": list(topic.neighbors),
-                **{name: topic.counts[name] for name in ("published", "received", "missed")},
+                "direct": [peer for peer in topic.neighbors if self._direct and self._direct.links.is_open(peer)],
+                "per_s": round((_said(topic) - before.get(topic, 0)) / span_s, 1),
+                **{name: topic.counts[name] for name in ("published", "received", "duplicates", "missed")},
             }
             for topic in self._membership.topics.values()
         ]
 
     def counts(self) -> dict[str, int]:
-        """What happened since the start, over all topics that we are in."""
-        carried, topics = self._carrier.counts, self._membership.topics.values()
-        received = self._received
-        return {
-            "published": sum(topic.counts["published"] for topic in topics),
-            "received": received,
-            "duplicates": max(0, carried["payloads"] - received),
-            "missed": sum(topic.counts["missed"] for topic in topics),
-            "forged": carried["forged"],
-            "dropped": carried["dropped"],
-            "delivered": self._subscriptions.counts["delivered"],
-            "not delivered": self._subscriptions.counts["not delivered"],
-        }
+        """What happened since the start, over all topics."""
+        total = self._counts + self._subscriptions.counts + self._membership.counts_of_left
+        for topic in self._membership.topics.values():
+            total.update(topic.counts)
+        return {name: total[name] for name in COUNTED}
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
-        """See `Listener`."""
+        """See `Listener`. What is missed shows in the numbers of publications."""
         found = self._membership.by_id(topic)
         if found is None:
             return
         if type(event) is Delivered:
-            assert isinstance(event.id, Stamp)
-            try:
-                publication = publications.decode(event.payload)
-            except InvalidPayloadData:
-                found.counts["unreadable"] += 1
-                return
-            found.counts["received"] += 1
-            self._received += 1
-            arrival = Arrival(publication, event.id.incarnation, event.via, event.replayed)
-            self._arrivals.came(found, event.id.author, arrival)
-        elif type(event) is Missed:
-            found.counts["missed"] += event.last - event.first + 1
-        else:
-            self._membership.changed(found, event)  # type: ignore[arg-type] # what is left are neighbors
+            self._delivered(found, event)
+        elif isinstance(event, NeighborUp | NeighborDown):
+            self._membership.changed(found, event)
+
+    def _neighbors(self) -> set[PeerId]:
+        return self._membership.neighbors()
+
+    def _received(self, peer: PeerId, message: Message) -> None:
+        """A message that was let in, on its way to the core."""
+        topic, body = self._membership.by_id(message.topic), message.body
+        if topic is None:
+            self._swarm.received(peer, message)  # which declines; no author is looked up for that
+            return
+        if type(body) is Gossip:
+            topic.counts["duplicates"] += self._swarm.node.has_seen(topic.id, body.id)
+        elif type(body) is Digest and peer in topic.neighbors:
+            self._publisher.confirm(topic, body)
+        elif isinstance(body, Join | Neighbor):
+            self._offers.put(peer, body.data == OFFERS_DIRECT)
+        self._signatures.take(peer, message)
+
+    def _delivered(self, topic: Topic, event: Delivered) -> None:
+        assert isinstance(event.id, Stamp)
+        author, life, number = event.id
+        try:
+            batch = publications.decode_batch(topic.open(event.payload))
+        except InvalidPayloadData:
+            topic.counts["unreadable"] += 1
+            return
+        topic.counts["batches"] += 1
+        topic.counts["received"] += len(batch)
+        for publication in batch:
+            complete = number if publication is batch[-1] else number - 1
+            self._arrivals.came(topic, author, Arrival(publication, life, event.via, event.replayed, complete))
 
     async def _look_after(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
+            self._samples.append(
+                (time.monotonic(), {topic: _said(topic) for topic in self._membership.topics.values()})
+            )
             self._large.sweep()
+            self._bundles.sweep()
+            if self._direct is not None:
+                for peer in filter(self._offers.get, self._neighbors()):
+                    self._direct.links.reach(peer)
             await self._subscriptions.look_after()
             self._membership.leave_unused()
-            await self._publisher.forget()
             await self._membership.remember_neighbors()
+            positions, done = self._membership.positions(), self._publisher.take_done()
+            await self._subscriptions.written()  # else a crash would take these from our own subscribers
+            await self._membership.remember_positions(positions)
+            if done:
+                await self._store.left(done)
+
+
+def _said(topic: Topic) -> int:
+    return topic.counts["published"] + topic.counts["received"]

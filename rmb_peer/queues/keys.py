@@ -130,6 +130,9 @@ TOPIC_SUBSCRIBERS = "rmb:topics:subscribers"
 TOPIC_NEIGHBORS = "rmb:topics:neighbors"
 """Hash. By topic the twins that were last our neighbors: whom to ask after a restart."""
 
+TOPIC_POSITIONS = "rmb:topics:positions"
+"""Hash. By topic with a durable subscription: how far we are with each author, as JSON. Fetching goes on there."""
+
 TOPIC_READ_PREFIX = "rmb:topics:read:"
 """Hash per subscribed list: by author and topic, the last publication that it was given. Lives as long as the
 subscription."""

@@ -80,7 +80,9 @@ class Client(Caller):
             async for outcome in outcomes:
                 yield outcome
 
-    def topic(self, name: str, *, last: int = 0, authors: Iterable[int] = (), via: Iterable[int] = ()) -> Topic:
+    def topic(
+        self, name: str, *, last: int = 0, authors: Iterable[int] = (), via: Iterable[int] = (), durable: bool = False
+    ) -> Topic:
         """A topic: `async with client.topic("news") as topic`, then `topic.say(...)` and `async for message in topic`.
 
         Args:
@@ -88,11 +90,12 @@ class Client(Caller):
             last: so many earlier messages first, up to 256, as far as others still keep them.
             authors: only messages of these twins; by default of all.
             via: twins that take part, where the gateway cannot find any by itself.
+            durable: also get all that was said while the gateway did not run, as far as others still keep it.
 
         Raises:
             ValueError: one of these cannot be used.
         """
-        return Topic(self._url, self._address, name, last=last, authors=authors, via=via)
+        return Topic(self._url, self._address, name, last=last, authors=authors, via=via, durable=durable)
 
     async def close(self) -> None:
         """Stop waiting in this event loop, and leave nothing behind. Closing twice is harmless."""

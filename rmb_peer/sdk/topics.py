@@ -11,8 +11,10 @@ The subscription has a list of its own and is renewed while the block runs; if t
 import asyncio
 import contextlib
 import uuid
+from collections import deque
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, Self
 
 from rmb_peer.protocol.errors import BadRequest
@@ -47,6 +49,7 @@ BEGIN_S = 20.0
 
 POP_S_MAX = 20
 POP_COUNT = 100
+SAY_COUNT = 256
 _RECONNECT_S = 0.2
 
 
@@ -107,6 +110,7 @@ class Topic:
         last: int = 0,
         authors: Iterable[int] = (),
         via: Iterable[int] = (),
+        durable: bool = False,
     ) -> None:
         """See `Client.topic`."""
         self.name = name
@@ -115,7 +119,14 @@ class Topic:
         self._via = tuple(via)
         self._list = LIST_PREFIX + uuid.uuid4().hex
         self._wants = Subscription(
-            None, name, self._list, last=last, authors=frozenset(authors), lives_s=LIVES_S, via=self._via
+            None,
+            name,
+            self._list,
+            last=last,
+            authors=frozenset(authors),
+            durable=durable,
+            lives_s=LIVES_S,
+            via=self._via,
         )
         try:
             read_subscription(write_subscription(self._wants))
@@ -124,7 +135,7 @@ class Topic:
         self._redis = StoreClient(address)
         self._pops = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
         self._answers = StoreClient(address, answer_s_max=BEGIN_S + ANSWER_S_MAX)
-        self._waiting: list[bytes] = []
+        self._waiting: deque[TopicEntry] = deque()
         self._missed: dict[str, int] = {}
         self._renewing: asyncio.Task[None] | None = None
         self._saying = asyncio.Lock()
@@ -139,7 +150,9 @@ class Topic:
         """
         try:
             await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(reference=self._list)))
-            self.twin = int((await self._answer(self._list)).source)
+            while (came := (await self._answers_in(self._list, 1))[0]).reference != self._list:
+                self._waiting.append(came)  # in a busy topic messages overtake the answer
+            self.twin = int(_accepted(came).source)
         except BaseException:
             await self._end()
             raise
@@ -167,27 +180,40 @@ class Topic:
             GatewayError: it refuses, for example because this is too large.
             StoreUnavailable: Redis cannot be used.
         """
-        payload = encode(value)
-        reply_to = f"{self._list}.said"
-        new = NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, reply_to, self._via)
+        return (await self.say_all([value]))[0]
+
+    async def say_all(self, values: Iterable[object]) -> list[int]:
+        """Say several things in their order, many times as fast as one by one; otherwise as `say`.
+
+        When one is refused, those before it are said, and some behind it may be.
+        """
+        reply_to, unsaid, numbers = f"{self._list}.said", map(encode, values), list[int]()
         async with self._saying:
-            await self._push(keys.PUBLICATIONS, write_publication(new))
-            while True:
-                answer = await self._answer(reply_to)
-                if answer.reference == new.reference:  # not one that an earlier call was too impatient for
-                    return answer.number
+            while some := [
+                NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, reply_to, self._via)
+                for payload in islice(unsaid, SAY_COUNT)
+            ]:
+                await self._push(keys.PUBLICATIONS, *map(write_publication, some))
+                awaited = {new.reference for new in some}
+                while awaited:
+                    for answer in await self._answers_in(reply_to, len(awaited)):
+                        if answer.reference in awaited:  # not one that an earlier call was too impatient for
+                            awaited.remove(answer.reference)
+                            numbers.append(_accepted(answer).number)
+        return numbers
 
     async def __aiter__(self) -> AsyncIterator[TopicMessage]:
         """Messages as they come. A store that is away is waited for."""
         while True:
             while self._waiting:
-                message = self._message(read_message(self._waiting.pop(0)))
+                message = self._message(self._waiting.popleft())
                 if message is not None:
                     yield message
             try:
                 popped = await self._pops.call(("BRPOP", self._list, POP_S_MAX))
                 if popped is not None:
-                    self._waiting = [popped[1], *(await self._pops.call(("RPOP", self._list, POP_COUNT)) or ())]
+                    self._waiting.append(read_message(popped[1]))
+                    self._waiting += map(read_message, await self._pops.call(("RPOP", self._list, POP_COUNT)) or ())
             except AWAY:
                 await asyncio.sleep(_RECONNECT_S)
 
@@ -202,26 +228,23 @@ class Topic:
         missed = range(first, came.number)
         return TopicMessage(int(came.source), came.number, came.data, came.schema, came.now_s, missed)
 
-    async def _push(self, list_name: str, value: bytes) -> None:
+    async def _push(self, list_name: str, *values: bytes) -> None:
         try:
             async with asyncio.timeout(ANSWER_S_MAX):
-                await self._redis.call(("LPUSH", list_name, value), len(value) >= LARGE_BYTES)
+                await self._redis.call(("LPUSH", list_name, *values), sum(map(len, values)) >= LARGE_BYTES)
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
-    async def _answer(self, list_name: str) -> TopicEntry:
-        """What the gateway says to something that we pushed."""
+    async def _answers_in(self, list_name: str, most: int) -> list[TopicEntry]:
+        """What the gateway says to things that we pushed: one answer at least."""
         try:
             popped = await self._answers.call(("BRPOP", list_name, BEGIN_S))
+            more = popped and most > 1 and await self._answers.call(("RPOP", list_name, most - 1))
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
         if popped is None:
             raise NotTaken("no gateway that knows topics runs on this Redis")
-        answer = read_message(popped[1])
-        if answer.error is not None:
-            code, text = answer.error
-            raise GatewayError(text, code=code)
-        return answer
+        return [read_message(raw) for raw in (popped[1], *(more or ()))]
 
     async def _renew(self) -> None:
         while True:
@@ -239,3 +262,10 @@ class Topic:
         """Release the connections, for those who only `say` something, without `async with`."""
         for client in (self._pops, self._answers, self._redis):
             await client.close()
+
+
+def _accepted(answer: TopicEntry) -> TopicEntry:
+    if answer.error is not None:
+        code, text = answer.error
+        raise GatewayError(text, code=code)
+    return answer

@@ -1,7 +1,6 @@
 """What comes from others, in the order of its numbers although some has to wait."""
 
 import asyncio
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -13,7 +12,6 @@ from rmb_peer.gossip.core.publication import Publication, Reference
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import Topic
 
-TOPIC = cast(Topic, SimpleNamespace(name="news", neighbors={}, counts={"missed": 0}))
 REFERENCE = Reference(bytes(32), 5)
 
 
@@ -21,6 +19,7 @@ class Subscribers:
     """Who is given publications, and where large data comes from when it is `there`."""
 
     def __init__(self) -> None:
+        self.topic = Topic("news", bytes(32))
         self.given: list[int] = []
         self.there = asyncio.Event()
         self.changed = asyncio.Event()
@@ -29,7 +28,7 @@ class Subscribers:
         self.given.append(publication.number)
         self.changed.set()
 
-    async def fill(self, publication: Publication, peers: Any) -> Publication | None:
+    async def fill(self, topic: Topic, publication: Publication, peers: Any) -> Publication | None:
         if publication.reference is None:
             return publication
         await self.there.wait()
@@ -52,8 +51,8 @@ async def test_large_data_holds_up_its_author_only() -> None:
     async with asyncio.TaskGroup() as tasks:
         made = Arrivals(cast(LargeData, there), there.give, tasks)
         for each in (arrival(11), arrival(12, reference=REFERENCE), arrival(13, reference=REFERENCE), arrival(14)):
-            made.came(TOPIC, 7, each)
-        made.came(TOPIC, 9, arrival(1))
+            made.came(there.topic, 7, each)
+        made.came(there.topic, 9, arrival(1))
         assert there.given == [11, 1]
         there.there.set()
         await there.until(11, 1, 12, 14)
@@ -65,7 +64,7 @@ async def test_what_was_said_before_a_restart_comes_first() -> None:
     async with asyncio.TaskGroup() as tasks:
         made = Arrivals(cast(LargeData, there), there.give, tasks)
         for each in (arrival(1), arrival(4, life=2), arrival(3), arrival(2)):
-            made.came(TOPIC, 7, each)
+            made.came(there.topic, 7, each)
         assert there.given == [1]
         await there.until(1, 2, 3, 4)
 
@@ -76,6 +75,7 @@ async def test_it_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) -> Non
     there = Subscribers()
     async with asyncio.TaskGroup() as tasks:
         made = Arrivals(cast(LargeData, there), there.give, tasks)
-        made.came(TOPIC, 7, arrival(1))
-        made.came(TOPIC, 7, arrival(4, life=2))
+        made.came(there.topic, 7, arrival(1))
+        made.came(there.topic, 7, arrival(4, life=2))
         await there.until(1, 4)
+    assert there.topic.counts["missed"] == 2

@@ -173,6 +173,7 @@ async def test_the_command(net: Network) -> None:
         topic.main, "listen", "lines", "--last", "1", "--count", "1", "--json", "--redis", a.store.url
     )
     assert json.loads(late.out)["payload"] == {"second": 2}
+    await subscribe(b, "lines")
     async with asyncio.timeout(30):  # the status is written every few seconds
         while (peers := await run_here(topic.main, "peers", "lines", "--redis", a.store.url)).code:
             await asyncio.sleep(0.2)

@@ -78,10 +78,10 @@ class AuthorLog:
         self.highest = max(self.highest, self.upto)
         return lost
 
-    def missing(self, at_most: int) -> list[tuple[int, int]]:
-        """The first ranges that are missing, of together at most so many numbers."""
+    def missing(self, at_most: int, first: int = 0) -> list[tuple[int, int]]:
+        """The first ranges that are missing from `first` on, of together at most so many numbers."""
         ranges: list[tuple[int, int]] = []
-        number, left = self.upto + 1, at_most
+        number, left = max(self.upto + 1, first), at_most
         for known in (*sorted(self.beyond), self.highest + 1):
             if known > number and left > 0:
                 last = min(known - 1, number + left - 1)
@@ -130,7 +130,8 @@ class AuthorMemory(Memory):
         lost: ranges given up since they were last taken.
     """
 
-    def __init__(self, me: PeerId, limits: Limits, payload_retention_s: float) -> None:
+    def __init__(self, me: PeerId, limits: Limits, payload_retention_s: float, look_back: int = 0) -> None:
+        self._look_back = look_back
         self._me = me
         self._limits = limits
         self._retention_s = payload_retention_s
@@ -162,7 +163,7 @@ class AuthorMemory(Memory):
         if log is not None and not log.proven and not log.upto < number <= log.upto + self._limits.ahead:
             log = None  # what was said of this author was not true
         if log is None:
-            log = self._begin(life, 1 if self.synced else number)
+            log = self._begin(life, 1 if self.synced else max(1, number - self._look_back))
         self.logs[life] = log  # at the end: the latest
         self._newest[life[0]] = max(life[1], self._newest.get(life[0], 0))
         if number > log.upto + self._limits.ahead:
@@ -202,13 +203,28 @@ class AuthorMemory(Memory):
         if log is None:
             if entry.incarnation < self._newest.get(entry.author, 0):
                 return False
-            floor = max(1, entry.first) if self.synced else entry.upto + 1
+            floor = max(1, entry.first)
+            if not self.synced:
+                floor = max(min(floor, entry.upto + 1), entry.upto + 1 - self._look_back)
             log = self.logs[life] = self._begin(life, floor)
         log.highest = max(log.highest, min(entry.upto, log.upto + self._limits.ahead))
         if log.highest > log.upto:
             self.holes[life] = None
             return entry.upto > log.upto
         return False
+
+    def resume(self, stamps: tuple[Stamp, ...]) -> None:
+        """Want what follows these messages, and all of other authors."""
+        self.synced = True
+        for author, incarnation, number in stamps:
+            if (author, incarnation) not in self.logs:
+                log = self.logs[author, incarnation] = self._begin((author, incarnation), number + 1)
+                log.proven = True
+                self._newest[author] = max(incarnation, self._newest.get(author, 0))
+
+    def follows_a_gap(self, key: MessageId) -> bool:
+        """Whether an earlier message of the same author is still wanted."""
+        return type(key) is Stamp and key[:2] in self.holes and key.number > self.logs[key[:2]].upto
 
     def want_from(self, entry: Held) -> None:
         """History is coming: lower the floor of an author, so that it counts."""

@@ -6,6 +6,9 @@ with the simulator, see DESIGN.md. "Estimate" means: plausible, and checked in s
 
 from dataclasses import dataclass, field
 
+GATEWAY_MESSAGE_BYTES_MAX = 16 * 1024
+"""Largest message among gateways. Relays carry more, but every neighbor may send it once more than needed."""
+
 
 @dataclass(frozen=True, slots=True)
 class MembershipConfig:
@@ -63,6 +66,7 @@ class LinkConfig:
         tick_lonely_s: how often to look for something to do without any neighbor. Estimate.
         tick_busy_s: how often to look while something is waiting (a join, a suspicion, a free place).
         tick_idle_s: how often to look otherwise; half of `heartbeat_s`.
+        rtt_min_s: shorter round trips count as this much.
     """
 
     heartbeat_s: float = 10.0
@@ -73,6 +77,7 @@ class LinkConfig:
     tick_lonely_s: float = 0.2
     tick_busy_s: float = 1.0
     tick_idle_s: float = 5.0
+    rtt_min_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +154,8 @@ class RepairConfig:
         fetch_max: messages asked for at once.
         serve_per_s: messages sent on request per second and neighbor; more is dropped. Estimate.
         history_max: most messages of a `HistoryRequest` that are served.
+        look_back: a newcomer fetches so many earlier messages of each author: they may have been sent while it was
+            looking for neighbors, and its first neighbor may be a newcomer, too.
     """
 
     tick_s: float = 0.5
@@ -160,6 +167,7 @@ class RepairConfig:
     fetch_max: int = 64
     serve_per_s: float = 500.0
     history_max: int = 256
+    look_back: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,8 +233,22 @@ class Profile:
 
     @staticmethod
     def ours() -> "Profile":
-        """Topics among gateways."""
+        """Everything that the core can do, for a driver that sends each message at once."""
         return Profile("ours")
+
+    @staticmethod
+    def gateways() -> "Profile":
+        """The same among gateways.
+
+        Round trips are measured on quiet links, and on busy ones messages wait for their bundle at every hop. Whoever
+        comes back can catch up on all that neighbors keep, faster than it is said.
+        """
+        return Profile(
+            "gateways",
+            links=LinkConfig(rtt_min_s=0.15),
+            repair=RepairConfig(fetch_max=256, serve_per_s=1000.0, look_back=256),
+            limits=Limits(message_bytes_max=GATEWAY_MESSAGE_BYTES_MAX, ahead=4096, payloads=16384),
+        )
 
     @staticmethod
     def iroh() -> "Profile":

@@ -5,7 +5,7 @@ The driver carries out outputs in their order. Timers are opaque to it and never
 
 from typing import NamedTuple, TypeAlias
 
-from rmb_peer.gossip.core.messages import Message, MessageId, PeerId, Reason, Scope, TopicId
+from rmb_peer.gossip.core.messages import Message, MessageId, PeerId, Reason, Scope, Stamp, TopicId
 
 # --- in ---------------------------------------------------------------------------------------------------------------
 
@@ -17,11 +17,14 @@ class JoinTopic(NamedTuple):
         bootstrap: peers to ask; may be empty for the first node of a topic.
         ordered: deliver the messages of each author in order, nothing missing within the retention.
         history: ask the first neighbor for the last so many messages.
+        resume: the last message that the application has had of each author. Everything else that neighbors keep is
+            wanted, also of other authors. None: only what is said from now on, and `history`.
     """
 
     bootstrap: tuple[PeerId, ...] = ()
     ordered: bool = False
     history: int = 0
+    resume: tuple[Stamp, ...] | None = None
 
 
 class Broadcast(NamedTuple):

@@ -77,7 +77,7 @@ class Liveness:
         """A round trip was observed; smoothed as in RFC 6298, 2.3."""
         link = self.links.get(peer)
         if link is not None:
-            rtt_s = min(rtt_s, self._config.rtt_max_s)
+            rtt_s = min(max(rtt_s, self._config.rtt_min_s), self._config.rtt_max_s)
             link.rtt_s = rtt_s if link.rtt_s is None else link.rtt_s + (rtt_s - link.rtt_s) / 8
             self._summarize()
 

@@ -21,7 +21,19 @@ from rmb_peer.gossip.core.events import (
     TimerFired,
     UpdatePeerData,
 )
-from rmb_peer.gossip.core.messages import Disconnect, Gossip, Join, Message, Neighbor, PeerId, Ping, Reason, TopicId
+from rmb_peer.gossip.core.messages import (
+    Disconnect,
+    Gossip,
+    Join,
+    Message,
+    MessageId,
+    Neighbor,
+    PeerId,
+    Ping,
+    Reason,
+    Stamp,
+    TopicId,
+)
 from rmb_peer.gossip.core.rng import Rng
 from rmb_peer.gossip.core.topic import Sign, Topic, Verify
 from rmb_peer.protocol.errors import MessageTooLarge
@@ -142,6 +154,15 @@ class GossipNode:
         """The messages that are still kept, our own among them, the last one at the end; each author's in order."""
         state = self._topics.get(topic)
         return [] if state is None else state.latest(self.profile.limits.payloads)
+
+    def has_seen(self, topic: TopicId, key: MessageId) -> bool:
+        """Whether a message would be a duplicate."""
+        return topic in self._topics and self._topics[topic].memory.seen(key)
+
+    def last_stamp(self, topic: TopicId) -> Stamp | None:
+        """The identity of our latest broadcast; None if this node takes no part in the topic."""
+        state = self._topics.get(topic)
+        return None if state is None else state.last_stamp()
 
     def awaits_history(self, topic: TopicId) -> bool:
         """Whether a neighbor is still to be asked for earlier messages."""

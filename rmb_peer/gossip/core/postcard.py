@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeVar
 from rmb_peer.gossip.core.identity import CONTENT_ID_BYTES
 from rmb_peer.gossip.core.messages import (
     ROUND_MAX,
+    TOPIC_BYTES,
     Announcement,
     Body,
     Disconnect,
@@ -32,6 +33,7 @@ ENTRIES_MAX = 1024
 """Entries of a list: several times what fits into a message."""
 
 _SWARM, _GOSSIP = 0, 1
+_RELAY, _IP, _CUSTOM = 0, 1, 2
 _U64_MAX = 2**64 - 1
 
 T = TypeVar("T")
@@ -47,6 +49,13 @@ class Address(NamedTuple):
 
     relay: str | None
     sockets: tuple[tuple[bytes, int], ...]
+
+
+class SwarmTicket(NamedTuple):
+    """A topic and nodes that take part, by their keys: what programs on iroh-gossip pass around to let others join."""
+
+    topic: bytes
+    nodes: tuple[tuple[bytes, Address], ...]
 
 
 # --- writing ----------------------------------------------------------------------------------------------------------
@@ -85,10 +94,28 @@ def encode(body: Body) -> bytes:
     raise TypeError(f"{type(body).__name__} is no message of iroh-gossip")
 
 
+def largest_size(message: Gossip) -> int:
+    """The limit that a payload needs on ways of up to 127 hops. Nodes of iroh-gossip stay below theirs."""
+    return len(encode(message)) + 1
+
+
 def encode_address(address: Address) -> bytes:
     """Peer data."""
     url = b"\0" if address.relay is None else b"\x01" + varint(len(address.relay)) + address.relay.encode()
-    return url + _list([bytes([len(ip) == 16]) + ip + varint(port) for ip, port in address.sockets])
+    return url + _list([_socket(*each) for each in address.sockets])
+
+
+def encode_ticket(ticket: SwarmTicket) -> bytes:
+    """The bytes of a ticket."""
+    nodes = []
+    for key, (relay, sockets) in ticket.nodes:
+        ways = [] if relay is None else [bytes([_RELAY]) + varint(len(relay.encode())) + relay.encode()]
+        nodes.append(key + _list(ways + [bytes([_IP]) + _socket(*each) for each in sockets]))
+    return ticket.topic + _list(nodes)
+
+
+def _socket(ip: bytes, port: int) -> bytes:
+    return bytes([len(ip) == 16]) + ip + varint(port)
 
 
 def varint(number: int) -> bytes:
@@ -140,14 +167,33 @@ def decode_address(data: bytes) -> Address:
         InvalidPayloadData: it is none.
     """
     reader = _Reader(data)
-    relay = None
-    if reader.flag():
-        try:
-            relay = reader.blob().decode()
-        except UnicodeDecodeError:
-            raise InvalidPayloadData("gossip: a relay is named by a text") from None
-    sockets = reader.items(lambda: (reader.take(16 if reader.flag() else 4), reader.number(0xFFFF)))
-    return Address(relay, sockets)
+    return Address(reader.url() if reader.flag() else None, reader.items(reader.socket))
+
+
+def decode_ticket(data: bytes) -> SwarmTicket:
+    """Read a ticket. Of several relays of a node the last one counts; transports other than IP are left out.
+
+    Raises:
+        InvalidPayloadData: it is none.
+    """
+    reader = _Reader(data)
+
+    def node() -> tuple[bytes, Address]:
+        key, relay, sockets = reader.take(KEY_BYTES), None, []
+        for _ in range(reader.number(ENTRIES_MAX)):
+            kind = reader.number(_CUSTOM)
+            if kind == _RELAY:
+                relay = reader.url()
+            elif kind == _IP:
+                sockets.append(reader.socket())
+            else:
+                reader.number()
+                reader.blob()
+        return key, Address(relay, tuple(sockets))
+
+    ticket = SwarmTicket(reader.take(TOPIC_BYTES), reader.items(node))
+    reader.end()
+    return ticket
 
 
 class _Reader:
@@ -182,6 +228,15 @@ class _Reader:
 
     def blob(self) -> bytes:
         return self.take(self.number())
+
+    def url(self) -> str:
+        try:
+            return self.blob().decode()
+        except UnicodeDecodeError:
+            raise InvalidPayloadData("gossip: a relay is named by a text") from None
+
+    def socket(self) -> tuple[bytes, int]:
+        return self.take(16 if self.flag() else 4), self.number(0xFFFF)
 
     def some(self) -> bytes | None:
         return self.blob() if self.flag() else None

@@ -1,5 +1,6 @@
 """What a program published to a topic, as the payload that travels among gateways, and how topics are named."""
 
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import blake3
@@ -10,6 +11,16 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.names import check_topic
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
+INLINE_BYTES_MAX = 12 * 1024
+"""Largest data that travels within a message."""
+
+SCHEMA_BYTES_MAX = 2048
+"""Longest content type: with the largest data it still fits into a message."""
+
+BATCH_COUNT_MAX, BATCH_BYTES_MAX = 256, 15 * 1024
+"""Publications that share a message, and so a signature."""
+
+_FIELDS_BYTES_MAX = 48
 _TOPIC_LABEL = b"rmb-topic-1\0"
 _HASH_BYTES = 32
 
@@ -47,7 +58,7 @@ class Publication(NamedTuple):
 
 
 def topic_id(name: str) -> TopicId:
-    """The id of a topic among gateways. Whoever does not know the name cannot find the topic.
+    """The id of a topic among gateways that has no ticket.
 
     Raises:
         BadRequest: no name.
@@ -56,12 +67,31 @@ def topic_id(name: str) -> TopicId:
     return blake3.blake3(_TOPIC_LABEL + name.encode()).digest()
 
 
+def batches(publications: Iterable[Publication]) -> Iterator[list[Publication]]:
+    """Group publications so that each group fits into a message, once large data is replaced by references."""
+    batch: list[Publication] = []
+    size_bytes = 0
+    for each in publications:
+        data_bytes = len(each.data) if len(each.data) <= INLINE_BYTES_MAX else _FIELDS_BYTES_MAX
+        more_bytes = _FIELDS_BYTES_MAX + len((each.schema or "").encode()) + data_bytes
+        if batch and (size_bytes + more_bytes > BATCH_BYTES_MAX or len(batch) == BATCH_COUNT_MAX):
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(each)
+        size_bytes += more_bytes
+    if batch:
+        yield batch
+
+
 def encode(publication: Publication) -> bytes:
     """Its bytes."""
-    epoch, number, sent_at_ms, schema, data, reference = publication
-    wire = pb.Publication(epoch=epoch, number=number, sent_at_ms=sent_at_ms, schema=schema, data=data)
-    if reference is not None:
-        wire.reference.blake3, wire.reference.size_bytes = reference
+    return _to_wire(publication).SerializeToString()
+
+
+def encode_batch(batch: Sequence[Publication]) -> bytes:
+    """The bytes of one or more."""
+    wire = _to_wire(batch[0])
+    wire.following.extend(map(_to_wire, batch[1:]))
     return wire.SerializeToString()
 
 
@@ -71,11 +101,33 @@ def decode(content: bytes) -> Publication:
     Raises:
         InvalidPayloadData: it is none.
     """
-    wire = pb.Publication()
+    return decode_batch(content)[0]
+
+
+def decode_batch(content: bytes) -> list[Publication]:
+    """Read one or more.
+
+    Raises:
+        InvalidPayloadData: one of them is none, or they are too many.
+    """
     try:
-        wire.ParseFromString(content)
+        wire = pb.Publication.FromString(content)
     except DecodeError:
         raise InvalidPayloadData("no publication") from None
+    if len(wire.following) >= BATCH_COUNT_MAX:
+        raise InvalidPayloadData(f"a message holds at most {BATCH_COUNT_MAX} publications")
+    return [_from_wire(wire), *map(_from_wire, wire.following)]
+
+
+def _to_wire(publication: Publication) -> pb.Publication:
+    epoch, number, sent_at_ms, schema, data, reference = publication
+    wire = pb.Publication(epoch=epoch, number=number, sent_at_ms=sent_at_ms, schema=schema, data=data)
+    if reference is not None:
+        wire.reference.blake3, wire.reference.size_bytes = reference
+    return wire
+
+
+def _from_wire(wire: pb.Publication) -> Publication:
     if wire.number < 1:
         raise InvalidPayloadData("publications are counted from 1")
     reference = None

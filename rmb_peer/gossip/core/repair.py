@@ -46,9 +46,10 @@ class Gap:
         source: who said that it exists, if somebody did.
         tries: how often we asked.
         upto: what was complete when it was looked at last; progress begins the count anew.
+        kept_from: the first number that a neighbor has last said it can send.
     """
 
-    __slots__ = ("ask_at_s", "since_s", "source", "tries", "upto")
+    __slots__ = ("ask_at_s", "kept_from", "since_s", "source", "tries", "upto")
 
     def __init__(self, now_s: float, ask_at_s: float, source: PeerId | None, upto: int) -> None:
         self.since_s = now_s
@@ -56,6 +57,7 @@ class Gap:
         self.source = source
         self.tries = 0
         self.upto = upto
+        self.kept_from = 0
 
 
 class Allowance:
@@ -125,7 +127,7 @@ class Repair:
 
     def neighbor_up(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
         """Tell a new neighbor what we have; ask it for history if that is wanted."""
-        self._allowances[peer] = Allowance(float(self._config.history_max), now_s)
+        self._allowances.setdefault(peer, Allowance(float(self._config.history_max), now_s))
         if self._first_neighbor_at_s is None:
             self._first_neighbor_at_s = now_s
         entries = self._entries(list(self._memory.logs))
@@ -208,7 +210,8 @@ class Repair:
             gap.tries += 1
             gap.ask_at_s = now_s + self._wait_s()
             ranges = wanted.setdefault(source, [])
-            for first, last in log.missing(left):
+            # What nobody keeps any more must not stand in the way of the rest.
+            for first, last in log.missing(left, 0 if gap.tries % 2 else gap.kept_from):
                 if len(ranges) < self.entries_max:
                     ranges.append(Wanted(*life, first, last))
                     left -= last - first + 1
@@ -267,10 +270,12 @@ class Repair:
                 if gap is None:
                     self._forget_closed_gaps()
                     ask_at_s = now_s + self._wait_s()
-                    self._gaps[life] = Gap(now_s, ask_at_s, sender, memory.logs[life].upto)
+                    gap = self._gaps[life] = Gap(now_s, ask_at_s, sender, memory.logs[life].upto)
                     self._wake(now_s, self._wait_s(), out)
                 elif gap.source is None:
                     gap.source = sender
+                if entry.first <= entry.upto:
+                    gap.kept_from = entry.first
             elif not body.answer and life not in memory.news:
                 ours = memory.state_of(life)
                 if ours is not None and ours.upto > entry.upto:

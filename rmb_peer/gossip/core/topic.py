@@ -6,7 +6,7 @@ went, retries that become joins, silent links that become lost neighbors. It als
 
 from collections.abc import Callable
 
-from rmb_peer.gossip.core import codec
+from rmb_peer.gossip.core import codec, postcard
 from rmb_peer.gossip.core.authors import AuthorLog, AuthorMemory, Life
 from rmb_peer.gossip.core.config import Profile
 from rmb_peer.gossip.core.contacts import Contacts
@@ -37,6 +37,7 @@ from rmb_peer.gossip.core.messages import (
     Body,
     Disconnect,
     Gossip,
+    Join,
     Message,
     PeerId,
     Ping,
@@ -92,7 +93,10 @@ class Topic:
         if profile.iroh_wire:
             memory = ContentMemory(profile.limits, config)
         else:
-            memory = self._authors = AuthorMemory(me, profile.limits, config.payload_retention_s)
+            memory = self._authors = AuthorMemory(
+                me, profile.limits, config.payload_retention_s, profile.repair.look_back
+            )
+        self.memory = memory
         limits = codec.entry_limits(profile.limits.message_bytes_max, stamps=not profile.iroh_wire)
         self.broadcaster = Broadcaster(me, topic, profile, memory, self.links, self._genuine)
         self.broadcaster.entries_max = limits.announcements
@@ -115,6 +119,8 @@ class Topic:
             self.repair.history = max(self.repair.history, command.history)
             if not command.bootstrap and not self.contacts.bootstrap:
                 self.repair.alone()
+            if command.resume is not None:
+                self._authors.resume(command.resume)
             if command.ordered and self._ordering is None:
                 self._ordering = Ordering(self._authors)
             if self._ordering is not None and not self.membership.active:
@@ -138,7 +144,10 @@ class Topic:
             if self._sign is not None:
                 message = message._replace(signature=self._sign(signed_bytes(self._topic, message)))
         limit = self._profile.limits.message_bytes_max
-        size = codec.largest_size(Message(self._topic, message))
+        if self._profile.iroh_wire:
+            size = postcard.largest_size(message)
+        else:
+            size = codec.largest_size(Message(self._topic, message))
         if size > limit:
             raise MessageTooLarge(
                 f"a payload of {len(command.payload)} bytes makes a message of up to {size} bytes, and the limit"
@@ -158,11 +167,15 @@ class Topic:
         """How we can be reached has changed."""
         self.membership.update_my_data(data)
 
+    def last_stamp(self) -> Stamp:
+        """The identity of our latest broadcast to everybody."""
+        return Stamp(self._me, self._incarnation, self._numbers[Scope.SWARM])
+
     def latest(self, count: int) -> list[Gossip]:
-        """The messages that came last, each author's in order; none on iroh's wire, which has no numbers."""
+        """The messages that came last, each author's in order and up to its first gap; none on iroh's wire."""
         if self._authors is None:
             return []
-        messages = self._authors.latest(count)
+        messages = [each for each in self._authors.latest(count) if not self._authors.follows_a_gap(each.id)]
         in_order: dict[PeerId, list[Gossip]] = {}
         for message in sorted(messages, key=lambda message: message.id, reverse=True):
             in_order.setdefault(message.id[0], []).append(message)
@@ -188,7 +201,10 @@ class Topic:
                     self._in_order(before, now_s, out)
         elif kind in self._membership_types:
             self._begin(now_s, out)
+            is_back = kind is Join and sender in self.membership.active  # started anew before we missed it
             self.membership.received(sender, body, now_s, out)  # type: ignore[arg-type]
+            if is_back and self.repair is not None:
+                self.repair.neighbor_up(sender, now_s, out)
             self._settle(now_s, out)
         elif kind is Ping:
             if sender in self.membership.active or self.membership.awaited(sender):

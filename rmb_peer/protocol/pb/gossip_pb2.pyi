@@ -40,20 +40,22 @@ class Bundle(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Publication(_message.Message):
-    __slots__ = ("epoch", "number", "sent_at_ms", "schema", "data", "reference")
+    __slots__ = ("epoch", "number", "sent_at_ms", "schema", "data", "reference", "following")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_MS_FIELD_NUMBER: _ClassVar[int]
     SCHEMA_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     REFERENCE_FIELD_NUMBER: _ClassVar[int]
+    FOLLOWING_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     number: int
     sent_at_ms: int
     schema: str
     data: bytes
     reference: Reference
-    def __init__(self, epoch: _Optional[int] = ..., number: _Optional[int] = ..., sent_at_ms: _Optional[int] = ..., schema: _Optional[str] = ..., data: _Optional[bytes] = ..., reference: _Optional[_Union[Reference, _Mapping]] = ...) -> None: ...
+    following: _containers.RepeatedCompositeFieldContainer[Publication]
+    def __init__(self, epoch: _Optional[int] = ..., number: _Optional[int] = ..., sent_at_ms: _Optional[int] = ..., schema: _Optional[str] = ..., data: _Optional[bytes] = ..., reference: _Optional[_Union[Reference, _Mapping]] = ..., following: _Optional[_Iterable[_Union[Publication, _Mapping]]] = ...) -> None: ...
 
 class Reference(_message.Message):
     __slots__ = ("blake3", "size_bytes")

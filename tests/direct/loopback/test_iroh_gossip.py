@@ -5,17 +5,19 @@ import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from rmb_peer.commands.topic_join import carry
+import pytest
+
 from rmb_peer.direct.core.peers import peer_of_key
+from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.one_way import Socket, open_one_way
 from rmb_peer.gossip.core.config import Profile
 from rmb_peer.gossip.core.events import Delivered, TopicEvent
 from rmb_peer.gossip.core.messages import TopicId
 from rmb_peer.gossip.core.node import GossipNode
 from rmb_peer.gossip.iroh_nodes import ALPN, IrohNodes
-from rmb_peer.gossip.iroh_topic import open_iroh_topic
+from rmb_peer.gossip.iroh_topic import open_iroh_topic, read_ticket
 from rmb_peer.gossip.swarm import Swarm
-from rmb_peer.sdk import TopicMessage
+from rmb_peer.protocol.errors import MessageTooLarge
 
 TOPIC = bytes(range(32))
 WAIT_S = 20.0
@@ -91,42 +93,16 @@ async def test_three_nodes() -> None:
         assert b"last" not in three.heard
 
 
-class GatewayTopic:
-    """Stands for a topic among gateways, in which we are twin 7."""
-
-    twin = 7
-
-    def __init__(self) -> None:
-        self.said: list[bytes] = []
-        self.comes: asyncio.Queue[TopicMessage] = asyncio.Queue()
-
-    async def say(self, value: object) -> int:
-        assert isinstance(value, bytes)
-        self.said.append(value)
-        self.comes.put_nowait(TopicMessage(self.twin, len(self.said), value, None, 0))  # one hears oneself
-        return len(self.said)
-
-    async def __aiter__(self) -> AsyncIterator[TopicMessage]:
-        while True:
-            yield await self.comes.get()
-
-
-async def test_a_topic_of_gateways_and_a_swarm() -> None:
-    """What is said on one side comes once on the other, and does not come back."""
-    first, second = bytes([1]) * 32, bytes([2]) * 32
-    here = "127.0.0.1:0"
-    async with open_iroh_topic(TOPIC, {}, seed=first, listen=here) as node:
-        peers = {node.address.key: node.address.addresses}
-        async with open_iroh_topic(TOPIC, peers, seed=second, listen=here) as iroh:
-            topic = GatewayTopic()
-            carrying = asyncio.create_task(carry(topic, iroh))
-            await until(lambda: node.neighbors and iroh.neighbors)
-            node.say(b"from a node")
-            await until(lambda: topic.said)
-            topic.comes.put_nowait(TopicMessage(8, 1, bytes(5000), None, 0))  # too large: told, and left out
-            topic.comes.put_nowait(TopicMessage(8, 2, b"from a gateway", None, 0))
-            async with asyncio.timeout(WAIT_S):
-                assert await anext(aiter(node)) == b"from a gateway"
-            assert topic.said == [b"from a node"]
-            carrying.cancel()
-            await asyncio.gather(carrying, return_exceptions=True)
+async def test_a_swarm_with_a_protocol_name_of_its_own() -> None:
+    """It is joined by ticket; the largest payload crosses, and what is said before there is a neighbor waits."""
+    options = {"listen": "127.0.0.1:0", "alpn": b"my-gossip"}
+    async with open_iroh_topic(TOPIC, (), seed=bytes([1]) * 32, **options) as first, asyncio.timeout(WAIT_S):
+        saying = asyncio.create_task(first.say(bytes(4057)))
+        async with open_iroh_topic(*read_ticket(first.ticket), seed=bytes([2]) * 32, **options) as second:
+            assert await second.take() == [bytes(4057)]
+            await saying
+            with pytest.raises(MessageTooLarge):
+                await first.say(bytes(4058))
+        async with open_one_way(bytes([3]) * 32, "127.0.0.1:0", (), ALPN) as other:
+            with pytest.raises(NoDirectLink):
+                await other.dial(first.address)
