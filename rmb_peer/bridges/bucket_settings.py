@@ -199,6 +199,7 @@ def of_toml(
         published.append(PublishedBucket(entry.checked("bucket", check_bucket), readers(entry)))
         entry.refuse_unknown()
     wanted = []
+    relay_bytes = _size(bridge, "relay-bytes", RELAY_BYTES)
     for entry in subscribe.tables("buckets"):
         if ("twin" in entry) == ("author" in entry):
             raise entry.wrong("", 'name the author by `twin = N` or by `author = "KEY"`')
@@ -216,7 +217,7 @@ def of_toml(
                 deletes=entry.switch("deletes", True),
                 overwrite=entry.switch("overwrite", True),
                 bytes_max=_size(entry, "largest", 0),
-                relay_bytes=_size(entry, "relay-bytes", RELAY_BYTES),
+                relay_bytes=_size(entry, "relay-bytes", relay_bytes),
                 bytes_per_s=_size(entry, "bytes-per-s", 0),
             )
         )

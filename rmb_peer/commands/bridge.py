@@ -62,6 +62,11 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="URL",
         help="iroh relay that brings two sides behind NAT together; both name the same one (default: none)",
     )
+    parser.add_argument(
+        "--relay-bytes",
+        metavar="SIZE",
+        help="larger objects wait for a direct link, unless their subscription says otherwise (default: 64MiB)",
+    )
     parser.add_argument("--json", action="store_true", help="status as JSON, nothing else on standard output")
     add_secret_flags(parser)
     add_log_flags(parser)
@@ -80,7 +85,11 @@ def main(argv: list[str]) -> int:
     from rmb_peer.runtime.logs import setup_logging
     from rmb_peer.runtime.settings import read_toml
 
-    flags = {"direct-listen": arguments.direct_listen, "iroh-relay": arguments.iroh_relay}
+    flags = {
+        "direct-listen": arguments.direct_listen,
+        "iroh-relay": arguments.iroh_relay,
+        "relay-bytes": arguments.relay_bytes,
+    }
 
     def values() -> dict[str, Any]:
         try:

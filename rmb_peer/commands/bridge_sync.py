@@ -54,7 +54,15 @@ class _Sync:
                 self.buckets = self._bridge.status()["buckets"]
                 subscribed = self.buckets["subscribed"]
                 show(subscribed)
-                steps = [(one["objects"], one["on_its_way"], one["left_out"]) for one in subscribed]
+                steps = [
+                    (
+                        one["objects"],
+                        one["on_its_way"],
+                        one["left_out"],
+                        *map(one["counts"].get, ("sidecars", "removed")),
+                    )
+                    for one in subscribed
+                ]
                 if steps != before:
                     moved_s, before = clock(), steps
                 self.is_complete = bool(subscribed) and all(one["is_complete"] for one in subscribed)
@@ -69,6 +77,7 @@ def sync(settings: "BridgeSettings", identity: "Identity", as_json: bool) -> int
     Raises:
         LocalError: it cannot start.
     """
+    from rmb_peer.runtime.heaps import give_memory_back
     from rmb_peer.runtime.server import run_until_signalled
 
     if settings.buckets is None or not settings.buckets.subscribe:
@@ -84,6 +93,7 @@ def sync(settings: "BridgeSettings", identity: "Identity", as_json: bool) -> int
         made.append(_Sync(wanted, identity))
         return made[0]
 
+    give_memory_back()
     run_until_signalled(make, "bridge")
     done = made[0]
     if as_json:

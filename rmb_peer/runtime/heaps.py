@@ -2,13 +2,15 @@
 
 import ctypes
 
-_ARENA_MAX, _MMAP_THRESHOLD = -8, -3  # of mallopt(3)
-ARENAS = 2
-LARGE_BYTES = 4 * 1024 * 1024
+_ARENA_MAX, _MMAP_THRESHOLD, _TRIM_THRESHOLD = -8, -3, -1  # of mallopt(3)
+ARENAS = 1
+LARGE_BYTES = 8 * 1024 * 1024
+KEPT_BYTES = 24 * 1024 * 1024
+"""Free memory that is kept for the next piece: getting it from the system anew costs more than filling it."""
 
 
 def give_memory_back() -> None:
-    """Let all threads share two heaps, and return what is large as soon as it is free.
+    """Let all threads share one heap, and return what is large as soon as it is free.
 
     By default each thread keeps a heap of its own: a bridge grew to 200 MB that way and needs 130. Other C libraries
     than that of GNU have no such setting, and need none.
@@ -17,3 +19,4 @@ def give_memory_back() -> None:
     if mallopt is not None:
         mallopt(_ARENA_MAX, ARENAS)
         mallopt(_MMAP_THRESHOLD, LARGE_BYTES)
+        mallopt(_TRIM_THRESHOLD, KEPT_BYTES)

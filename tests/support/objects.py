@@ -19,6 +19,7 @@ from rmb_peer.bridges.objects.serving import ObjectServer, Offer
 from rmb_peer.bridges.objects.subscribed import open_subscribed
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.protocol.errors import NoAnswer, PeerError, RefusedByRelay
+from tests.support.s3 import contents
 
 NETWORK = "tests"
 
@@ -33,15 +34,17 @@ class Side:
         self.server = ObjectServer(NETWORK, self.key, store)
         self.sides: dict[int, Side] = {}
         self.is_reachable, self.is_direct = True, True
+        self.cut_off: set[int] = set()  # twins that this side does not reach
         self.asked: Counter[str] = Counter()
         self.sent_bytes = 0
+        self._coming: set[bytes] = set()
         self.spoil = lambda answer: answer
 
     async def ask(self, twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
         """As through relays: an error or silence when the other side is away."""
         self.asked[command] += 1
         other = self.sides[twin]
-        if not other.is_reachable:
+        if not other.is_reachable or twin in self.cut_off:
             await asyncio.sleep(0.02)
             raise NoAnswer(twin, int(timeout_s))
         try:
@@ -74,11 +77,12 @@ class Side:
         database = open_subscribed(self.folder)
 
         async def locate(root: bytes):
-            return follower.place(root)
+            return next(filter(None, (one.place(root) for one in self.server.holders)), None)
 
         follower = BucketFollower(
             NETWORK, other.author, (other.twin, *also), WantedBucket(remote, local, **more), self.store,
             database, self.folder / "fetching", self.ask, lambda twin: self.sides[twin].is_direct, locate,
+            self._coming,
         )  # fmt: skip
         self.server.holders = (*self.server.holders, follower)
         async with _running(follower.run()):
@@ -113,3 +117,12 @@ async def until(condition, timeout_s: float = 60) -> None:
     async with asyncio.timeout(timeout_s):
         while not (await condition() if asyncio.iscoroutinefunction(condition) else condition()):
             await asyncio.sleep(0.01)  # polls a real server
+
+
+async def becomes(store, bucket, expected):
+    """Wait until a bucket holds exactly this."""
+
+    async def is_so():
+        return await contents(store, bucket) == expected
+
+    await until(is_so)

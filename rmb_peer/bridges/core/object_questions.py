@@ -10,6 +10,7 @@ from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.questions import ANSWER_BYTES, WAIT_S_MAX
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.core.signatures import Verifier
+from rmb_peer.protocol.leb128 import unsigned
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 
 OBJECTS = "bridge.objects"
@@ -35,6 +36,7 @@ class ObjectsQuestion:
     bytes_max: int = ANSWER_BYTES
     wait_s: float = 0.0
     until_whole: bool = False
+    began_at: int = 0
 
     def to_bytes(self) -> bytes:
         """As it is sent."""
@@ -47,6 +49,7 @@ class ObjectsQuestion:
             bytes_max=self.bytes_max,
             wait_ms=int(self.wait_s * 1000),
             until_whole=self.until_whole,
+            began_at=self.began_at,
         ).SerializeToString()
 
     @classmethod
@@ -71,6 +74,7 @@ class ObjectsQuestion:
             max(1, min(asked.bytes_max or ANSWER_BYTES, ANSWER_BYTES)),
             min(asked.wait_ms / 1000, WAIT_S_MAX),
             asked.until_whole,
+            asked.began_at,
         )
 
 
@@ -180,6 +184,8 @@ class BytesQuestion:
 
 def bytes_answer(pieces: Sequence[bytes | str]) -> bytes:
     """An answer with these pieces; a text says why one is missing."""
+    if len(pieces) == 1 and isinstance(pieces[0], bytes):
+        return _head_of_one(len(pieces[0])) + pieces[0]
     answer = pb.BytesAnswer()
     for one in pieces:
         if isinstance(one, str):
@@ -189,12 +195,21 @@ def bytes_answer(pieces: Sequence[bytes | str]) -> bytes:
     return answer.SerializeToString()
 
 
-def read_bytes_answer(data: bytes) -> list[bytes | str]:
-    """The pieces of an answer, or why one is missing.
+def _head_of_one(length: int) -> bytes:
+    """What stands before the only piece of an answer. The library would copy its megabytes five times on their way."""
+    inner = b"\x0a" + unsigned(length)
+    return b"\x0a" + unsigned(len(inner) + length) + inner
+
+
+def read_bytes_answer(data: bytes, expected_bytes: int = 0) -> list[bytes | memoryview | str]:
+    """The pieces of an answer, or why one is missing; a single one of `expected_bytes` is not copied.
 
     Raises:
         BadRecord: it is none.
     """
+    head = _head_of_one(expected_bytes)
+    if len(data) == len(head) + expected_bytes and data.startswith(head):
+        return [memoryview(data)[len(head) :]]
     try:
         return [one.missing or one.data for one in pb.BytesAnswer.FromString(data).pieces]
     except DecodeError:

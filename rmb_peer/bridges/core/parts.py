@@ -21,3 +21,15 @@ def pieces(start: int, end: int, length: int) -> Iterator[tuple[int, int]]:
     """Start and length of the pieces of `[start, end)`."""
     for begin in range(start, end, length):
         yield begin, min(length, end - begin)
+
+
+def piece_bytes(start: int, bytes_per_s: float, least: int, most: int) -> int:
+    """Length of the piece that begins at `start`: what comes in a quarter of a second, within two powers of two.
+
+    Large pieces cost less; small ones come in time on a slow line. One that begins at a multiple of its length is a
+    complete subtree, and checked at once.
+    """
+    length = least
+    while 2 * length <= min(most, bytes_per_s / 4) and start % (2 * length) < least:
+        length *= 2
+    return length - start % least

@@ -2,7 +2,7 @@
 
 import sqlite3
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Literal
@@ -13,13 +13,12 @@ from rmb_peer.protocol.errors import OtherError
 class Database:
     """One connection, which threads take in turn."""
 
-    def __init__(self, path: Path, version: int, schema: str, sync: Literal["FULL", "NORMAL"]) -> None:
+    def __init__(self, path: Path, migrations: Sequence[str], sync: Literal["FULL", "NORMAL"]) -> None:
         """Open or make it.
 
         Args:
             path: of the file.
-            version: of its tables.
-            schema: makes them.
+            migrations: the first one makes the tables of version 1, each further one the next version of them.
             sync: `FULL`: a change is on the disk when it is done; `NORMAL`: the newest ones may be gone after a power
                 failure, all of them together.
 
@@ -32,11 +31,12 @@ class Database:
             self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None)
             self._connection.execute("PRAGMA journal_mode = WAL")
             self._connection.execute(f"PRAGMA synchronous = {sync}")
+            self._connection.execute("PRAGMA recursive_triggers = ON")  # or a replaced row would not count as deleted
             (found,) = self._connection.execute("PRAGMA user_version").fetchone()
-            if found > version:
+            if found > len(migrations):
                 raise OtherError(f"{path} was written by a newer version of this program: use that one")
-            if found == 0:
-                self._connection.executescript(f"BEGIN; {schema} PRAGMA user_version = {version}; COMMIT;")
+            for version, script in enumerate(migrations[found:], found + 1):
+                self._connection.executescript(f"BEGIN; {script} PRAGMA user_version = {version}; COMMIT;")
         except sqlite3.Error as error:
             raise OtherError(f"{path} cannot be used ({error}): move it away to begin anew") from None
 

@@ -1,7 +1,7 @@
 """Follows a bucket of another author: notes what changes there, and brings it here.
 
 Changes are noted first and fetched then, so that nothing is asked for twice, whatever is killed. Small objects travel
-several to a question; large ones one after the other beside them.
+several to a question; those of one part a few at a time, and larger ones one after the other, beside them.
 """
 
 import asyncio
@@ -9,23 +9,25 @@ import logging
 import random
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.bucket_settings import WantedBucket
 from rmb_peer.bridges.core.changes import GONE
-from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.object_questions import OBJECTS, ObjectsQuestion, ObjectsReply, Piece
-from rmb_peer.bridges.core.sidecars import Meta, outboard_key
+from rmb_peer.bridges.core.object_questions import Piece
+from rmb_peer.bridges.core.parts import GROUP_BYTES, part_bytes
+from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
+from rmb_peer.bridges.objects.change_feed import ChangeFeed
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.large import LargeFetch, Superseded
+from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, RETRY_S_MAX, Lane
+from rmb_peer.bridges.objects.large import LargeFetch, Line, Superseded
 from rmb_peer.bridges.objects.notes import Sidecars
 from rmb_peer.bridges.objects.pace import Pace, Rate
-from rmb_peer.bridges.objects.sources import DIRECT_BYTES, RELAYED_BYTES, Ask, NotFetched, NotThere, Sources
+from rmb_peer.bridges.objects.sources import RELAYED_BYTES, Ask, NotFetched, NotThere, Sources
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.backoff import Backoff
@@ -39,11 +41,15 @@ BATCH = 64
 """Small objects of one question."""
 
 BATCHES_UNDER_WAY = 4
-COPY_BYTES_MAX = 5 * 1024**3
-"""S3 copies no larger object by itself."""
+BATCH_BYTES = 1024 * 1024
+"""Of one question for them, over a direct link."""
 
-WAIT_S, PATIENCE_S = 30.0, 20.0
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 30.0
+MEDIUM_UNDER_WAY = 4
+"""Objects of one part."""
+
+COPY_BYTES_MAX = 256 * 1024**2
+"""Larger objects are copied in parts: S3 takes 5 GiB at most in one request, and may be silent while it works."""
+
 Locate = Callable[[bytes], Awaitable[tuple[str, str, str, int] | None]]
 """Bucket, key, ETag and size of an object here that has a content."""
 
@@ -60,29 +66,53 @@ class BucketFollower:
         last_error: why nothing comes; empty while all is well.
         counts: objects fetched, removed, copied, and what went wrong.
         rate: at which contents come.
-        large: the large object that is on its way.
-        has_caught_up: whether all changes of the author were noted since the start.
+        sidecars: of the local bucket.
     """
 
     def __init__(
         self, network: str, author: bytes, twins: tuple[int, ...], wanted: WantedBucket, store: S3Store,
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
+        coming: set[bytes],
     ) -> None:  # fmt: skip
-        """Bring the objects of `wanted` into `store`; `twins` are asked, the author's own first."""
-        self._network, self.author, self._twins = network, author, twins
-        self.subscription, self._store, self._folder = wanted, store, folder
-        self._ask, self._locate = ask, locate
-        self.notes = SubscribedBucket(database, " ".join((author.hex(), wanted.remote, wanted.local, wanted.prefix)))
+        """Bring the objects of `wanted` into `store`; `twins` are asked, the author's own first.
+
+        All subscriptions of a bridge share `coming`: the contents that are on their way.
+        """
+        self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
+        self._locate, self._coming = locate, coming
+        self.notes = notes = SubscribedBucket(database, author, wanted)
         self.sources = Sources(network, author, wanted.remote, twins, ask, is_direct)
-        self._pace = Pace(wanted.bytes_per_s)
-        self._sidecars = Sidecars(store, wanted.local, self._failed)
+        self.sidecars = Sidecars(store, wanted.local, self._failed)
         self.last_error = "not asked yet"
         self.counts: Counter[str] = Counter()
         self.rate = Rate()
-        self.large: tuple[Wanted, LargeFetch] | None = None
-        self.has_caught_up = False
-        self._small_news, self._large_news = asyncio.Event(), asyncio.Event()
-        self._busy: set[bytes | int] = set()  # notes and contents that are on their way
+        self._line = Line(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s), self.rate)
+        self._feed = ChangeFeed(self.sources, notes, self._wake)
+        self._has_author = False
+        self._fetches: dict[Wanted, LargeFetch] = {}
+        self._busy: set[int] = set()
+        medium, large = SMALL_BYTES + 1, part_bytes(0) + 1
+        self._lanes = (
+            Lane(notes, range(medium), self._small, self._busy, batch=BATCH, under_way=BATCHES_UNDER_WAY),
+            Lane(notes, range(medium, large), self._large, self._busy, batch=1, under_way=MEDIUM_UNDER_WAY),
+            Lane(notes, range(large, 2**62), self._large, self._busy, batch=1, under_way=1),
+        )
+
+    @property
+    def large(self) -> tuple[Wanted, LargeFetch] | None:
+        """The largest object that is on its way in pieces."""
+        return max(self._fetches.items(), key=lambda item: item[0].size, default=None)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether nothing is left to do: no object, no deletion, no sidecar."""
+        is_idle = self.has_caught_up and not self.notes.wanted(0, 1, 0, 2**62) and not self._busy
+        return is_idle and self.sidecars.is_idle
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether all changes of the author are noted."""
+        return self._feed.has_caught_up
 
     @property
     def remote_bucket(self) -> str:
@@ -104,139 +134,74 @@ class BucketFollower:
     async def run(self) -> None:
         """Follow until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            for work in (self._sidecars.run(), self._changes(), self._large_ones(), self._small_ones(tasks)):
-                tasks.create_task(work)
-
-    # --- changes ------------------------------------------------------------------------------------------------------
+            tasks.create_task(self.sidecars.run(self.notes, self.subscription.prefix, lambda: bool(self._busy)))
+            for lane in self._lanes:
+                tasks.create_task(lane.run())
+            await self._changes()
 
     async def _changes(self) -> None:
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        has_looked = self.notes.number > 0
         while True:
             try:
-                if self.notes.number == 0:
-                    await self._sidecars.find()
+                if not has_looked:
+                    await self.sidecars.find()
+                    has_looked = True
                 while True:
-                    await self._next_changes()
+                    await self._feed.ask_author(wait=self._has_author)
+                    self._has_author, self.last_error = True, ""
                     pauses.reset()
-            except (RmbError, TimeoutError, StoreError) as error:
+            except StoreError as error:
+                self._failed(str(error))
+            except (RmbError, TimeoutError) as error:
+                self._has_author = False
                 self._failed(str(error) or "no answer")
+                await self._feed.ask_holders()
             await asyncio.sleep(pauses.next_s())
 
-    async def _next_changes(self) -> None:
-        notes = self.notes
-        question = ObjectsQuestion(
-            self._network, self.author, self.subscription.remote, notes.incarnation_ns, notes.number,
-            wait_s=WAIT_S, until_whole=not self.has_caught_up,
-        )  # fmt: skip
-        answer = await self._ask(self._twins[0], OBJECTS, question.to_bytes(), WAIT_S + PATIENCE_S)
-        reply = ObjectsReply.from_bytes(answer)
-        changes = await asyncio.to_thread(reply.verified, question)
-        if reply.incarnation_ns != notes.incarnation_ns or reply.after != notes.number:
-            if reply.after != 0:
-                raise BadRecord("an answer about other changes than those that were asked for")
-            notes.begin_anew(reply.incarnation_ns)
-        is_all = reply.is_whole and reply.through >= reply.last
-        await asyncio.to_thread(notes.note, changes, reply.through, is_all=is_all)
-        self.has_caught_up = is_all
-        self.last_error = ""
-        self._small_news.set()
-        self._large_news.set()
+    def _wake(self) -> None:
+        for lane in self._lanes:
+            lane.news.set()
 
-    # --- what is wanted -----------------------------------------------------------------------------------------------
-
-    async def _small_ones(self, tasks: asyncio.TaskGroup) -> None:
-        slots = asyncio.Semaphore(BATCHES_UNDER_WAY)
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
-        after, left_out, under_way = 0, False, 0
-        failures = self.counts["failed"]
-
-        async def work(batch: Sequence[Wanted]) -> None:
-            nonlocal under_way
-            try:
-                await self._reported(self._small(batch))
-            finally:
-                self._busy.difference_update(_marks(batch))
-                under_way -= 1
-                slots.release()
-                self._small_news.set()
-
-        while True:
-            self._small_news.clear()
-            batch = await asyncio.to_thread(self.notes.wanted, after, BATCH, 0, SMALL_BYTES)
-            free = self._take(batch)
-            left_out |= len(free) < len(batch)
-            if free:
-                await slots.acquire()
-                under_way += 1
-                tasks.create_task(work(free))
-            if batch:
-                after = batch[-1].number
-                continue
-            if after and not under_way:  # look again from the beginning: some were busy, or failed
-                after = 0
-                if self.counts["failed"] > failures:
-                    failures = self.counts["failed"]
-                    await asyncio.sleep(pauses.next_s())
-                elif not left_out:
-                    pauses.reset()
-                left_out = False
-                continue
-            await self._small_news.wait()
-
-    def _take(self, batch: Iterable[Wanted]) -> list[Wanted]:
-        """Those that nobody works at; one of several with the same content."""
-        free = []
-        for one in batch:
-            if one.id not in self._busy and (one.root == GONE or one.root not in self._busy):
-                self._busy.update(_marks([one]))
-                free.append(one)
-        return free
-
-    async def _large_ones(self) -> None:
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
-        after = 0
-        while True:
-            self._large_news.clear()
-            found = await asyncio.to_thread(self.notes.wanted, after, 1, SMALL_BYTES + 1, 2**62)
-            if not found:
-                if after:
-                    await asyncio.sleep(pauses.next_s())
-                    after = 0
-                else:
-                    await self._large_news.wait()
-                continue
-            after = found[0].number
-            if self._take(found):
-                try:
-                    if await self._reported(self._one_large(found[0])):
-                        pauses.reset()
-                finally:
-                    self.large = None
-                    self._busy.difference_update(_marks(found))
-
-    async def _reported(self, work: Coroutine[Any, Any, None]) -> bool:
+    @contextmanager
+    def _reported(self) -> Iterator[None]:
+        """An object that makes trouble stays wanted, and holds up no other."""
         try:
-            await work
-        except (NotFetched, StoreError) as error:
+            yield
+        except (NotFetched, StoreError, OSError) as error:
             self._failed(str(error))
-            return False
         except Superseded:
             self.counts["superseded"] += 1
+            self._wake()
+
+    def _claim(self, one: Wanted, claims: ExitStack) -> bool:
+        """Whether it is for us to fetch this content; otherwise it is copied when it has come."""
+        if not one.size:
+            return True
+        if one.root in self._coming:
+            return False
+        self._coming.add(one.root)
+        claims.callback(self._coming.discard, one.root)
         return True
 
     # --- small objects ------------------------------------------------------------------------------------------------
 
     async def _small(self, batch: Sequence[Wanted]) -> None:
-        to_ask = []
-        for one in batch:  # one that makes trouble holds up no other
-            try:
-                if one.root == GONE:
-                    await self._remove(one)
-                elif not await self._settled_here(one):
-                    to_ask.append(one)
-            except StoreError as error:
-                self._failed(str(error))
-        most = DIRECT_BYTES if self.sources.has_direct else RELAYED_BYTES
+        with self._reported(), ExitStack() as claims:
+            to_ask = []
+            for one in batch:
+                with self._reported():
+                    if one.upload:
+                        await self._fetch_of(one).clear_away()
+                    is_ours = self._claim(one, claims)
+                    if one.root == GONE:
+                        await self._remove(one)
+                    elif not await self._settled_here(one) and is_ours:
+                        to_ask.append(one)
+            await self._fetch_small(to_ask)
+
+    async def _fetch_small(self, to_ask: list[Wanted]) -> None:
+        most = BATCH_BYTES if self.sources.has_direct else RELAYED_BYTES
         while to_ask:
             asked, total = 0, 0
             for one in to_ask:
@@ -257,13 +222,13 @@ class BucketFollower:
                 content = next(contents, None) if one.size else b""
                 if content is None:
                     break
-                got.append((one, content))
+                got.append((one, bytes(content)))
             stored = await asyncio.gather(*(self._store_small(one, content, twin) for one, content in got))
-            await asyncio.to_thread(self.notes.held, [made for made in stored if made is not None])
+            await self._held([made for made in stored if made is not None], "fetched")
             to_ask = to_ask[len(got) :]
 
-    async def _pieces(self, pieces: Sequence[Piece]) -> tuple[list[bytes], int]:
-        await self._pace.take(sum(piece.length for piece in pieces))
+    async def _pieces(self, pieces: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
+        await self._line.pace.take(sum(piece.length for piece in pieces))
         return await self.sources.pieces(pieces)
 
     async def _store_small(self, one: Wanted, content: bytes, twin: int) -> tuple[Wanted, str] | None:
@@ -281,36 +246,49 @@ class BucketFollower:
             self._failed(str(error))
             return None
         self.rate.add(time.monotonic(), len(content))
-        self._note_done(one, etag, "fetched")
         return one, etag
 
     # --- every object -------------------------------------------------------------------------------------------------
 
-    async def _settled_here(self, one: Wanted) -> bool:
+    async def _settled_here(self, one: Wanted, fetch: LargeFetch | None = None) -> bool:
         """Whether nothing has to be fetched: it is not wanted, or its content is here already."""
         policy = self.subscription
         why = policy.refusal(one.key, one.size)
-        bucket, key = policy.local, policy.prefix + one.key
+        key = policy.prefix + one.key
         if not why and not policy.overwrite:
             why = await self._other_there(one, key)
         if why:
             self.counts["left out"] += 1
             await asyncio.to_thread(self.notes.left, one, why)
             return True
-        if one.held_root is None and (known := await self._sidecars.taken_over(key)) and known[0].root == one.root:
+        if one.held_root is None and (known := await self.sidecars.taken_over(key)) and known[0].root == one.root:
             self.counts["taken over"] += 1
-            await asyncio.to_thread(self.notes.held, [(one, known[1].etag)])
+            await asyncio.to_thread(self.notes.held, [(one, known[1].etag)], needs_sidecar=False)
             return True
         there = await self._locate(one.root) if one.size else None
-        if there is None or there[3] > COPY_BYTES_MAX:
+        if there is None:
             return False
         try:
-            etag = await self._store.copy(bucket, key, there[:2], there[2], one.headers)
+            etag = await self._copy(one, there[:2], there[2], fetch)
         except (ObjectChanged, ObjectGone):
             return False
-        await asyncio.to_thread(self.notes.held, [(one, etag)])
-        self._note_done(one, etag, "copied")
+        await self._held([(one, etag)], "copied")
         return True
+
+    async def _copy(self, one: Wanted, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
+        bucket, key = self.subscription.local, self.subscription.prefix + one.key
+        if (await self._store.head(*source))[0].etag != etag:  # not every server heeds the condition of a copy
+            raise ObjectChanged(f"{'/'.join(source)} has changed")
+        if fetch is not None and one.size > COPY_BYTES_MAX:
+            made = await fetch.copy(source, etag)
+        else:
+            made = await self._store.copy(bucket, key, source, etag, one.headers)
+        if one.size > GROUP_BYTES and source != (bucket, key):
+            outboard = source[0], outboard_key(source[1])
+            with suppress(ObjectGone):  # only those who ask us for the content need it
+                version, _ = await self._store.head(*outboard)
+                await self._store.copy(bucket, outboard_key(key), outboard, version.etag, ())
+        return made
 
     async def _other_there(self, one: Wanted, key: str) -> str:
         try:
@@ -323,42 +301,42 @@ class BucketFollower:
         """The author has deleted it. What somebody else has put there since stays."""
         policy = self.subscription
         key = policy.prefix + one.key
-        if one.upload:
-            await self._store.abort(policy.local, key, one.upload.partition(" ")[2])
         if policy.deletes and one.held_etag is not None and not await self._other_there(one, key):
             await self._store.delete(policy.local, key)
-            await self._sidecars.remove(key)
+            await self.sidecars.remove(key)
             self.counts["removed"] += 1
         await asyncio.to_thread(self.notes.removed, one)
 
-    async def _one_large(self, one: Wanted) -> None:
-        if await self._settled_here(one):
-            return
-        policy = self.subscription
-        if one.size > policy.relay_bytes and not self.sources.has_direct:
-            raise NotFetched(f"{one.key} is too large for relays ({one.size} bytes): it waits for a direct link")
-        target = policy.local, policy.prefix + one.key
-        fetch = LargeFetch(self._store, target, one, self.notes, self.sources, self._folder, self._pace, self.rate)
-        self.large = one, fetch
-        etag = await fetch.run()
-        with fetch.outboard.open("rb") as file:
-            await self._store.put(target[0], outboard_key(target[1]), file)
-        fetch.outboard.unlink()
-        await asyncio.to_thread(self.notes.held, [(one, etag)])
-        self._note_done(one, etag, "fetched")
+    def _fetch_of(self, one: Wanted) -> LargeFetch:
+        target = self.subscription.local, self.subscription.prefix + one.key
+        return LargeFetch(self._store, target, one, self.notes, self._line, self._folder)
 
-    def _note_done(self, one: Wanted, etag: str, how: str) -> None:
-        self.counts[how] += 1
-        policy = self.subscription
-        meta = Meta(one.root, one.size, one.key, policy.remote, True, self.author, one.signature, etag)
-        self._sidecars.write(policy.prefix + one.key, meta)
+    async def _large(self, batch: Sequence[Wanted]) -> None:
+        (one,) = batch
+        with self._reported(), ExitStack() as claims:
+            fetch = self._fetches[one] = self._fetch_of(one)
+            claims.callback(self._fetches.pop, one)
+            is_ours = self._claim(one, claims)
+            if await self._settled_here(one, fetch):
+                await fetch.clear_away()
+            elif is_ours:
+                etag = await fetch.run()
+                with fetch.outboard.open("rb") as file:
+                    key = outboard_key(self.subscription.prefix + one.key)
+                    await self._store.put(self.subscription.local, key, file)
+                fetch.outboard.unlink()
+                await fetch.clear_away()
+                await self._held([(one, etag)], "fetched")
+
+    async def _held(self, objects: Sequence[tuple[Wanted, str]], how: str) -> None:
+        self.counts[how] += len(objects)
+        await asyncio.to_thread(self.notes.held, objects)
+        self.sidecars.wake()
+        if self.last_error and self._has_author and not self.notes.totals().wanted:
+            self.last_error = ""
 
     def _failed(self, why: str) -> None:
         self.counts["failed"] += 1
         if why != self.last_error:
             event(_LOG, logging.WARNING, "objects do not come", bucket=self.subscription.remote, reason=why)
         self.last_error = why
-
-
-def _marks(batch: Iterable[Wanted]) -> set[bytes | int]:
-    return {mark for one in batch for mark in (one.id, one.root) if mark != GONE}

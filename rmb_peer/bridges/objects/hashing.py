@@ -18,7 +18,7 @@ from rmb_peer.bao.files.encoding import PlacedPairs
 from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, pieces
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.pace import Pace
-from rmb_peer.bridges.s3.store import S3Store, Version
+from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, Version
 
 READ_BYTES = 4 * 1024 * 1024
 READ_AHEAD = 2
@@ -51,7 +51,12 @@ class Hashing:
         pairs, steps = self._folder / f"{name}.pairs", self._folder / f"{name}.steps"
         done = steps.read_bytes() if steps.exists() and pairs.exists() else b""
         with pairs.open("r+b" if done else "w+b") as file, steps.open("ab" if done else "wb") as log:
-            root = await self._encode(bucket, key, version, file, log, done)
+            try:
+                root = await self._encode(bucket, key, version, file, log, done)
+            except (ObjectChanged, ObjectGone):  # nobody will go on with this version
+                pairs.unlink()
+                steps.unlink()
+                raise
         steps.unlink()
         return root, pairs
 

@@ -1,25 +1,27 @@
 """Brings one large object here: its tree of hashes first, then pieces in any order, each checked before it is used.
 
 Parts are uploaded as they are complete; the object appears when it is whole. After a kill the store says which parts it
-has, and the rest is fetched.
+has, and the rest is fetched. An object of one part is stored at once.
 """
 
 import asyncio
 import os
+import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 from rmb_peer.bao.core import Check, Damage, OutboardStore, Subtree
 from rmb_peer.bao.core.check import children
 from rmb_peer.bao.core.engines import Bytes
 from rmb_peer.bao.core.geometry import pairs_bytes
 from rmb_peer.bridges.core.object_questions import Piece
-from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, part_bytes, pieces
+from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, part_bytes, piece_bytes, pieces
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import Hashing
 from rmb_peer.bridges.objects.pace import Pace, Rate
@@ -27,8 +29,8 @@ from rmb_peer.bridges.objects.sources import DIRECT_BYTES, RELAYED_BYTES, NotFet
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
 from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
 
-PARTS_UNDER_WAY = 2
-PIECES_UNDER_WAY = 8
+PARTS_UNDER_WAY = 3
+PIECES_UNDER_WAY = 3
 WRONG_MAX = 5
 """How often one piece may come wrong before the object is left for later."""
 
@@ -37,24 +39,61 @@ class Superseded(Exception):
     """Another version is wanted by now."""
 
 
+@dataclass
+class Line:
+    """What the objects of one subscription share on their way.
+
+    Attributes:
+        sources: who is asked.
+        relay_bytes: larger objects need a direct link.
+        pace, rate: how fast contents may come, and do.
+        slots: for pieces, which are in memory.
+    """
+
+    sources: Sources
+    relay_bytes: int
+    pace: Pace
+    rate: Rate
+    slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PIECES_UNDER_WAY))
+
+    def piece_bytes(self, wanted: Wanted, start: int) -> int:
+        """How much to ask for now.
+
+        Raises:
+            NotFetched: nothing, without a direct link.
+        """
+        if self.sources.has_direct:
+            return piece_bytes(start, self.rate.per_s(time.monotonic()), RELAYED_BYTES, DIRECT_BYTES)
+        if wanted.size > self.relay_bytes:
+            raise NotFetched(f"{wanted.key} is too large for relays ({wanted.size} bytes): it waits for a direct link")
+        return RELAYED_BYTES
+
+    async def ask(self, piece: Piece) -> tuple[bytes | memoryview, int]:
+        """A piece, and who sent it."""
+        await self.pace.take(piece.length)
+        (data,), twin = await self.sources.pieces([piece])
+        return data, twin
+
+
 class LargeFetch:
     """One object.
 
     Attributes:
+        outboard: the file with its tree of hashes.
         done_bytes: of the content that are here.
     """
 
     def __init__(
-        self, store: S3Store, target: tuple[str, str], wanted: Wanted, notes: SubscribedBucket, sources: Sources,
-        folder: Path, pace: Pace, rate: Rate,
-    ) -> None:  # fmt: skip
+        self, store: S3Store, target: tuple[str, str], wanted: Wanted, notes: SubscribedBucket, line: Line, folder: Path
+    ) -> None:
         """Bring `wanted` to `target`, a bucket and a key; keep what belongs to it in `folder`."""
         self._store, self._target, self._wanted, self._notes = store, target, wanted, notes
-        self._sources, self._folder, self._pace, self._rate = sources, folder, pace, rate
-        self._piece_bytes = DIRECT_BYTES if sources.has_direct else RELAYED_BYTES
-        self._asking = asyncio.Semaphore(PIECES_UNDER_WAY)
-        self.outboard = folder / f"{wanted.root.hex()}.pairs"
+        self._line, self._folder = line, folder
+        self.outboard = folder / f"{wanted.id}-{wanted.root.hex()}.pairs"
         self._outboard_from: set[int] = set()
+        self._writing = threading.Lock()
+        root, _, upload = (wanted.upload or "").partition(" ")
+        self._upload, self._is_upload_ours = upload, root == wanted.root.hex()
         self.done_bytes = 0
 
     async def run(self) -> str:
@@ -66,59 +105,86 @@ class LargeFetch:
         Raises:
             NotFetched: nobody has it now.
             Superseded: the author has changed it.
-            StoreError: it cannot be stored.
+            StoreError, OSError: it cannot be stored.
         """
-        bucket, key = self._target
-        upload, done = await self._begun()
-        if upload is None:
-            etag = await self._finished_before()
-            if etag is not None:
-                return etag
-            upload = await self._store.begin_upload(bucket, key, self._wanted.headers)
-            await asyncio.to_thread(self._notes.uploads, self._wanted, f"{self._wanted.root.hex()} {upload}")
+        size = self._wanted.size
+        if size <= part_bytes(size):
+            try:
+                await self._fetch_outboard()
+                with TemporaryFile(dir=self._folder) as file:
+                    await self._fill(file, range(size))
+                    return await self._store.put(*self._target, file, self._wanted.headers)
+            except BaseException:
+                self.outboard.unlink(missing_ok=True)  # no note leads to it
+                raise
+        done = await self._begun()
+        if done is None and (etag := await self._finished_before()) is not None:
+            return etag
         await self._fetch_outboard()
-        length = part_bytes(self._wanted.size)
-        cut = dict(enumerate(pieces(0, self._wanted.size, length), 1))
-        have = {part.number: part for part in done if part.number in cut and part.size == cut[part.number][1]}
-        self.done_bytes = sum(part.size for part in have.values())
-        slots = asyncio.Semaphore(PARTS_UNDER_WAY)
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                for number, (start, size) in cut.items():
-                    if number not in have:
-                        await slots.acquire()
-                        task = tasks.create_task(self._part(upload, number, start, size, have))
-                        task.add_done_callback(lambda _: slots.release())
-        except ExceptionGroup as group:
-            error = _first(group)
-            if isinstance(error, Superseded):
-                await self.give_up(upload)
-            raise error from None
-        return await self._store.complete(bucket, key, upload, list(have.values()))
+        return await self._in_parts(done, self._fetched_part)
 
-    async def give_up(self, upload: str) -> None:
-        """Throw away what was begun."""
-        await self._store.abort(*self._target, upload)
-        await asyncio.to_thread(self._notes.uploads, self._wanted, None)
-        self.outboard.unlink(missing_ok=True)
+    async def copy(self, source: tuple[str, str], etag: str) -> str:
+        """Make it of a version of another object here, part by part; the answer is its ETag.
+
+        Raises:
+            ObjectChanged, ObjectGone: that version is not there any more.
+            Superseded, StoreError: as `run`.
+        """
+
+        async def copied_part(number: int, span: range) -> Part:
+            part = await self._store.copy_part(*self._target, self._upload, number, source, etag, span)
+            self.done_bytes += part.size
+            return part
+
+        return await self._in_parts(await self._begun(), copied_part)
+
+    async def clear_away(self) -> None:
+        """Throw away what was begun under this key, of whatever version."""
+        if self._upload:
+            await self._store.abort(*self._target, self._upload)
+            for path in self._folder.glob(f"{self._wanted.id}-*"):
+                path.unlink()
+            await asyncio.to_thread(self._notes.uploads, self._wanted, None)
+            self._upload = ""
+
+    async def _in_parts(self, done: list[Part] | None, make: Callable[[int, range], Awaitable[Part]]) -> str:
+        wanted = self._wanted
+        if done is None:
+            for stale in await self._store.uploads(*self._target):  # begun, and never noted
+                await self._store.abort(*self._target, stale)
+            self._upload, self._is_upload_ours = await self._store.begin_upload(*self._target, wanted.headers), True
+            await asyncio.to_thread(self._notes.uploads, wanted, f"{wanted.root.hex()} {self._upload}")
+        cut = dict(enumerate(pieces(0, wanted.size, part_bytes(wanted.size)), 1))
+        have = {part.number: part for part in done or () if part.number in cut and part.size == cut[part.number][1]}
+        self.done_bytes = sum(part.size for part in have.values())
+        missing = iter(sorted(cut.keys() - have.keys()))
+
+        async def work() -> None:
+            for number in missing:
+                if not await asyncio.to_thread(self._notes.is_newest, wanted):
+                    raise Superseded
+                start, size = cut[number]
+                have[number] = await make(number, range(start, start + size))
+
+        await _side_by_side(work, PARTS_UNDER_WAY)
+        etag = await self._store.complete(*self._target, self._upload, list(have.values()))
+        self._upload = ""
+        return etag
 
     # --- what an earlier life has left --------------------------------------------------------------------------------
 
-    async def _begun(self) -> tuple[str | None, list[Part]]:
-        """The upload that was begun for this version, and its parts."""
-        root, _, upload = (self._wanted.upload or "").partition(" ")
-        if root == self._wanted.root.hex():
+    async def _begun(self) -> list[Part] | None:
+        """The parts of the upload that was begun for this version, if there is one."""
+        if not self._is_upload_ours:
+            await self.clear_away()
+        elif self._upload in await self._store.uploads(*self._target):  # some servers list no parts instead of refusing
             with suppress(ObjectGone):
-                return upload, await self._store.parts(*self._target, upload)
-        elif upload:
-            await self._store.abort(*self._target, upload)
-        return None, []
+                return await self._store.parts(*self._target, self._upload)
+        return None
 
     async def _finished_before(self) -> str | None:
         """The ETag of the object, if it was completed, and the program killed before it could note that."""
-        if self._wanted.upload is None:
-            for stale in await self._store.uploads(*self._target):  # begun, and never noted
-                await self._store.abort(*self._target, stale)
+        if not self._is_upload_ours:
             return None
         try:
             version, _ = await self._store.head(*self._target)
@@ -126,9 +192,13 @@ class LargeFetch:
             return None
         if version.size != self._wanted.size:
             return None
-        root, outboard = await Hashing(self._store, self._folder, self._pace).run(*self._target, version)
+        root, outboard = await Hashing(self._store, self._folder, Pace()).run(*self._target, version)
+        if root != self._wanted.root:
+            outboard.unlink()
+            return None
         outboard.replace(self.outboard)
-        return version.etag if root == self._wanted.root else None
+        self._upload = ""
+        return version.etag
 
     # --- fetching -----------------------------------------------------------------------------------------------------
 
@@ -138,50 +208,61 @@ class LargeFetch:
             return
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         coming = self.outboard.with_suffix(".coming")
-        with coming.open("wb") as file:
-            for start, length in pieces(0, size, self._piece_bytes):
-                (data,), twin = await self._ask(Piece(self._wanted.root, start, length, is_outboard=True))
-                self._outboard_from.add(twin)
-                file.write(data)
-        coming.replace(self.outboard)
+        try:
+            with coming.open("wb") as file:
+                for start, length in pieces(0, size, self._line.piece_bytes(self._wanted, 0)):
+                    data, twin = await self._line.ask(Piece(self._wanted.root, start, length, is_outboard=True))
+                    self._outboard_from.add(twin)
+                    file.write(data)
+            coming.replace(self.outboard)
+        finally:
+            coming.unlink(missing_ok=True)
 
-    async def _ask(self, piece: Piece) -> tuple[list[bytes], int]:
-        async with self._asking:
-            await self._pace.take(piece.length)
-            return await self._sources.pieces([piece])
-
-    async def _part(self, upload: str, number: int, start: int, size: int, have: dict[int, Part]) -> None:
-        if not await asyncio.to_thread(self._notes.is_newest, self._wanted):
-            raise Superseded
+    async def _fetched_part(self, number: int, span: range) -> Part:
         with TemporaryFile(dir=self._folder) as file:  # in no case in our memory
-            async with asyncio.TaskGroup() as tasks:
-                for begin, length in pieces(start, start + size, self._piece_bytes):
-                    tasks.create_task(self._piece(begin, length, file, begin - start))
-            have[number] = await self._store.upload_part(*self._target, upload, number, file)
+            await self._fill(file, span)
+            return await self._store.upload_part(*self._target, self._upload, number, file)
+
+    async def _fill(self, file: BinaryIO, span: range) -> None:
+        """Fetch these bytes into a file."""
+        asked = span.start
+
+        async def work() -> None:
+            nonlocal asked
+            while asked < span.stop:
+                start, asked = asked, min(asked + self._line.piece_bytes(self._wanted, asked), span.stop)
+                length = asked - start
+                async with self._line.slots:
+                    await self._piece(start, length, file, start - span.start)
+
+        await _side_by_side(work, PIECES_UNDER_WAY)
+        file.seek(0)
 
     async def _piece(self, start: int, length: int, file: BinaryIO, place: int) -> None:
-        def check_and_keep(data: bytes) -> Damage | None:
+        def check_and_keep(data: Bytes) -> Damage | None:
             damage = self._damage(start, data)
             if damage is None:
-                os.pwrite(file.fileno(), data, place)
+                with self._writing:  # unlike pwrite, this writes all or fails, and never to a file that was closed
+                    file.seek(place)
+                    file.write(data)
             return damage
 
         for _ in range(WRONG_MAX):
-            (data,), twin = await self._ask(Piece(self._wanted.root, start, length))
+            data, twin = await self._line.ask(Piece(self._wanted.root, start, length))
             damage = await asyncio.to_thread(check_and_keep, data)
             if damage is None:
                 self.done_bytes += length
-                self._rate.add(time.monotonic(), length)
+                self._line.rate.add(time.monotonic(), length)
                 return
             if damage.item == "parent":  # the tree of hashes itself is wrong
                 self.outboard.unlink(missing_ok=True)
                 for sender in self._outboard_from:
-                    self._sources.sent_wrong(sender)
+                    self._line.sources.sent_wrong(sender)
                 raise NotFetched(f"the tree of hashes of {self._wanted.key} is wrong")
-            self._sources.sent_wrong(twin)
+            self._line.sources.sent_wrong(twin)
         raise NotFetched(f"the content of {self._wanted.key} does not have the hash that its author has signed")
 
-    def _damage(self, start: int, data: bytes) -> Damage | None:
+    def _damage(self, start: int, data: Bytes) -> Damage | None:
         with self.outboard.open("rb") as pairs:
             content = partial(_part_of, memoryview(data), start)
             store = OutboardStore(
@@ -191,9 +272,15 @@ class LargeFetch:
             return next(iter(damages(Check(store, self._wanted.root, small_engine()), groups)), None)
 
 
-def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    error = group.exceptions[0]
-    return _first(error) if isinstance(error, BaseExceptionGroup) else error
+async def _side_by_side(work: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
+    """Run it several times at once; the first error ends all, and is raised as it is."""
+    tasks = [asyncio.create_task(work()) for _ in range(count)]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _part_of(data: memoryview, start: int, offset: int, length: int) -> Bytes:

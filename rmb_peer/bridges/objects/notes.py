@@ -4,41 +4,82 @@ They are written behind everything else: they are for rhio, and for a bridge tha
 """
 
 import asyncio
-from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Protocol
 
 from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import META, META_BYTES_MAX, META_TYPE, PREFIX, Meta, meta_key, outboard_key
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError, Version
 
+BATCH = 128
+WRITERS = 8
+"""Sidecars on their way at once; only one while objects are."""
+
+RETRY_S = 30.0
+
+
+class Described(Protocol):
+    """Knows which objects have no sidecar yet, also after a kill."""
+
+    def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
+        """The next of them, each with a rising number."""
+        ...
+
+    def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
+        """These are in the bucket."""
+        ...
+
 
 class Sidecars:
-    """Those of one bucket."""
+    """Those of one bucket.
+
+    Attributes:
+        is_idle: whether each one that is due has been tried.
+        written: how many, since the start.
+    """
 
     def __init__(self, store: S3Store, bucket: str, failed: Callable[[str], None]) -> None:
         """Tell `failed` why one cannot be written."""
         self._store, self._bucket, self._failed = store, bucket, failed
-        self._waiting: OrderedDict[str, Meta] = OrderedDict()
-        self._is_waiting = asyncio.Event()
+        self._waiting: dict[str, tuple[int, Meta]] = {}
+        self._is_due = asyncio.Event()
         self._found: set[str] = set()
+        self.is_idle, self.written = False, 0
 
-    async def run(self) -> None:
-        """Write what waits, until cancelled."""
+    async def run(self, objects: Described, prefix: str, is_busy: Callable[[], bool]) -> None:
+        """Write those that `objects` lack, whose keys have `prefix` before them here, until cancelled."""
         while True:
-            await self._is_waiting.wait()
-            while self._waiting:
-                key, meta = self._waiting.popitem(last=False)
-                try:
-                    await self._store.put(self._bucket, meta_key(key), meta.to_json(), META_TYPE)
-                except StoreError as error:
-                    self._failed(str(error))
-            self._is_waiting.clear()
+            self._is_due.clear()
+            after, refused = 0, list[str]()
+            while batch := await asyncio.to_thread(objects.without_sidecar, after, BATCH):
+                after, written = batch[-1][0], list[tuple[int, Meta]]()
+                self._waiting = {prefix + meta.key: (number, meta) for number, meta in batch}
+                await asyncio.gather(*(self._write(written, refused) for _ in range(1 if is_busy() else WRITERS)))
+                await asyncio.to_thread(objects.note_sidecars, written)
+                self.written += len(written)
+                if len(refused) >= BATCH:
+                    break
+            self.is_idle = not self._is_due.is_set()
+            if refused:
+                self._failed(refused[0])
+                await asyncio.sleep(RETRY_S)
+            else:
+                await self._is_due.wait()
 
-    def write(self, key: str, meta: Meta) -> None:
-        """Note this version soon."""
-        self._waiting[key] = meta
-        self._is_waiting.set()
+    async def _write(self, written: list[tuple[int, Meta]], refused: list[str]) -> None:
+        while self._waiting:
+            key, (number, meta) = self._waiting.popitem()
+            try:
+                await self._store.put(self._bucket, meta_key(key), meta.to_json(), META_TYPE)
+                written.append((number, meta))
+            except StoreError as error:
+                refused.append(str(error))
+
+    def wake(self) -> None:
+        """More of them are due."""
+        self.is_idle = False
+        self._is_due.set()
 
     async def remove(self, key: str) -> None:
         """The object is gone."""

@@ -10,16 +10,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from rmb_peer.bridges.core.changes import GONE, Change
+from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.s3.store import Headers, Version
 
 FILE = "published.sqlite"
-VERSION = 1
 
 KEEP_GONE_S = 30 * 24 * 3600
 """How long it is remembered that an object was deleted. Who was away for longer compares the whole bucket."""
 
-_SCHEMA = """
+_VERSION_1 = """
 CREATE TABLE buckets (
     id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, incarnation_ns INTEGER NOT NULL,
     last INTEGER NOT NULL DEFAULT 0, forgotten INTEGER NOT NULL DEFAULT 0, is_whole INTEGER NOT NULL DEFAULT 0);
@@ -30,6 +30,19 @@ CREATE TABLE objects (
 CREATE INDEX objects_by_number ON objects (bucket, number);
 CREATE INDEX objects_by_root ON objects (bucket, root);
 """
+_VERSION_2 = """
+ALTER TABLE objects ADD needs_sidecar INTEGER NOT NULL DEFAULT 0;
+CREATE INDEX objects_without_sidecar ON objects (bucket, number) WHERE needs_sidecar;
+ALTER TABLE buckets ADD count INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE buckets ADD bytes INTEGER NOT NULL DEFAULT 0;
+UPDATE buckets SET (count, bytes) =
+    (SELECT count(*), coalesce(sum(size), 0) FROM objects WHERE bucket = buckets.id AND root != zeroblob(32));
+CREATE TRIGGER added AFTER INSERT ON objects WHEN new.root != zeroblob(32) BEGIN
+    UPDATE buckets SET count = count + 1, bytes = bytes + new.size WHERE id = new.bucket; END;
+CREATE TRIGGER removed AFTER DELETE ON objects WHEN old.root != zeroblob(32) BEGIN
+    UPDATE buckets SET count = count - 1, bytes = bytes - old.size WHERE id = old.bucket; END;
+"""
+MIGRATIONS = (_VERSION_1, _VERSION_2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,14 +104,25 @@ class PublishedBucket:
         changed = [key for key, version in page.items() if known.get(key, (0, None))[1] != version]
         return changed, [known[key][0] for key in page if key in known]
 
-    def unseen(self, seen: set[int], through: int) -> list[str]:
+    def unseen(self, seen: Iterable[int], through: int) -> list[str]:
         """Keys up to a change that a whole listing has not shown: they seem to be gone."""
-        with self._database.look() as rows:
-            found = rows.execute(
-                "SELECT number, key FROM objects WHERE bucket = ? AND number <= ? AND root != ?",
-                (self._id, through, GONE),
-            )
-            return [key for number, key in found if number not in seen]
+        bits = bytearray(through // 8 + 1)
+        for number in seen:
+            if number <= through:
+                bits[number // 8] |= 1 << number % 8
+        missing: list[str] = []
+        after = 0
+        while True:
+            with self._database.look() as rows:  # in steps: others wait for the file meanwhile
+                found = rows.execute(
+                    "SELECT number, key FROM objects WHERE bucket = ? AND number > ? AND number <= ? AND root != ?"
+                    " ORDER BY number LIMIT 1000",
+                    (self._id, after, through, GONE),
+                ).fetchall()
+            if not found:
+                return missing
+            missing += [key for number, key in found if not bits[number // 8] >> number % 8 & 1]
+            after = found[-1][0]
 
     def living(self, keys: Iterable[str]) -> set[str]:
         """Those of these keys that are known to have an object."""
@@ -117,10 +141,10 @@ class PublishedBucket:
                 version = one.version
                 rows.execute(
                     "INSERT OR REPLACE INTO objects"
-                    " (bucket, key, number, etag, size, modified_ns, root, headers, noted_s)"
-                    " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
+                    " (bucket, key, number, etag, size, modified_ns, root, headers, noted_s, needs_sidecar)"
+                    " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
                     (self._id, one.key, self.last + place, version.etag, version.size, version.modified_ns, one.root,
-                     json.dumps(one.headers), now_s),
+                     json.dumps(one.headers), now_s, one.root != GONE),
                 )  # fmt: skip
             rows.execute("UPDATE buckets SET last = ? WHERE id = ?", (self.last + len(objects), self._id))
         self.last += len(objects)
@@ -129,6 +153,29 @@ class PublishedBucket:
         """These objects were deleted."""
         now_ns = int(self._clock() * 1e9)
         self.note([Noted(key, Version("", 0, now_ns), GONE) for key in keys])
+
+    def doubt(self, key: str) -> None:
+        """Let this object seem changed at the next look."""
+        with self._database.change() as rows:
+            rows.execute("UPDATE objects SET etag = 'unknown' WHERE bucket = ? AND key = ?", (self._id, key))
+
+    def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
+        """See `Described`."""
+        with self._database.look() as rows:
+            found = rows.execute(
+                "SELECT number, root, size, key, etag FROM objects INDEXED BY objects_without_sidecar"
+                " WHERE bucket = ? AND number > ? AND needs_sidecar ORDER BY number LIMIT ?",
+                (self._id, after, count),
+            )
+            return [(number, Meta(root, size, key, self.name, etag=etag)) for number, root, size, key, etag in found]
+
+    def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
+        """See `Described`."""
+        with self._database.change() as rows:
+            rows.executemany(
+                "UPDATE objects SET needs_sidecar = 0 WHERE bucket = ? AND number = ?",
+                [(self._id, number) for number, _ in written],
+            )
 
     def note_whole(self) -> None:
         """All objects that are there are known now."""
@@ -175,9 +222,7 @@ class PublishedBucket:
     def totals(self) -> tuple[int, int]:
         """Objects and their bytes."""
         with self._database.look() as rows:
-            count, size = rows.execute(
-                "SELECT count(*), coalesce(sum(size), 0) FROM objects WHERE bucket = ? AND root != ?", (self._id, GONE)
-            ).fetchone()
+            count, size = rows.execute("SELECT count, bytes FROM buckets WHERE id = ?", (self._id,)).fetchone()
         return int(count), int(size)
 
 
@@ -187,4 +232,4 @@ def open_published(data: Path) -> Database:
     Raises:
         OtherError: it cannot be used.
     """
-    return Database(data / FILE, VERSION, _SCHEMA, "FULL")
+    return Database(data / FILE, MIGRATIONS, "FULL")

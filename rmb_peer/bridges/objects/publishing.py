@@ -7,12 +7,13 @@ quicker.
 import asyncio
 import logging
 import random
+from array import array
 from collections import Counter, OrderedDict
 from collections.abc import Iterable
 from pathlib import Path
 
 from rmb_peer.bao.core import encode_outboard
-from rmb_peer.bridges.core.sidecars import PREFIX, Meta, outboard_key
+from rmb_peer.bridges.core.sidecars import PREFIX, outboard_key
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import Hashing
 from rmb_peer.bridges.objects.notes import Sidecars
@@ -26,7 +27,7 @@ SMALL_BYTES = 1024 * 1024
 """Objects up to this size are read at once, several at a time; larger ones one after the other."""
 
 WORKERS = 12
-CACHE_BYTES = 32 * 1024 * 1024
+CACHE_BYTES, CACHE_OBJECTS = 8 * 1024 * 1024, 4096
 """Contents of small objects that are kept for those who will ask for them now."""
 
 LISTING_SHARE = 4
@@ -73,7 +74,8 @@ class Publisher:
         async with asyncio.TaskGroup() as tasks:
             for _ in range(WORKERS):
                 tasks.create_task(self._work(self._small))
-            for work in (self._work(self._large), self._number(), self._sidecars.run(), self._look_at_named()):
+            sidecars = self._sidecars.run(self.bucket, "", lambda: bool(self.hashing))
+            for work in (self._work(self._large), self._number(), sidecars, self._look_at_named()):
                 tasks.create_task(work)
             await self._watch()
 
@@ -104,6 +106,7 @@ class Publisher:
             listed_s = clock() - begun_s
             if not self.bucket.is_whole:
                 await self._until_idle()
+                self.look(self._unread)  # one that is deleted by now is in no listing
                 if not self._unread:
                     await asyncio.to_thread(self.bucket.note_whole)
                     self._tell()
@@ -120,11 +123,11 @@ class Publisher:
         through = bucket.last
         if through == 0:  # nothing is known: what rhio, or an earlier life of this bridge, has noted is taken over
             await self._sidecars.find()
-        seen: set[int] = set()
+        seen = array("Q")  # a set would take ten times the memory
         async for page in self._store.pages(bucket.name, leave_out=PREFIX):
             self.last_error = ""
             changed, unchanged = await asyncio.to_thread(bucket.compare, page)
-            seen.update(unchanged)
+            seen.extend(unchanged)
             for key in changed:
                 await self._hash(key, page[key])
         missing = await asyncio.to_thread(bucket.unseen, seen, through)
@@ -149,6 +152,7 @@ class Publisher:
         try:
             version, _ = await self._store.head(self.bucket.name, key)
         except ObjectGone:
+            self._unread.discard(key)
             if key not in await asyncio.to_thread(self.bucket.living, [key]):
                 return
             await asyncio.to_thread(self.bucket.note_gone, [key])
@@ -176,7 +180,7 @@ class Publisher:
             except (ObjectChanged, ObjectGone):  # the next listing shows what is there now
                 self.counts["changed while it was read"] += 1
                 self.look([key])
-            except StoreError as error:
+            except (StoreError, OSError) as error:
                 self._failed(str(error))
                 self._unread.add(key)
             else:
@@ -221,9 +225,11 @@ class Publisher:
         return Noted(key, version, root, headers)
 
     def _keep(self, root: bytes, content: bytes) -> None:
+        if root in self._cache or not content:
+            return
         self._cache[root] = content
         self._cached_bytes += len(content)
-        while self._cached_bytes > CACHE_BYTES:
+        while self._cached_bytes > CACHE_BYTES or len(self._cache) > CACHE_OBJECTS:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1])
 
     # --- telling ------------------------------------------------------------------------------------------------------
@@ -238,8 +244,7 @@ class Publisher:
             self._tell()
             for one in ready:
                 self._finished(one.key)
-                meta = Meta(one.root, one.version.size, one.key, self.bucket.name, etag=one.version.etag)
-                self._sidecars.write(one.key, meta)
+            self._sidecars.wake()
 
     def _tell(self) -> None:
         self.news.set()

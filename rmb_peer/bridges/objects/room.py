@@ -54,6 +54,7 @@ class Buckets:
         self._pace = Pace(settings.hash_bytes_per_s)
         self._publishers: dict[Publication, Publisher] = {}
         self._followers: dict[WantedBucket, BucketFollower] = {}
+        self._coming: set[bytes] = set()
         self._troubles: dict[WantedBucket, str] = {}
         self._tasks: dict[Publication | WantedBucket, asyncio.Task[None]] = {}
 
@@ -87,7 +88,7 @@ class Buckets:
         author, peers = await self._authors.find(wanted.author, wanted.twin, waits)
         follower = BucketFollower(
             self._network, author, (*peers, *wanted.also), wanted, self._store, self._subscribed,
-            self._folder / "fetching", self._ask, self._is_direct, self._locate,
+            self._folder / "fetching", self._ask, self._is_direct, self._locate, self._coming,
         )  # fmt: skip
         self._followers[wanted] = follower
         self._troubles.pop(wanted, None)
@@ -102,11 +103,11 @@ class Buckets:
         """Where this content is, in any bucket that we know."""
 
         def look() -> tuple[str, str, str, int] | None:
-            for follower in self._followers.values():
+            for follower in tuple(self._followers.values()):
                 place = follower.place(root)
                 if place is not None:
                     return place
-            for publisher in self._publishers.values():
+            for publisher in tuple(self._publishers.values()):
                 known = publisher.bucket.find(root)
                 if known is not None:
                     return publisher.bucket.name, known.key, known.etag, known.size

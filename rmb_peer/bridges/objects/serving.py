@@ -1,7 +1,7 @@
 """Answers `bridge.objects` and `bridge.bytes`: what has changed in the buckets that are published here, and contents.
 
-Contents are handed out as they are read: whoever asks checks them against the root hash. Those of other authors that
-are held here are handed on to the readers of the subscription.
+Contents are handed out as they are read: whoever asks checks them against the root hash. Changes and contents of
+other authors that are held here are handed on to the readers of the subscription.
 """
 
 import asyncio
@@ -21,10 +21,12 @@ from rmb_peer.bridges.core.object_questions import (
     Piece,
     bytes_answer,
 )
+from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.core.signatures import sign
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
 from rmb_peer.bridges.objects.publishing import Publisher
+from rmb_peer.bridges.objects.subscribed import SubscribedBucket
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.errors import PeerError
 
@@ -37,6 +39,7 @@ READING = 6
 CHANGES = 500
 """Changes that are looked up at once."""
 
+_NO_OUTBOARD = "its tree of hashes is missing"
 _CHANGE_BYTES = 300  # of an ordinary one, with its signature
 
 
@@ -64,6 +67,11 @@ class Holder(Protocol):
     @property
     def readers(self) -> Readers:
         """Who may have them."""
+        ...
+
+    @property
+    def notes(self) -> SubscribedBucket:
+        """What their author has signed."""
         ...
 
     def place(self, root: bytes) -> tuple[str, str, str, int] | None:
@@ -98,21 +106,21 @@ class ObjectServer:
             PeerError: why it is not answered; the asker is told.
         """
         question = ObjectsQuestion.from_bytes(data)
+        count = max(1, min(CHANGES, question.bytes_max // _CHANGE_BYTES))
         if question.author != self.author:
-            raise NotPublished("the changes of a bucket come from its author")
+            return await self._handed_on(self._holder(twin, question).notes, question, count)
         publisher = self._offered(twin, question.network, question.bucket)
         bucket = publisher.bucket
         if not bucket.is_whole and publisher.last_error and bucket.last == 0:
             raise OriginAway(f"the publisher's bucket cannot be read now: {publisher.last_error}")
         after = question.after if question.incarnation_ns == bucket.incarnation_ns else 0
-        if after < bucket.forgotten or after > bucket.last:
+        if max(after, question.began_at) < bucket.forgotten or after > bucket.last:
             after = 0
         has_news = bucket.last > after or (question.until_whole and bucket.is_whole)
         if question.wait_s and not has_news:
             with suppress(TimeoutError):
                 async with asyncio.timeout(question.wait_s):
                     await publisher.news.wait()
-        count = max(1, min(CHANGES, question.bytes_max // _CHANGE_BYTES))
         last, is_whole = bucket.last, bucket.is_whole
         found = await asyncio.to_thread(bucket.changes, self._network, self.author, after, count)
         records = [encode(change) for change in found]
@@ -121,6 +129,15 @@ class ObjectServer:
         self.counts["changes sent"] += len(found)
         changes = list(zip(records, signatures, strict=True))
         return ObjectsReply(bucket.incarnation_ns, after, changes, through, max(last, through), is_whole).to_bytes()
+
+    async def _handed_on(self, notes: SubscribedBucket, question: ObjectsQuestion, count: int) -> bytes:
+        if question.incarnation_ns not in (0, notes.incarnation_ns):
+            raise OriginAway("the author has counted its changes anew since one of us has heard from it")
+        found = await asyncio.to_thread(notes.signed_changes, min(question.after, 2**63 - 1), count)
+        through = found[-1][0] if found else question.after
+        self.counts["changes handed on"] += len(found)
+        changes = [(record, signature) for _, record, signature in found]
+        return ObjectsReply(notes.incarnation_ns, question.after, changes, through, through).to_bytes()
 
     def _offered(self, twin: int, network: str, name: str) -> Publisher:
         if network != self._network:
@@ -159,7 +176,7 @@ class ObjectServer:
         async with self._reading:  # whoever gives up while waiting here leaves nothing behind
             found = await asyncio.gather(*map(read, pieces))
         self.counts["bytes sent"] += sum(len(one) for one in found if isinstance(one, bytes))
-        return await asyncio.to_thread(bytes_answer, found)
+        return bytes_answer(found)
 
     async def _own(self, publisher: Publisher, piece: Piece) -> bytes | str:
         kept = None if piece.is_outboard else publisher.cached(piece.root)
@@ -170,10 +187,12 @@ class ObjectServer:
             return "the object has changed"
         found = await self._read(publisher.bucket.name, place.key, place.etag, piece)
         if isinstance(found, str):
+            if found == _NO_OUTBOARD and place.size > GROUP_BYTES:
+                await asyncio.to_thread(publisher.bucket.doubt, place.key)
             publisher.look([place.key])
         return found
 
-    def _holder(self, twin: int, question: BytesQuestion) -> Holder:
+    def _holder(self, twin: int, question: BytesQuestion | ObjectsQuestion) -> Holder:
         named = [one for one in self.holders if (one.author, one.remote_bucket) == (question.author, question.bucket)]
         if question.network != self._network or not named:
             raise self._refused(NotPublished(f"no bucket {question.bucket!r} of this author is to be had here"))
@@ -194,6 +213,6 @@ class ObjectServer:
                 return await self._store.read(bucket, outboard_key(key), None, piece.start, piece.length)
             return await self._store.read(bucket, key, etag, piece.start, piece.length)
         except (ObjectChanged, ObjectGone):
-            return "the object has changed"
+            return _NO_OUTBOARD if piece.is_outboard else "the object has changed"
         except StoreError as error:
             return f"the object cannot be read now: {error}"

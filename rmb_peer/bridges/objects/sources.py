@@ -8,15 +8,18 @@ from dataclasses import dataclass, field
 from rmb_peer.bridges.core.object_questions import BYTES, BytesQuestion, Piece, read_bytes_answer
 from rmb_peer.protocol.errors import RmbError
 
-DIRECT_BYTES = 1024 * 1024
-"""Of a piece over a direct link."""
+DIRECT_BYTES = 4 * 1024 * 1024
+"""Of a piece over a direct link, at most."""
 
 RELAYED_BYTES = 256 * 1024
 """Of a piece over relays, which have messages to carry, too."""
 
 TIMEOUT_S = 60.0
 REST_S = 10.0
-"""How long a twin that failed is left alone while others answer."""
+"""How long a twin that failed is left alone while others answer, at least."""
+
+REST_SHARE = 10
+"""One that made us wait in vain rests so many times as long."""
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
 """Asks a twin a command with a payload, within seconds; raises `RmbError` with the reason when there is no answer."""
@@ -57,7 +60,7 @@ class Sources:
         """Whether anybody is reached without relays."""
         return any(map(self.is_direct, self.twins))
 
-    async def pieces(self, wanted: Sequence[Piece]) -> tuple[list[bytes], int]:
+    async def pieces(self, wanted: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
         """The first of these pieces, at least one, and who sent them.
 
         Raises:
@@ -69,11 +72,10 @@ class Sources:
         error_type = NotFetched
         for twin in self._order():
             try:
-                answer = await self.ask(twin, BYTES, question, TIMEOUT_S)
-                found = await asyncio.to_thread(read_bytes_answer, answer)
+                answer = await self.answer_of(twin, BYTES, question, TIMEOUT_S)
+                found = read_bytes_answer(answer, wanted[0].length)
             except (RmbError, TimeoutError) as error:
                 said.append(f"twin {twin}: {error or 'no answer'}")
-                self.rest(twin)
                 continue
             whole = []
             for data, piece in zip(found, wanted, strict=False):
@@ -86,9 +88,19 @@ class Sources:
                 return whole, twin
         raise error_type("; ".join(dict.fromkeys(said)))
 
-    def rest(self, twin: int) -> None:
+    async def answer_of(self, twin: int, command: str, question: bytes, timeout_s: float) -> bytes:
+        """See `Ask`; one that fails is let rest."""
+        clock = asyncio.get_running_loop().time
+        began_s = clock()
+        try:
+            return await self.ask(twin, command, question, timeout_s)
+        except (RmbError, TimeoutError):
+            self.rest(twin, max(REST_S, REST_SHARE * (clock() - began_s)))
+            raise
+
+    def rest(self, twin: int, for_s: float = REST_S) -> None:
         """Ask others first for a while."""
-        self._rests_until_s[twin] = asyncio.get_running_loop().time() + REST_S
+        self._rests_until_s[twin] = asyncio.get_running_loop().time() + for_s
 
     def sent_wrong(self, twin: int) -> None:
         """What it sent does not have the hash that the author has signed."""

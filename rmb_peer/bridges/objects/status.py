@@ -7,6 +7,7 @@ from rmb_peer.bridges.bucket_settings import WantedBucket
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.following import BucketFollower
 from rmb_peer.bridges.objects.publishing import Publisher
+from rmb_peer.direct.core.peers import peer_name
 
 Status = dict[str, Any]
 
@@ -33,6 +34,7 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
     on_its_way = 0 if large is None else large[1].done_bytes
     known = totals.wanted_bytes + totals.held_bytes
     rate = follower.rate.per_s(time.monotonic())
+    damaged = {f"damaged from {peer_name(twin)}": count for twin, count in follower.sources.wrong.items()}
     left = max(0, totals.wanted_bytes - on_its_way)
     return {
         "source": source,
@@ -46,11 +48,11 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
         "percent": round(100 * (totals.held_bytes + on_its_way) / known, 1) if known else 100.0,
         "bytes_per_s": round(rate),
         "remaining_s": round(left / rate) if rate and left else None,
-        "is_complete": follower.has_caught_up and not totals.wanted,
+        "is_complete": follower.is_complete,
         "on_its_way": None if large is None else {"key": large[0].key, "bytes": on_its_way, "of_bytes": large[0].size},
         "carrier": "direct link" if follower.sources.has_direct else "relays",
         "last_error": follower.last_error,
-        "counts": dict(follower.counts),
+        "counts": {**follower.counts, "sidecars": follower.sidecars.written, **damaged},
     }
 
 

@@ -4,21 +4,25 @@ The position moves together with the changes that were noted, in one transaction
 """
 
 import json
+import sqlite3
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from rmb_peer.bridges.core.changes import GONE, Change
+from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.core.changes import GONE, Change, encode
+from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database
+from rmb_peer.bridges.objects.published import KEEP_GONE_S
 from rmb_peer.bridges.s3.store import Headers
 
 FILE = "subscribed.sqlite"
-VERSION = 1
 
 WANTED, HELD, LEFT = 0, 1, 2
 """States of an object: still to be brought here, here, left out on purpose."""
 
-_SCHEMA = """
+_VERSION_1 = """
 CREATE TABLE subscriptions (
     id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, incarnation_ns INTEGER NOT NULL DEFAULT 0,
     number INTEGER NOT NULL DEFAULT 0, round INTEGER NOT NULL DEFAULT 0, compares INTEGER NOT NULL DEFAULT 0);
@@ -30,6 +34,34 @@ CREATE TABLE objects (
 CREATE INDEX objects_by_state ON objects (subscription, state, number);
 CREATE INDEX objects_by_held_root ON objects (held_root);
 """
+# Version 1 kept no changes as they were signed, so each bucket is compared once more.
+_VERSION_2 = """
+CREATE TABLE changes (
+    subscription INTEGER NOT NULL, key TEXT NOT NULL, number INTEGER NOT NULL, record BLOB NOT NULL,
+    signature BLOB NOT NULL, gone_s INTEGER, UNIQUE (subscription, key));
+CREATE INDEX changes_by_number ON changes (subscription, number);
+CREATE INDEX deletions_by_age ON changes (subscription, gone_s) WHERE gone_s IS NOT NULL;
+UPDATE subscriptions SET number = 0, round = round + 1, compares = 1 WHERE round > 0;
+DROP INDEX objects_by_state;
+CREATE INDEX objects_by_state ON objects (subscription, state, number, size);
+ALTER TABLE objects ADD needs_sidecar INTEGER NOT NULL DEFAULT 0;
+CREATE INDEX objects_without_sidecar ON objects (subscription) WHERE needs_sidecar;
+CREATE TABLE totals (subscription INTEGER, state INTEGER, count INTEGER, bytes INTEGER, UNIQUE (subscription, state));
+INSERT INTO totals
+    SELECT subscription, state, sum(root != zeroblob(32)), sum(size) FROM objects GROUP BY subscription, state;
+CREATE TRIGGER added AFTER INSERT ON objects BEGIN
+    UPDATE totals SET count = count + (new.root != zeroblob(32)), bytes = bytes + new.size
+        WHERE subscription = new.subscription AND state = new.state; END;
+CREATE TRIGGER changed AFTER UPDATE OF state, size, root ON objects BEGIN
+    UPDATE totals SET count = count - (old.root != zeroblob(32)), bytes = bytes - old.size
+        WHERE subscription = old.subscription AND state = old.state;
+    UPDATE totals SET count = count + (new.root != zeroblob(32)), bytes = bytes + new.size
+        WHERE subscription = new.subscription AND state = new.state; END;
+"""
+MIGRATIONS = (_VERSION_1, _VERSION_2)
+
+_UNCONFIRMED = 0
+"""The round of what only a holder has told."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,20 +118,36 @@ class SubscribedBucket:
         incarnation_ns, number: the last change that was noted.
     """
 
-    def __init__(self, database: Database, name: str) -> None:
+    def __init__(self, database: Database, author: bytes, wanted: WantedBucket) -> None:
         """Go on with what is known."""
-        self._database = database
+        self._database, self._author, self._bucket = database, author, wanted.remote
+        name = " ".join((author.hex(), wanted.remote, wanted.local, wanted.prefix))
         with database.change() as rows:
             rows.execute("INSERT OR IGNORE INTO subscriptions (name) VALUES (?)", (name,))
             self.id, self.incarnation_ns, self.number, self._round, self._compares = rows.execute(
                 "SELECT id, incarnation_ns, number, round, compares FROM subscriptions WHERE name = ?", (name,)
             ).fetchone()
+            for state in (WANTED, HELD, LEFT):
+                rows.execute("INSERT OR IGNORE INTO totals VALUES (?, ?, 0, 0)", (self.id, state))
             # What was left out may be wanted now: the settings can have changed.
             rows.execute("UPDATE objects SET state = ? WHERE subscription = ? AND state = ?", (WANTED, self.id, LEFT))
 
     def begin_anew(self, incarnation_ns: int) -> None:
         """All of the bucket follows; what is not named then is gone."""
-        self.incarnation_ns, self.number, self._round, self._compares = incarnation_ns, 0, self._round + 1, 1
+        with self._database.change() as rows:
+            self._begin_anew(rows, incarnation_ns)
+
+    def _begin_anew(self, rows: sqlite3.Connection, incarnation_ns: int) -> None:
+        self.incarnation_ns, self._round, self._compares = incarnation_ns, self._round + 1, 1
+        rows.execute("DELETE FROM changes WHERE subscription = ?", (self.id,))
+        self._move(rows, 0)
+
+    def _move(self, rows: sqlite3.Connection, number: int) -> None:
+        rows.execute(
+            "UPDATE subscriptions SET incarnation_ns = ?, number = ?, round = ?, compares = ? WHERE id = ?",
+            (self.incarnation_ns, number, self._round, self._compares, self.id),
+        )
+        self.number = number
 
     def note(self, changes: Sequence[tuple[Change, bytes]], through: int, *, is_all: bool) -> None:
         """Note changes with their signatures, and the position behind them.
@@ -111,28 +159,65 @@ class SubscribedBucket:
         """
         with self._database.change() as rows:
             for change, signature in changes:
-                rows.execute(
-                    "INSERT INTO objects (subscription, key, number, round, size, root, headers, signature, state)"
-                    " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
-                    " ON CONFLICT (subscription, key) DO UPDATE SET number = excluded.number, round = excluded.round,"
-                    " size = excluded.size, signature = excluded.signature, reason = '',"
-                    " state = iif(state = 1 AND root = excluded.root AND headers = excluded.headers, 1, 0),"
-                    " root = excluded.root, headers = excluded.headers",
-                    (self.id, change.key, change.number, self._round, change.size, change.root,
-                     json.dumps(change.headers), signature, WANTED),
-                )  # fmt: skip
+                self._note(rows, change, signature, self._round)
             if is_all and self._compares:
                 rows.execute(
                     "UPDATE objects SET root = ?, size = 0, state = ?, reason = ''"
                     " WHERE subscription = ? AND round != ?",
                     (GONE, WANTED, self.id, self._round),
                 )
+                rows.execute(
+                    "DELETE FROM changes WHERE subscription = :id AND gone_s IS NULL"
+                    " AND key IN (SELECT key FROM objects WHERE subscription = :id AND round != :round)",
+                    {"id": self.id, "round": self._round},
+                )
                 self._compares = 0
             rows.execute(
-                "UPDATE subscriptions SET incarnation_ns = ?, number = ?, round = ?, compares = ? WHERE id = ?",
-                (self.incarnation_ns, through, self._round, self._compares, self.id),
+                "DELETE FROM changes INDEXED BY deletions_by_age WHERE subscription = ? AND gone_s < ? AND number <= ?",
+                (self.id, time.time() - KEEP_GONE_S, through),
             )
-        self.number = through
+            self._move(rows, through)
+
+    def note_handed_on(self, changes: Sequence[tuple[Change, bytes]]) -> None:
+        """Note those of a holder's changes that are certainly newer than what is known. The position stays."""
+        with self._database.change() as rows:
+            if self._compares and self._round > 1:  # the numbers of what is here say nothing now
+                return
+            for change, signature in changes:
+                if self._round == 0:
+                    self._begin_anew(rows, change.incarnation_ns)
+                (known,) = rows.execute(
+                    "SELECT coalesce(max(number), 0) FROM changes WHERE subscription = ? AND key = ?",
+                    (self.id, change.key),
+                ).fetchone()
+                if change.incarnation_ns == self.incarnation_ns and change.number > max(known, self.number):
+                    self._note(rows, change, signature, _UNCONFIRMED)
+
+    def _note(self, rows: sqlite3.Connection, change: Change, signature: bytes, round_: int) -> None:
+        rows.execute(
+            "INSERT INTO objects (subscription, key, number, round, size, root, headers, signature, state)"
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+            " ON CONFLICT (subscription, key) DO UPDATE SET number = excluded.number, round = excluded.round,"
+            " size = excluded.size, signature = excluded.signature, reason = '',"
+            " state = iif(state = 1 AND root = excluded.root AND headers = excluded.headers, 1, 0),"
+            " root = excluded.root, headers = excluded.headers",
+            (self.id, change.key, change.number, round_, change.size, change.root,
+             json.dumps(change.headers), signature, WANTED),
+        )  # fmt: skip
+        gone_s = int(time.time()) if change.is_gone else None
+        rows.execute(
+            "INSERT OR REPLACE INTO changes VALUES (?, ?, ?, ?, ?, ?)",
+            (self.id, change.key, change.number, encode(change), signature, gone_s),
+        )
+
+    def signed_changes(self, after: int, count: int) -> list[tuple[int, bytes, bytes]]:
+        """Number, bytes and signature of the next changes, to be handed on."""
+        with self._database.look() as rows:
+            return rows.execute(
+                "SELECT number, record, signature FROM changes WHERE subscription = ? AND number > ?"
+                " ORDER BY number LIMIT ?",
+                (self.id, after, count),
+            ).fetchall()
 
     def wanted(self, after: int, count: int, size_min: int, size_max: int) -> list[Wanted]:
         """The next objects to bring here, in the order of their changes."""
@@ -156,13 +241,36 @@ class SubscribedBucket:
             (root,) = rows.execute("SELECT root FROM objects WHERE id = ?", (one.id,)).fetchone()
         return bool(root == one.root)
 
-    def held(self, objects: Sequence[tuple[Wanted, str]]) -> None:
+    def held(self, objects: Sequence[tuple[Wanted, str]], *, needs_sidecar: bool = True) -> None:
         """These versions are here, with these ETags; another version of the same key may be wanted by now."""
         with self._database.change() as rows:
             rows.executemany(
-                "UPDATE objects SET held_root = ?2, held_etag = ?3, held_size = ?4, upload = NULL,"
-                " state = iif(root = ?2 AND headers = ?5, ?6, state) WHERE id = ?1",
-                [(one.id, one.root, etag, one.size, json.dumps(one.headers), HELD) for one, etag in objects],
+                "UPDATE objects SET held_root = ?, held_etag = ?, held_size = ?, upload = NULL, needs_sidecar = ?,"
+                " state = iif(root = ? AND headers = ?, ?, state) WHERE id = ?",
+                [
+                    (one.root, etag, one.size, needs_sidecar, one.root, json.dumps(one.headers), HELD, one.id)
+                    for one, etag in objects
+                ],
+            )
+
+    def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
+        """See `Described`."""
+        with self._database.look() as rows:
+            return [
+                (id_, Meta(root, size, key, self._bucket, True, self._author, signature, etag))
+                for id_, root, size, key, signature, etag in rows.execute(
+                    "SELECT id, root, size, key, signature, held_etag FROM objects INDEXED BY objects_without_sidecar"
+                    " WHERE subscription = ? AND id > ? AND needs_sidecar AND state = ? ORDER BY id LIMIT ?",
+                    (self.id, after, HELD, count),
+                )
+            ]
+
+    def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
+        """See `Described`."""
+        with self._database.change() as rows:
+            rows.executemany(
+                "UPDATE objects SET needs_sidecar = 0 WHERE id = ? AND held_etag = ?",
+                [(id_, meta.etag) for id_, meta in written],
             )
 
     def removed(self, one: Wanted) -> None:
@@ -188,7 +296,8 @@ class SubscribedBucket:
         """An object with this content."""
         with self._database.look() as rows:
             found = rows.execute(
-                "SELECT key, held_etag, held_size FROM objects WHERE held_root = ? AND subscription = ? LIMIT 1",
+                "SELECT key, held_etag, held_size FROM objects INDEXED BY objects_by_held_root"
+                " WHERE held_root = ? AND subscription = ? LIMIT 1",
                 (root, self.id),
             ).fetchone()
         return None if found is None else Held(*found)
@@ -199,13 +308,10 @@ class SubscribedBucket:
             found = {
                 state: (count, size)
                 for state, count, size in rows.execute(
-                    "SELECT state, count(*), sum(size) FROM objects"
-                    " WHERE subscription = ? AND root != ? GROUP BY state",
-                    (self.id, GONE),
+                    "SELECT state, count, bytes FROM totals WHERE subscription = ?", (self.id,)
                 )
             }
-        none = (0, 0)
-        return Totals(*found.get(WANTED, none), *found.get(HELD, none), found.get(LEFT, none)[0])
+        return Totals(*found[WANTED], *found[HELD], found[LEFT][0])
 
 
 def open_subscribed(data: Path) -> Database:
@@ -214,4 +320,4 @@ def open_subscribed(data: Path) -> Database:
     Raises:
         OtherError: it cannot be used.
     """
-    return Database(data / FILE, VERSION, _SCHEMA, "NORMAL")
+    return Database(data / FILE, MIGRATIONS, "NORMAL")

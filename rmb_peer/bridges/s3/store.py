@@ -5,6 +5,7 @@ found out, too.
 """
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -85,6 +86,7 @@ class S3Store:
         """Log in when the first request is made."""
         self.login = login
         self._client: Any = None
+        self._logging_in = threading.Lock()  # each client takes 15 MB
         self._threads = ThreadPoolExecutor(CONNECTIONS, "s3")
 
     async def close(self) -> None:
@@ -99,8 +101,9 @@ class S3Store:
     def _run(self, work: Callable[[Any], T], bucket: str, key: str) -> T:
         from botocore.exceptions import BotoCoreError, ClientError, EndpointConnectionError, HTTPClientError
 
-        if self._client is None:
-            self._client = self.login.client(CONNECTIONS)
+        with self._logging_in:
+            if self._client is None:
+                self._client = self.login.client(CONNECTIONS)
         try:
             return work(self._client)
         except ClientError as error:
@@ -247,6 +250,29 @@ class S3Store:
             return Part(number, str(said["ETag"]), size)
 
         return await self._call(put, bucket, key)
+
+    async def copy_part(
+        self, bucket: str, key: str, upload: str, number: int, source: tuple[str, str], etag: str, span: range
+    ) -> Part:
+        """Make a part of some bytes of another object of this server.
+
+        Raises:
+            ObjectChanged, ObjectGone: the source is not that version any more.
+        """
+
+        def copy(s3: Any) -> Part:
+            said = s3.upload_part_copy(
+                Bucket=bucket,
+                Key=key,
+                UploadId=upload,
+                PartNumber=number,
+                CopySource={"Bucket": source[0], "Key": source[1]},
+                CopySourceIfMatch=etag,
+                CopySourceRange=f"bytes={span[0]}-{span[-1]}",
+            )
+            return Part(number, str(said["CopyPartResult"]["ETag"]), len(span))
+
+        return await self._call(copy, bucket, key)
 
     async def parts(self, bucket: str, key: str, upload: str) -> list[Part]:
         """The parts that the store has.

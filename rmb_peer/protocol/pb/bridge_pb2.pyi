@@ -57,7 +57,7 @@ class SignedRecord(_message.Message):
     def __init__(self, record: _Optional[bytes] = ..., signature: _Optional[bytes] = ...) -> None: ...
 
 class ObjectsQuestion(_message.Message):
-    __slots__ = ("network", "author", "bucket", "incarnation_ns", "after", "bytes_max", "wait_ms", "until_whole")
+    __slots__ = ("network", "author", "bucket", "incarnation_ns", "after", "bytes_max", "wait_ms", "until_whole", "began_at")
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     BUCKET_FIELD_NUMBER: _ClassVar[int]
@@ -66,6 +66,7 @@ class ObjectsQuestion(_message.Message):
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_WHOLE_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_AT_FIELD_NUMBER: _ClassVar[int]
     network: str
     author: bytes
     bucket: str
@@ -74,7 +75,8 @@ class ObjectsQuestion(_message.Message):
     bytes_max: int
     wait_ms: int
     until_whole: bool
-    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., bucket: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., until_whole: _Optional[bool] = ...) -> None: ...
+    began_at: int
+    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., bucket: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., until_whole: _Optional[bool] = ..., began_at: _Optional[int] = ...) -> None: ...
 
 class ObjectsAnswer(_message.Message):
     __slots__ = ("incarnation_ns", "after", "changes", "through", "last", "whole")

@@ -12,7 +12,7 @@ from rmb_peer.bridges.core.sidecars import meta_key, outboard_key
 from rmb_peer.bridges.objects import large
 from rmb_peer.bridges.objects.large import LargeFetch
 from rmb_peer.bridges.s3.store import StoreError
-from tests.support.objects import sides, until
+from tests.support.objects import becomes, sides, until
 from tests.support.s3 import contents, s3_server, s3_store
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -34,15 +34,6 @@ async def pair(server, tmp_path, request):
         yield *made, f"{name}-out", f"{name}-in"
 
 
-async def becomes(store, bucket, expected):
-    """Wait until a bucket holds exactly this."""
-
-    async def is_so():
-        return await contents(store, bucket) == expected
-
-    await until(is_so)
-
-
 async def same(store, here, there):
     return await contents(store, here) == await contents(store, there)
 
@@ -62,14 +53,14 @@ async def test_every_size_arrives_whole(pair):
         assert await same(author.store, out, into)
         for key in ("before 5", "after 6"):
             assert (await reader.store.head(into, key))[1] == HEADERS
-        await until(lambda: not follower._sidecars._waiting)
+        await until(lambda: follower.is_complete)
         there = await author.store.read_whole(out, outboard_key("after 6"), 1 << 20)
         here = await reader.store.read_whole(into, outboard_key("after 6"), 1 << 20)
         assert here[2] == there[2] and len(here[2]) == 64 * 1024
         assert b'"complete": true' in (await reader.store.read_whole(into, meta_key("after 6"), 4096))[2]
 
 
-LARGE = 50 << 20
+LARGE = 64 << 20
 
 
 async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
@@ -95,8 +86,9 @@ async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
 
 async def test_a_kill_between_the_last_part_and_its_note(pair, monkeypatch):
     """The object is there and nobody knows: it is recognised by its hash, and not fetched again."""
+    monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
     author, reader, out, into = pair
-    await author.store.put(out, "k", random.Random(8).randbytes(1 << 20))
+    await author.store.put(out, "k", random.Random(8).randbytes(6 << 20))
     run, is_stored = LargeFetch.run, asyncio.Event()
 
     async def run_and_die(self):
@@ -108,7 +100,7 @@ async def test_a_kill_between_the_last_part_and_its_note(pair, monkeypatch):
         monkeypatch.setattr(LargeFetch, "run", run_and_die)
         async with reader.following(author, out, into):
             await is_stored.wait()
-        monkeypatch.undo()
+        monkeypatch.setattr(LargeFetch, "run", run)
         sent = author.sent_bytes
         async with reader.following(author, out, into) as follower:
             await until(lambda: follower.notes.totals().held == 1)
@@ -280,13 +272,7 @@ async def test_lost_notes_are_made_again_from_the_buckets(pair):
         await author.store.put(out, str(number), random.Random(number).randbytes(20_000 * number))
     async with author.publishing(out) as publisher, reader.following(author, out, into) as follower:
         await until(lambda: follower.notes.totals().held == 5)
-        await until(lambda: not publisher._sidecars._waiting and not follower._sidecars._waiting)
-
-        async def all_written():
-            found = [key async for page in reader.store.pages(into, ".rhio/") for key in page]
-            return sum(key.endswith(".json") for key in found) == 5
-
-        await until(all_written)
+        await until(lambda: publisher._sidecars.is_idle and follower.is_complete)
     for folder in (author.folder, reader.folder):
         for path in folder.glob("*.sqlite*"):
             path.unlink()

@@ -41,6 +41,7 @@ async def test_a_bucket_that_stays_as_it_is_costs_its_listing(tmp_path):
     database = open_published(tmp_path)
     bucket = PublishedBucket(database, "many")
     bucket.note([Noted(key, version, b"r" * 32) for key, version in objects.items()])
+    bucket.note_sidecars(bucket.without_sidecar(0, len(objects)))
     store = Store(objects)
     publisher = Publisher(store, bucket, tmp_path, 0.01, Pace())
     running = asyncio.create_task(publisher.run())
