@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
+from rmb_peer.runtime.server import collect_seldom
 from tests.support.lean_processes import keep_bytecode, trust_nobody
 from tests.support.run_order import TESTS, rank, read_a_share
 from tests.support.services import valkey
@@ -34,6 +35,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection(session: pytest.Session) -> None:
     """A run of everything by several workers shares the work of reading the files."""
+    gc.disable()  # what is collected stays
     everything = [Path(word).resolve() for word in session.config.args] == [TESTS]
     if everything and "PYTEST_XDIST_WORKER" in os.environ:
         read_a_share(sorted(TESTS.rglob("test_*.py")))
@@ -46,8 +48,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Thousands of collected tests live to the end: the garbage collector need not look at them again and again."""
-    gc.collect()
-    gc.freeze()
+    collect_seldom()
+    gc.enable()
 
 
 @pytest.fixture(autouse=True)
