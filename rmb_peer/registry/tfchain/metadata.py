@@ -7,6 +7,7 @@ import hashlib
 import threading
 from typing import Any
 
+from scalecodec import base, types
 from scalecodec.base import RuntimeConfigurationObject, ScaleBytes
 from scalecodec.type_registry import load_type_registry_preset
 from substrateinterface import SubstrateInterface
@@ -18,6 +19,20 @@ REMEMBERED_MAX = 4
 
 _known: Lru[bytes, Any] = Lru(REMEMBERED_MAX)
 _lock = threading.Lock()  # held while decoding: two threads that need the same do it once
+
+
+class OwnTypes(RuntimeConfigurationObject):  # type: ignore[misc, unused-ignore] # without type information
+    """A registry of types that begins with those of the library alone.
+
+    The library's also takes every class that other registries have made. These keep their registries alive, so
+    connections would leave their types behind, and make the next one slower.
+    """
+
+    @classmethod
+    def all_subclasses(cls, class_: type) -> set[type]:
+        """Those that are written in the library."""
+        written = (*vars(base).values(), *vars(types).values())
+        return {one for one in written if isinstance(one, type) and class_ in one.__mro__[1:]}
 
 
 class RememberingInterface(SubstrateInterface):  # type: ignore[misc, unused-ignore] # without type information
@@ -36,7 +51,7 @@ def _decoded(text: str) -> Any:
         if found is None:
             # Metadata looks its own types up in the registry that it was decoded with. That of a connection is filled
             # anew when the runtime changes, so this gets one of its own.
-            registry = RuntimeConfigurationObject(implements_scale_info=True)
+            registry = OwnTypes(implements_scale_info=True)
             registry.update_type_registry(load_type_registry_preset("core"))
             found = registry.create_scale_object("MetadataVersioned", data=ScaleBytes(text))
             found.decode()

@@ -131,10 +131,12 @@ class Node:
 
 
 def _interface(socket: NodeSocket) -> "SubstrateInterface":
-    from rmb_peer.registry.tfchain.metadata import RememberingInterface
+    from rmb_peer.registry.tfchain.metadata import OwnTypes, RememberingInterface
 
     # Without discovery: it would choose legacy types by the name that the chain gives itself.
-    return RememberingInterface(websocket=socket, ss58_format=SS58_PREFIX, auto_discover=False, auto_reconnect=False)
+    return RememberingInterface(
+        websocket=socket, ss58_format=SS58_PREFIX, auto_discover=False, auto_reconnect=False, runtime_config=OwnTypes()
+    )
 
 
 @contextlib.contextmanager

@@ -2,6 +2,7 @@
 
 import copy
 from functools import cache
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from scalecodec.type_registry import load_type_registry_preset
 
 from rmb_peer.protocol.ss58 import decode_account
 from rmb_peer.registry.tfchain.layout import wrong_with
+from rmb_peer.registry.tfchain.node import _interface
 from rmb_peer.registry.tfchain.records import decode_twin
 from tests.registry.tfchain.test_records import stored
 from tests.support.chain import StoredTwin, needs_chain_data
@@ -114,3 +116,12 @@ def test_other_chains_are_refused() -> None:
     for call in calls["type"]["def"]["variant"]["variants"]:
         call["name"] = call["name"].replace("update_twin", "gone")
     assert "lacks update_twin" in str(wrong_with(_Fake(pallet, {"types": _Types(types)})))
+
+
+def test_a_connection_takes_no_types_of_others() -> None:
+    """Those would keep the types of every earlier connection in memory."""
+    earlier = _interface(SimpleNamespace()).runtime_config
+    earlier.update_type_registry_types({"MadeEarlier": {"type": "struct", "type_mapping": [["a", "u32"]]}})
+    later = _interface(SimpleNamespace()).runtime_config
+    assert earlier.get_decoder_class("MadeEarlier") is not None
+    assert later.get_decoder_class("MadeEarlier") is None
