@@ -22,6 +22,7 @@ SHARED = (
     "rmb_peer.transport",
     "rmb_peer.registry",
     "rmb_peer.embedded",
+    "rmb_peer.px",
     "rmb_peer.store",
     "rmb_peer.monitoring",
     "rmb_peer.runtime",
@@ -38,7 +39,9 @@ LAYERS = {
         cli
         testing
         commands former
-        gateway remaphore px
+        gateway remaphore
+        order
+        px
         bridges gossip sdk
         direct
         endpoint

@@ -51,7 +51,8 @@ def test_the_names_of_the_sdk() -> None:
     """What is promised to programs that import it; each is there."""
     promised = [
         "Answer", "BadAnswer", "Call", "CallError", "Client", "DirectClient", "GatewayError", "MessageExpired",
-        "NoAnswer", "NotTaken", "Outcome", "Payload", "RelayError", "RelayUnavailable", "RemoteError", "Request",
+        "NoAnswer", "NotTaken", "Order", "OrderGap", "OrderedMessage",
+        "Outcome", "Payload", "RelayError", "RelayUnavailable", "RemoteError", "Request",
         "RmbSdkError", "Service", "ServiceError", "StoreUnavailable", "SyncClient", "Topic",
             "TopicMessage", "UnknownTwin",
     ]  # fmt: skip

@@ -12,6 +12,7 @@ COMMANDS = {
     "call": "send a request and print the answer",
     "serve": "answer requests with a program",
     "topic": "listen to a topic, or say something to everybody who does",
+    "order": "send to a list that every gateway of a group has in the same sequence, or read it",
     "keys": "make a new identity, or show the public parts of one",
     "twin": "look up, make, change and list twins",
     "where": "show where a message is, or how it ended",

@@ -167,6 +167,12 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--iroh-relay", action="append", metavar="URL", help="for direct links between two behind NAT")
     parser.add_argument(
+        "--order", metavar="CONFIG.json", help="px member for ordered lists: its configuration file, or its socket"
+    )
+    parser.add_argument(
+        "--order-groups", action="append", metavar="GROUPS", help="whose ordered lists are filled (default: default)"
+    )
+    parser.add_argument(
         "--journal-bytes", type=int, metavar="N", help="journal for `rmb-peer where` (default 32 MiB; 0: none)"
     )
     parser.add_argument("--journal-age", type=int, metavar="SECONDS", help="how long it is kept (default a day)")

@@ -94,6 +94,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         **_workers(live.get("workers")),
         **_refused(live.get("refused")),
         **_topics(live.get("topics"), live.get("topic_counts")),
+        **_order(live.get("order")),
         **{
             name: f"{number}, oldest {span_text(oldest_s[name])}" if name in oldest_s else str(number)
             for name, number in depths.items()
@@ -136,6 +137,15 @@ def _topics(topics: Any, counts: Any) -> dict[str, str]:
     per_s = sum(topic.get("per_s", 0) for topic in topics)
     now = f"{len(neighbors)} neighbors ({len(direct)} direct), {per_s:.1f} messages a second"
     return {"topics": f"{len(topics)}{f', {alone} of them without others' if alone else ''}; {now}; {shown}"}
+
+
+def _order(order: Any) -> dict[str, str]:
+    """Nothing without a px member."""
+    if not isinstance(order, dict):
+        return {}
+    state = order.get("trouble") or f"at number {order.get('number')}"
+    held = (f"{group['name']}: {group['obstacle']}" for group in order.get("groups", ()) if group["obstacle"])
+    return {"ordered lists": "; ".join([state, f"{order.get('waiting')} wait for a number", *held])}
 
 
 def _refused(refused: Any) -> dict[str, str]:

@@ -34,6 +34,7 @@ from rmb_peer.gateway.status import Observation, Parts
 from rmb_peer.gossip.closed import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.topics import Topics, direct_socket
+from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
@@ -111,6 +112,7 @@ class Gateway:
         """Whether to start anew after stopping."""
         self._failure: OtherError | None = None
         self._tickets = Tickets(config.relay_ticket_file, config.relay)
+        self._order_socket = config.order_socket()
         self._journal = Journal(JournalLimits(config.journal_bytes, config.journal_age))
         self.twin: Twin | None = None
         self.redis_url = config.redis
@@ -220,6 +222,8 @@ class Gateway:
                 socket=socket,
                 permits=lambda twin, command: self._access.permits(twin, command),
             )
+            address = StoreAddress.of(open_redis(self.redis_url))
+            observation.ordered = OrderedLists(self._order_socket, config.order_groups, twin.id, address, queues)
             observation.parts = Parts(endpoint, outbound, Prober(endpoint, time.monotonic, os.urandom), workers, topics)
             observation.state = "running"
             if workers is not None:
@@ -230,6 +234,7 @@ class Gateway:
                 inbound.run(),
                 endpoint.run(),
                 writer.run(),
+                observation.ordered.run(),
                 Deadlines(queues, time.time, journal).run(),
                 cache.follow(),
                 self._look_after_record(own_record, twin, endpoint.pool.status),

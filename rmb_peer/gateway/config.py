@@ -4,7 +4,7 @@ The secret is never part of it, see `commands.shared.secret`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, get_args, get_type_hints
@@ -18,6 +18,7 @@ from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from rmb_peer.queues.dead_letters import DeadLetterLimits
 from rmb_peer.queues.journal import AGE_S_DEFAULT, BYTES_DEFAULT
+from rmb_peer.queues.ordered_messages import GROUPS_MAX, check_group
 from rmb_peer.queues.shares import WaitingLimits
 from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.address import address_text
@@ -84,6 +85,8 @@ class GatewayConfig:
         sealed_only: send and take no payload in clear.
         any_schema: take requests whose content type is none.
         topic_peers: twins that are asked for topics, when a program names none.
+        order: configuration file or socket of the px member for ordered lists.
+        order_groups: whose lists are filled; none means the default group.
         topic_members, topic_ticket_file: close topics, see `gossip.closed`.
         direct_listen: UDP address for direct links of topics; without it and `iroh_relay` there are none.
         iroh_relay: URLs of iroh relays, which lead to those who cannot be dialled.
@@ -119,6 +122,8 @@ class GatewayConfig:
     sealed_only: bool = False
     any_schema: bool = False
     topic_peers: tuple[int, ...] = ()
+    order: Path | None = None
+    order_groups: tuple[str, ...] = ()
     topic_members: tuple[str, ...] = ()
     topic_ticket_file: Path | None = None
     direct_listen: str | None = None
@@ -169,6 +174,31 @@ class GatewayConfig:
 
         return ClosedTopics(read_tickets(self.topic_ticket_file), topic_members(self.topic_members, self.group))
 
+    def order_socket(self) -> Path | None:
+        """Where the px member listens, now or later.
+
+        Raises:
+            WrongSetting: its configuration file cannot be used.
+        """
+        with suppress(OSError):  # reading it as a file says why
+            if self.order is None or self.order.suffix == ".sock" or self.order.is_socket():
+                return self.order
+        from rmb_peer.px.settings import read_settings
+
+        assert self.order is not None
+        with _naming("order"):
+            return read_settings(self.order).socket
+
+    def _check_order(self) -> None:
+        self.order_socket()
+        if self.order_groups and self.order is None:
+            raise WrongSetting("order_groups", "order-groups needs a px member: give --order CONFIG.json, too")
+        if len(self.order_groups) > GROUPS_MAX:
+            raise WrongSetting("order_groups", f"order-groups may name {GROUPS_MAX} groups")
+        with _naming("order_groups"):
+            for group in self.order_groups:
+                check_group(group)
+
     def check(self) -> "GatewayConfig":
         """Return this value if it makes sense.
 
@@ -212,6 +242,7 @@ class GatewayConfig:
                 check_node_urls(self.substrate)
             if self.registry is not None:
                 raise WrongSetting("registry", "give either --substrate or --registry, not both")
+        self._check_order()
         store, _, port = self.redis.partition(":")
         if store == "embedded":
             if port not in ("", SOCKET_ONLY) and not (port.isascii() and port.isdigit() and int(port[:6]) <= PORT_MAX):
@@ -365,6 +396,7 @@ _KIND_OF_TYPE: Mapping[Any, _Kind] = {
 }
 _KINDS = {name: _KIND_OF_TYPE[hint] for name, hint in get_type_hints(GatewayConfig).items()} | {
     "relay": ("a URL or a list of URLs", _relays),
+    "order_groups": ("a list of names", lambda value: tuple(dict.fromkeys(_urls(value)))),
     "http": ("HOST:PORT or PORT", _address),
     "direct_listen": ("IP:PORT, :PORT or PORT", _udp_address),
     "topic_members": ("a table of topics, such as news = [7, 8]", _member_lists),

@@ -21,6 +21,7 @@ from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gossip.topics import Topics
 from rmb_peer.monitoring import prometheus
+from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol import errors
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.journal import CODES, Journal
@@ -64,7 +65,7 @@ class Observation:
     """Observes one gateway.
 
     Attributes:
-        parts: set when the gateway runs.
+        parts, ordered: set when the gateway runs.
         state: "starting", "running", "stopping" or "stopped".
     """
 
@@ -91,6 +92,7 @@ class Observation:
             clock: monotonic seconds.
         """
         self.parts: Parts | None = None
+        self.ordered: OrderedLists | None = None
         self.state = "starting"
         self._queues = queues
         self._journal = journal
@@ -144,6 +146,7 @@ class Observation:
             "workers": None,
             "topics": [],
             "topic_counts": {},
+            "order": self.ordered.status() if self.ordered else None,
         }
         if self.parts is not None:
             pool = self.parts.endpoint.pool
@@ -216,6 +219,7 @@ class Observation:
         lines += family(
             "rmb_gateway_waiting_for_relay", "gauge", "Of these: not yet given to a relay.", [({}, pending)]
         )
+        lines += self.ordered.metrics() if self.ordered else []
         lines += _of_workers(live["workers"])
         lines += _of_topics(live["topics"], live["topic_counts"])
         lines += family("rmb_gateway_store_up", "gauge", "0 while the store fails.", [({}, not live["store_trouble"])])

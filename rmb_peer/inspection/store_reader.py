@@ -267,6 +267,8 @@ class StoreReader:
                 continue
             what = "service" if name.startswith(keys.COMMAND_PREFIX) else "answers"
             oldest = self._redis.lindex(key, -1) if what == "service" else None
+            if name == keys.ORDERED or name.startswith(keys.ORDER_PREFIX):
+                what = "to be ordered" if name == keys.ORDERED else "ordered"
             lists.append(Queue(name, what, self._redis.llen(key), _asked_s_ago(oldest, now_s)))
         return found + sorted(lists, key=lambda queue: (queue.what != "service", queue.name))
 

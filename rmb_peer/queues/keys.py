@@ -19,6 +19,15 @@ PUBLICATIONS = "msgbus.system.publish"
 SUBSCRIPTIONS = "msgbus.system.subscribe"
 """List. Programs say here which topic they want in which list of their own."""
 
+ORDERED = "msgbus.system.ordered"
+"""List. Programs push messages here that every gateway of a group is to get in one sequence (docs/ordered-lists.md)."""
+
+ORDER_PREFIX = "msgbus.system.order."
+"""List per group: its messages in that sequence."""
+
+SYSTEM_PREFIX = "msgbus.system."
+"""Begins all of these lists; no command of a peer can name one."""
+
 COMMAND_PREFIX = "msgbus."
 """A request with command `x` is pushed to the list `msgbus.x`, which lives as long as its youngest request."""
 
@@ -136,6 +145,18 @@ TOPIC_POSITIONS = "rmb:topics:positions"
 TOPIC_READ_PREFIX = "rmb:topics:read:"
 """Hash per subscribed list: by author and topic, the last publication that it was given. Lives as long as the
 subscription."""
+
+
+# Ordered lists (docs/ordered-lists.md).
+
+ORDER_OUTBOX = "rmb:order:outbox"
+"""List. The batch that is on its way into the log of the px cluster."""
+
+ORDER_STAMP = "rmb:order:stamp"
+"""String. Under which client id and count that batch is handed in; lives as long as the batch."""
+
+ORDER_POSITIONS = "rmb:order:positions"
+"""Hash. By group: the cluster, and the number up to which its log is in the group's list."""
 
 
 # Leases: how a service takes work without losing it when it dies (docs/leases.md).

@@ -100,6 +100,11 @@ def topic_fields(fields: Fields) -> Fields:
     return _changed(fields, changes)
 
 
+def ordered_fields(fields: Fields) -> Fields:
+    """The same for a message that is to be ordered."""
+    return _changed(fields, {"dat": _base64, "shm": _whole, **dict.fromkeys(("ref", "grp", "ret"), _text)})
+
+
 def readable(value: object) -> str | None:
     """A text or number as a text that can be written as UTF-8; `None` for anything else.
 

@@ -18,7 +18,7 @@ DESTINATIONS_MAX = 10_000
 
 REPLY_LIST = keys.LOCAL_REPLIES
 
-_OWN_LISTS = (keys.LOCAL_REQUESTS, keys.LOCAL_REPLIES)
+_OWN_LISTS = (keys.LOCAL_REQUESTS, keys.LOCAL_REPLIES, keys.ORDERED)
 
 
 class MalformedMessage(BadRequest):
@@ -239,7 +239,7 @@ def _reply_list(fields: dict[str, Any]) -> str:
 
 
 def _is_own(name: str) -> bool:
-    return name in _OWN_LISTS or name.startswith(keys.OWN_PREFIX)
+    return name in _OWN_LISTS or name.startswith((keys.OWN_PREFIX, keys.ORDER_PREFIX))
 
 
 def _not_own(name: str | None) -> str | None:

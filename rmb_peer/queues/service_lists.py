@@ -30,7 +30,7 @@ NO_END = -1
 
 SCAN_COUNT = 1000
 
-_OWN_LISTS = (keys.LOCAL_REQUESTS.encode(), keys.LOCAL_REPLIES.encode())
+_OWN_LISTS = keys.SYSTEM_PREFIX.encode()
 
 
 class ServiceLists:
@@ -103,7 +103,7 @@ class ServiceLists:
                 cursor, names = await self._store.call(
                     ("SCAN", cursor, "MATCH", keys.COMMAND_PREFIX + "*", "COUNT", SCAN_COUNT, "TYPE", "list")
                 )
-                await self._count_earlier([name for name in names if name not in _OWN_LISTS])
+                await self._count_earlier([name for name in names if not name.startswith(_OWN_LISTS)])
                 if int(cursor) == 0:
                     return
 

@@ -6,6 +6,7 @@
 | `Service` | answering, behind the gateway on this Redis; loses nothing when it dies |
 | `DirectClient` | asking and answering without gateway and Redis |
 | `Topic`, `TopicMessage` | `Client.topic`: one message to everybody who listens |
+| `Order`, `OrderedMessage`, `OrderGap` | `Client.order`: one sequence of messages on every gateway of a group |
 | `Call`, `Answer`, `Request`, `Payload` | what goes in and comes out |
 | `ServiceError` | what a handler raises to say no |
 | `CallError` and its kinds, `StoreUnavailable`, `RelayUnavailable` | how it fails |
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.errors import MessageExpired as MessageExpired
     from rmb_peer.sdk.errors import NoAnswer as NoAnswer
     from rmb_peer.sdk.errors import NotTaken as NotTaken
+    from rmb_peer.sdk.errors import OrderGap as OrderGap
     from rmb_peer.sdk.errors import RelayError as RelayError
     from rmb_peer.sdk.errors import RelayUnavailable as RelayUnavailable
     from rmb_peer.sdk.errors import RemoteError as RemoteError
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.errors import StoreUnavailable as StoreUnavailable
     from rmb_peer.sdk.errors import UnknownTwin as UnknownTwin
     from rmb_peer.sdk.handling import Request as Request
+    from rmb_peer.sdk.order import Order as Order
+    from rmb_peer.sdk.order import OrderedMessage as OrderedMessage
     from rmb_peer.sdk.payloads import Payload as Payload
     from rmb_peer.sdk.service import Service as Service
     from rmb_peer.sdk.sync import SyncClient as SyncClient
@@ -43,7 +47,7 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.topics import TopicMessage as TopicMessage
 
 _ERRORS = (
-    "BadAnswer", "CallError", "GatewayError", "MessageExpired", "NoAnswer", "NotTaken", "RelayError",
+    "BadAnswer", "CallError", "GatewayError", "MessageExpired", "NoAnswer", "NotTaken", "OrderGap", "RelayError",
     "RelayUnavailable", "RemoteError", "RmbSdkError", "ServiceError", "StoreUnavailable", "UnknownTwin",
 )  # fmt: skip
 _HOMES = {
@@ -51,6 +55,8 @@ _HOMES = {
     "Call": "calls",
     "Client": "client",
     "DirectClient": "direct",
+    "Order": "order",
+    "OrderedMessage": "order",
     "Outcome": "calls",
     "Payload": "payloads",
     "Request": "handling",

@@ -26,6 +26,7 @@ from rmb_peer.sdk import forks
 from rmb_peer.sdk.asking import Asker, Caller, Question
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Call, Outcome
 from rmb_peer.sdk.errors import StoreUnavailable
+from rmb_peer.sdk.order import Order
 from rmb_peer.sdk.topics import Topic
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -96,6 +97,14 @@ class Client(Caller):
             ValueError: one of these cannot be used.
         """
         return Topic(self._url, self._address, name, last=last, authors=authors, via=via, durable=durable)
+
+    def order(self, group: str) -> Order:
+        """An ordered list: `async with client.order("bookings") as order`, then `order.send(...)` or iterate over it.
+
+        Raises:
+            ValueError: no group can have this name.
+        """
+        return Order(self._url, self._address, group)
 
     async def close(self) -> None:
         """Stop waiting in this event loop, and leave nothing behind. Closing twice is harmless."""

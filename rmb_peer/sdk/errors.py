@@ -3,6 +3,7 @@
 RmbSdkError
 ├── StoreUnavailable       Redis is away or refuses
 ├── RelayUnavailable       (direct client) no relay or registry answers
+├── OrderGap               an ordered list lacks messages
 └── CallError              a call ended without an answer: code, text, twin
     ├── NoAnswer           nobody answered in time
     │   └── NotTaken       no gateway took the request
@@ -52,6 +53,20 @@ class StoreUnavailable(RmbSdkError):
 
 class RelayUnavailable(RmbSdkError):
     """No relay, or no registry of twins, can be used; the text says why."""
+
+
+class OrderGap(RmbSdkError):
+    """An ordered list is not the whole order at this place.
+
+    Attributes:
+        text: why.
+        missed: the numbers that are no longer kept; none if the cluster was replaced or recovered.
+    """
+
+    def __init__(self, text: str, missed: range) -> None:
+        self.text = text
+        self.missed = missed
+        super().__init__(text)
 
 
 class CallError(RmbSdkError):

@@ -20,7 +20,7 @@ from tests.support.schemas import SCHEMAS, faults
 from tests.support.vectors import identity_of
 
 NAMES = {"local_request", "incoming_request", "outgoing_response", "incoming_response", "error", "registry_record"}
-NAMES |= {"topic_publication", "topic_subscription", "topic_message"}
+NAMES |= {"topic_publication", "topic_subscription", "topic_message", "ordered_request", "ordered_message"}
 
 
 def example(name: str, **changes: Any) -> dict[str, Any]:
@@ -28,7 +28,7 @@ def example(name: str, **changes: Any) -> dict[str, Any]:
 
 
 def test_all_contracts_are_here() -> None:
-    """The seven messages of the Redis API, their error object, and the registry's record."""
+    """The messages of the Redis API, their error object, and the registry's record."""
     assert set(SCHEMAS) == NAMES
 
 
@@ -59,7 +59,9 @@ def test_examples_follow_their_schema(name: str, number: int) -> None:
     assert faults(name, SCHEMAS[name]["examples"][number]) == []
 
 
-@pytest.mark.parametrize("name", ["incoming_request", "incoming_response", "topic_message", "registry_record"])
+@pytest.mark.parametrize(
+    "name", ["incoming_request", "incoming_response", "topic_message", "ordered_message", "registry_record"]
+)
 def test_what_we_write_has_all_keys_in_order(name: str) -> None:
     """Objects of ours always have every key, absent values as null; the examples show the order (spec 5.1). Only a
     trace is left out, for programs that know none, and `sealed` by gateways of other makes."""
@@ -76,6 +78,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
         ("local_request", {"ref", "tag", "shm", "traceparent"}),
         ("outgoing_response", {"ref", "shm", "err", "traceparent"}),
         ("error", set()),
+        ("ordered_request", {"ref", "grp", "shm", "ret"}),
         ("topic_publication", {"ref", "shm", "ret", "via"}),
         ("topic_subscription", {"ref", "last", "from", "durable", "exp", "via"}),
     ],

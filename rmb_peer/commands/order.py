@@ -1,0 +1,210 @@
+"""`rmb-peer order`: put messages into the order of a group, read its list, see how far it is."""
+
+import argparse
+import asyncio
+import json
+import os
+import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from rmb_peer.commands.shared.command_line import (
+    EXIT_FAILED,
+    EXIT_OK,
+    EXIT_TIMEOUT,
+    EXIT_USAGE,
+    add_action,
+    add_redis_flag,
+    complain,
+    make_parser,
+    print_fields,
+    print_table,
+    redis_unreachable,
+)
+from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
+from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+
+if TYPE_CHECKING:
+    from rmb_peer.inspection.store_reader import StoreReader
+    from rmb_peer.sdk.order import Order, OrderedMessage
+
+PROG = "rmb-peer order"
+
+EXIT_NO_NUMBER = 4
+
+LINES_AT_ONCE = 1024
+
+_EPILOG = f"""\
+examples:
+  rmb-peer order send bookings "seat 12A"
+  tail -f bookings.log | rmb-peer order send bookings -
+  rmb-peer order listen bookings
+  rmb-peer order listen bookings --count 1 --raw > next.json
+  rmb-peer order status
+
+The gateway needs a px member on its machine: rmb-peer --order cluster/alpha.json --order-groups bookings
+
+exit codes:
+  {EXIT_OK}  done
+  {EXIT_FAILED}  the gateway refused; `listen`: messages are missing; `status`: something waits for you
+  {EXIT_USAGE}  wrong usage
+  {EXIT_TIMEOUT}  nobody took the message, and it may be sent again; `status`: no gateway runs
+  {EXIT_NO_NUMBER}  no number in time; the message will still be ordered
+  {EXIT_NO_STORE}  Redis cannot be used
+"""
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """The flags of this command."""
+    parser = make_parser(PROG, "The same messages in the same sequence on every gateway of a group.", _EPILOG)
+    actions = parser.add_subparsers(dest="action", required=True, metavar="send|listen|status")
+    send = add_action(actions, "send", "put messages into the order, and print their numbers", _EPILOG)
+    listen = add_action(actions, "listen", "take messages from this gateway's list, and print them", _EPILOG)
+    for action in (send, listen):
+        action.add_argument("group", metavar="GROUP")
+        add_redis_flag(action)
+    send.add_argument("text", metavar="TEXT", help="the message; - for each line of standard input")
+    send.add_argument("--timeout", type=_positive, default=30, metavar="SECONDS", help="for a number (default: 30)")
+    listen.add_argument("--count", type=_positive, metavar="N", help="end after so many messages")
+    listen.add_argument("--skip-gaps", action="store_true", help="where messages are missing, say so and go on")
+    form = listen.add_mutually_exclusive_group()
+    form.add_argument("--raw", action="store_true", help="write the bytes of the messages and nothing else")
+    form.add_argument("--json", action="store_true", help="one JSON object per message")
+    add_store_flags(add_action(actions, "status", "show whether messages are agreed, and each list", _EPILOG))
+    return parser
+
+
+def main(argv: list[str]) -> int:
+    """Run the command; see the help for exit codes."""
+    arguments = build_parser().parse_args(argv)
+    if arguments.action == "status":
+        return with_store(PROG, arguments.redis, lambda store: _status(store, arguments))
+    from rmb_peer.sdk.client import Client
+    from rmb_peer.sdk.errors import BadAnswer, CallError, OrderGap, StoreUnavailable
+
+    try:
+        order = Client(arguments.redis).order(arguments.group)
+        return _send(order, arguments) if arguments.action == "send" else asyncio.run(_listen(order, arguments))
+    except ValueError as error:
+        complain(PROG, printable(str(error)))
+        return EXIT_USAGE
+    except StoreUnavailable as error:
+        complain(PROG, redis_unreachable(arguments.redis, error.reason))
+        return EXIT_NO_STORE
+    except (OrderGap, BadAnswer) as error:
+        complain(PROG, f"{printable(error.text)}; --skip-gaps goes on behind that")
+    except CallError as error:
+        complain(PROG, printable(error.text))
+    return EXIT_FAILED
+
+
+def _send(order: "Order", arguments: argparse.Namespace) -> int:
+    """Standard input is read outside the event loop, where Ctrl-C interrupts it."""
+    sent = 0
+    with asyncio.Runner() as runner:
+        try:
+            for lines in _lines() if arguments.text == "-" else [[os.fsencode(arguments.text)]]:
+                if code := runner.run(_send_lines(order, lines, sent + 1, arguments)):
+                    return code
+                sent += len(lines)
+        finally:
+            runner.run(order.close())
+    return EXIT_OK
+
+
+async def _send_lines(order: "Order", lines: list[bytes], first: int, arguments: argparse.Namespace) -> int:
+    """Say of each line how it ended. Returns the exit code."""
+    from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken
+
+    code = EXIT_OK
+    sending = (order.send(line, timeout_s=arguments.timeout) for line in lines)
+    for place, outcome in enumerate(await asyncio.gather(*sending, return_exceptions=True), first):
+        if isinstance(outcome, CallError):
+            complain(PROG, (f"line {place}: " if arguments.text == "-" else "") + printable(outcome.text))
+            codes: dict[type, int] = {NotTaken: EXIT_TIMEOUT, NoAnswer: EXIT_NO_NUMBER}
+            code = code or codes.get(type(outcome), EXIT_FAILED)
+        elif isinstance(outcome, BaseException):
+            raise outcome
+        else:
+            print(outcome)
+    sys.stdout.flush()
+    if code and arguments.text == "-":
+        complain(PROG, f"nothing behind line {first + len(lines) - 1} was sent")
+    return code
+
+
+def _lines() -> Iterator[list[bytes]]:
+    """The lines of standard input, as many at a time as have come."""
+    unread = bytearray()
+    while piece := os.read(sys.stdin.fileno(), 1 << 16):
+        unread += piece
+        if b"\n" in piece:
+            *lines, unread = unread.split(b"\n")
+            for at in range(0, len(lines), LINES_AT_ONCE):
+                yield [bytes(line).removesuffix(b"\r") for line in lines[at : at + LINES_AT_ONCE]]
+    if unread:
+        yield [bytes(unread)]
+
+
+async def _listen(order: "Order", arguments: argparse.Namespace) -> int:
+    from rmb_peer.sdk.errors import BadAnswer, OrderGap
+
+    count = 0
+    async with order:
+        while True:
+            try:
+                async for message in order:
+                    sys.stdout.buffer.write(_shown(message, arguments))
+                    sys.stdout.buffer.flush()
+                    count += 1
+                    if count == arguments.count:
+                        return EXIT_OK
+            except (OrderGap, BadAnswer) as error:
+                if not arguments.skip_gaps:
+                    raise
+                complain(PROG, printable(error.text))
+
+
+def _shown(message: "OrderedMessage", arguments: argparse.Namespace) -> bytes:
+    if arguments.raw:
+        return message.payload
+    if arguments.json:
+        fields = f'"num":{message.number},"src":{message.twin},"ref":{json.dumps(message.reference)}'
+        line = f'{{{fields},"now":{message.agreed_at_s},"payload":{json_field(message.payload)}}}\n'
+    else:
+        line = f"{message.number}\t{message.twin}\t{one_line(message.payload)}\n"
+    return line.encode(errors="backslashreplace")
+
+
+def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    status = store.status()
+    order = status["live"].get("order")
+    if not status["running"]:
+        complain(PROG, "no gateway runs on this Redis")
+        return EXIT_TIMEOUT
+    if order is None:
+        complain(PROG, "this gateway orders nothing: start it with --order CONFIG.json")
+        return EXIT_FAILED
+    if arguments.json:
+        print_json(order)
+    else:
+        fields = {
+            "px member": order["socket"],
+            "cluster": order["trouble"] or f"agrees; the last number is {order['number']}",
+            "wait for a number": str(order["waiting"]),
+            "since the start": ", ".join(f"{count} {name}" for name, count in order["counts"].items()),
+        }
+        print_fields({name: printable(value) for name, value in fields.items()})
+        print()
+        rows = [
+            [*(str(group[name]) for name in ("name", "number", "behind", "entries")), group["obstacle"] or "has room"]
+            for group in order["groups"]
+        ]
+        print_table(("group", "at number", "behind", "unread", "list"), rows, numbers={1, 2, 3})
+    return EXIT_FAILED if order["trouble"] or any(group["obstacle"] for group in order["groups"]) else EXIT_OK
+
+
+def _positive(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
+        raise argparse.ArgumentTypeError(f"{text[:40]!r}: expected a whole number from 1")
+    return int(text)

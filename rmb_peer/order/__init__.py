@@ -1,0 +1,1 @@
+"""Ordered lists: the same messages in the same sequence on every gateway of a group (docs/ordered-lists.md)."""

@@ -1,0 +1,1 @@
+"""What gateways write into the log of a px cluster, and read there. Pure."""

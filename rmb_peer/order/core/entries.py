@@ -1,0 +1,121 @@
+"""A gateway's messages as entries of the log: a label, one line of JSON, and the data.
+
+Data that one entry cannot hold goes ahead in parts. The entry that follows them names its BLAKE3 hash, and is the
+message's place in the order.
+"""
+
+from typing import NamedTuple
+
+import orjson
+from blake3 import blake3
+
+from rmb_peer.protocol.errors import MessageTooLarge
+
+DATA_BYTES_MAX = 16 << 20
+PARTS_MAX = 256
+
+_MESSAGE = b"rmb-order/1 "
+_PART = b"rmb-order-part/1 "
+_NUMBER_MAX = 2**63 - 1
+
+
+class Large(NamedTuple):
+    """Where the data of a message is.
+
+    Attributes:
+        digest: its BLAKE3 hash, in hex.
+        size: its bytes.
+        first: no part of it has a lower number.
+    """
+
+    digest: str
+    size: int
+    first: int
+
+
+class Message(NamedTuple):
+    """A message of a twin for a group."""
+
+    group: str
+    twin: int
+    reference: str | None
+    schema: str | None
+    data: bytes | Large
+
+
+def encode(message: Message) -> bytes:
+    """The entry of a message."""
+    group, twin, reference, schema, data = message
+    large, body = (list(data), b"") if isinstance(data, Large) else (None, data)
+    head = {"grp": group, "src": twin, "ref": reference, "shm": schema, "large": large}
+    return b"%b%b\n%b" % (_MESSAGE, orjson.dumps(head), body)
+
+
+def decode(entry: bytes) -> Message | None:
+    """The message in an entry; `None` for a part, and for what other programs wrote into the same log."""
+    if not entry.startswith(_MESSAGE):
+        return None
+    line, _, data = entry.partition(b"\n")
+    try:
+        head = orjson.loads(line[len(_MESSAGE) :])
+    except orjson.JSONDecodeError:
+        return None
+    match head:
+        case {"grp": str(group), "src": int(twin), "ref": str() | None as reference, "shm": str() | None as schema}:
+            match head.get("large"):
+                case None:
+                    return Message(group, int(twin), reference, schema, data)
+                case [str(digest), int(size), int(first)] if 0 < size <= DATA_BYTES_MAX and first > 0:
+                    return Message(group, int(twin), reference, schema, Large(digest, size, int(first)))
+    return None
+
+
+def split(message: Message, entry_bytes_max: int) -> tuple[list[bytes], Message]:
+    """The parts that must go ahead of a message, mostly none, and the message as it follows them.
+
+    Raises:
+        MessageTooLarge: it does not fit into entries of this size.
+    """
+    data = message.data
+    assert isinstance(data, bytes)
+    if len(data) <= entry_bytes_max and len(encode(message)) <= entry_bytes_max:
+        return [], message
+    digest = blake3(data).hexdigest()
+    head = message._replace(data=Large(digest, len(data), _NUMBER_MAX))
+    if len(encode(head)) > entry_bytes_max:
+        raise MessageTooLarge(f"the px member takes {entry_bytes_max} bytes: raise its log.message_bytes_max")
+    step = entry_bytes_max - len(_part_head(digest, DATA_BYTES_MAX))
+    if len(data) > (most := min(DATA_BYTES_MAX, PARTS_MAX * step)):
+        raise MessageTooLarge(f"an ordered message may have {most} bytes of data; this one has {len(data)}")
+    return [_part_head(digest, at) + data[at : at + step] for at in range(0, len(data), step)], head
+
+
+def behind_parts(message: Message, first: int) -> Message:
+    """A message whose parts were agreed from this number on."""
+    assert isinstance(message.data, Large)
+    return message._replace(data=message.data._replace(first=first))
+
+
+class Assembly:
+    """Picks the parts of one message from the log. Others may send the same data meanwhile, cut at other places."""
+
+    def __init__(self, large: Large) -> None:
+        self._large = large
+        self._beginning = _PART + large.digest.encode() + b" "
+        self._data = bytearray()
+
+    def add(self, entry: bytes) -> None:
+        """Look at the next entry."""
+        if entry.startswith(self._beginning):
+            offset, _, part = entry[len(self._beginning) :].partition(b"\n")
+            if offset.isdigit() and len(offset) < 10 and (at := int(offset)) <= len(self._data):
+                self._data += part[len(self._data) - at : self._large.size - at]
+
+    def data(self) -> bytes | None:
+        """The data, if it is whole and has its hash."""
+        data = bytes(self._data)
+        return data if blake3(data).hexdigest() == self._large.digest else None
+
+
+def _part_head(digest: str, offset: int) -> bytes:
+    return b"%b%b %d\n" % (_PART, digest.encode(), offset)

@@ -1,0 +1,184 @@
+"""From the log into the lists of the groups.
+
+Groups that are equally far share one reader. A group whose list is full goes on with a reader of its own, so that it
+holds up no other.
+"""
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from rmb_peer.order.core import entries
+from rmb_peer.order.member import RETRY_S, founded
+from rmb_peer.order.store import OrderStore, Position
+from rmb_peer.px.socket_client import Agreed, Gap, MemberUnavailable, connected
+from rmb_peer.queues import keys
+from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
+from rmb_peer.runtime.logs import event, get_logger
+
+QUIET_S = 2.0
+"""So often positions are compared with the store while nothing comes: it may have lost its last writes."""
+
+FULL_S_FIRST, FULL_S_MAX = 0.02, 1.0
+"""Pauses while a list takes nothing."""
+
+_LOG = get_logger("order")
+
+_Values = list[tuple[int, bytes]]
+
+
+@dataclass(slots=True)
+class Group:
+    """A group whose list this gateway fills.
+
+    Attributes:
+        position: as the store last told it.
+        obstacle: why its list takes nothing; empty while it does.
+    """
+
+    name: str
+    position: Position
+    obstacle: str = ""
+
+
+class _Moved(Exception):
+    """The store has another position than we thought: an answer was lost, or it has gone back in time."""
+
+
+class HandOver:
+    """Fills the lists."""
+
+    def __init__(self, socket: Path, store: OrderStore, names: Sequence[str], counts: Counter[str]) -> None:
+        """`counts` gets what was handed over, and the gaps."""
+        self._socket = socket
+        self._store = store
+        self._counts = counts
+        self.groups = [Group(name, Position()) for name in names]
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        while self.groups:
+            positions = await self._store.positions([group.name for group in self.groups])
+            together: defaultdict[Position, list[Group]] = defaultdict(list)
+            for group, position in zip(self.groups, positions, strict=True):
+                group.position = position
+                together[position].append(group)
+            try:
+                async with asyncio.TaskGroup() as readers:
+                    for groups in together.values():
+                        readers.create_task(self._read(groups, readers))
+            except* (MemberUnavailable, _Moved):
+                await asyncio.sleep(RETRY_S)
+
+    async def _read(self, groups: list[Group], readers: asyncio.TaskGroup) -> None:
+        """Follow the log for groups that have the same position."""
+
+        async def advance(position: Position, values: dict[str, _Values]) -> None:
+            if len(groups) == 1:
+                await self._push_patiently(groups[0], position, values.get(groups[0].name, []))
+                return
+            await asyncio.gather(*(self._push(group, position, values.get(group.name, [])) for group in groups))
+            for group in [group for group in groups if group.obstacle]:
+                groups.remove(group)
+                readers.create_task(self._read([group], readers))
+
+        async with connected(self._socket) as line:
+            before = groups[0].position
+            position, notice = _resume(before, await founded(line))
+            if notice is not None:
+                event(_LOG, logging.WARNING, "the px cluster is another one", reason=notice)
+                self._counts["gaps"] += len(groups)
+                await advance(position, {group.name: [_mark(group.name, position.number, notice)] for group in groups})
+            line.follow(position.number + 1)
+            while groups:
+                found: list[Agreed | Gap] = []
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(QUIET_S):
+                        found = await line.followed()
+                values: dict[str, _Values] = {group.name: [] for group in groups}
+                for one in found:
+                    position = Position(position.cluster, one.last if isinstance(one, Gap) else one.number)
+                    if await self._sort_in(one, values):
+                        await advance(position, values)
+                        values = {group.name: [] for group in groups}
+                await advance(position, values)
+
+    async def _sort_in(self, found: Agreed | Gap, values: dict[str, _Values]) -> bool:
+        """Add what the log has to the values of the groups that it concerns. Returns whether that was large."""
+        if isinstance(found, Gap):
+            for name, of_group in values.items():
+                of_group.append(self._gap(name, found))
+            return False
+        message = entries.decode(found.data)
+        if message is None or message.group not in values:
+            return False
+        group, twin, reference, schema, content = message
+        data = content if isinstance(content, bytes) else await self._fetch(content, found.number)
+        if data is None:
+            values[group].append(self._gap(group, Gap(found.number, found.number)))
+        else:
+            entry = OrderedEntry(reference, group, str(twin), found.number, data, schema, found.time_ms // 1000)
+            values[group].append((found.number, write_entry(entry)))
+        return data is not content
+
+    async def _fetch(self, large: entries.Large, number: int) -> bytes | None:
+        """The data of the message with this number; `None` if the log no longer has all of it."""
+        assembly = entries.Assembly(large)
+        async with connected(self._socket) as line:
+            line.follow(min(large.first, number))
+            while True:
+                for one in await line.followed():
+                    if (one.last if isinstance(one, Gap) else one.number) >= number:
+                        return assembly.data()
+                    if isinstance(one, Agreed):
+                        assembly.add(one.data)
+
+    def _gap(self, group: str, gap: Gap) -> tuple[int, bytes]:
+        self._counts["gaps"] += 1
+        event(_LOG, logging.WARNING, "an ordered list lacks messages", group=group, first=gap.first, last=gap.last)
+        return _mark(group, gap.last, f"the px member no longer keeps the numbers {gap.first} to {gap.last}", gap)
+
+    async def _push(self, group: Group, after: Position, values: _Values) -> int:
+        """Push as many as the list takes; returns how many."""
+        group.position, pushed, group.obstacle = await self._store.hand_over(group.name, group.position, after, values)
+        self._counts["handed over"] += pushed
+        if not group.obstacle and group.position != after:
+            raise _Moved
+        return pushed
+
+    async def _push_patiently(self, group: Group, after: Position, values: _Values) -> None:
+        pause_s = FULL_S_FIRST
+        while True:
+            pushed = await self._push(group, after, values)
+            if not group.obstacle:
+                return
+            values = values[pushed:]
+            if not pushed and pause_s < FULL_S_MAX <= 2 * pause_s:
+                name = keys.ORDER_PREFIX + group.name
+                event(_LOG, logging.WARNING, "an ordered list waits for its reader", list=name, reason=group.obstacle)
+            pause_s = FULL_S_FIRST if pushed else min(2 * pause_s, FULL_S_MAX)
+            await asyncio.sleep(pause_s)
+
+
+def _resume(position: Position, status: dict[str, Any]) -> tuple[Position, str | None]:
+    """Where a list goes on in the member's log, and what its reader must be told before."""
+    cluster, recovered = status["cluster"], status.get("recovered") or {}
+    if position.cluster == cluster or not position.number:
+        return Position(cluster, position.number), None
+    if recovered.get("cluster") != position.cluster:
+        return Position(cluster, 0), "the px cluster was replaced: numbers begin again at 1"
+    kept = recovered["number"]
+    if position.number <= kept:
+        return Position(cluster, position.number), None
+    return Position(cluster, kept), f"the px cluster was recovered without the numbers above {kept}: it gives them anew"
+
+
+def _mark(group: str, number: int, text: str, gap: Gap | None = None) -> tuple[int, bytes]:
+    """The entry that tells a reader that its list is not the whole order."""
+    missed = None if gap is None else (gap.first, gap.last)
+    return number, write_entry(OrderedEntry(None, group, number=number, error=(GONE, text), missed=missed))

@@ -1,0 +1,103 @@
+"""The ordered lists of one gateway: puts the parts together, and shows how they are doing."""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from rmb_peer.monitoring.prometheus import Sample, family
+from rmb_peer.order.handing_over import HandOver
+from rmb_peer.order.member import MemberWatch
+from rmb_peer.order.store import OrderStore
+from rmb_peer.order.submitting import Submitter
+from rmb_peer.queues.base import LocalQueues
+from rmb_peer.queues.ordered_messages import DEFAULT_GROUP
+from rmb_peer.store.address import StoreAddress
+
+LOOK_S = 1.0
+"""How often the member and the lengths of the lists are looked at."""
+
+
+class OrderedLists:
+    """Hands messages of programs to a px member, and what is agreed to the lists of the groups."""
+
+    def __init__(
+        self, socket: Path | None, groups: Sequence[str], twin: int, address: StoreAddress, queues: LocalQueues
+    ) -> None:
+        """Nothing is connected yet.
+
+        Args:
+            socket: of the member; without one every message is refused.
+            groups: whose lists are filled; none means the default group.
+            twin: ours.
+            address: of the gateway's store.
+            queues: keep dead letters.
+        """
+        self._store = OrderStore(address)
+        self._counts = Counter(dict.fromkeys(("ordered", "refused", "handed over", "gaps"), 0))
+        self._submitter = Submitter(self._store, queues, twin, self._counts, time.time)
+        self._socket = socket
+        self._groups = groups = groups or (DEFAULT_GROUP,)
+        self._waiting, self._lengths = 0, [0] * len(groups)
+        if socket is not None:
+            self._member = MemberWatch(socket)
+            self._hand_over = HandOver(socket, self._store, groups, self._counts)
+
+    async def run(self) -> None:
+        """Work until cancelled, which may happen at any moment."""
+        try:
+            if self._socket is None:
+                await self._submitter.refuse_all()
+                return
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._submitter.run(self._socket))
+                tasks.create_task(self._hand_over.run())
+                while True:
+                    await self._member.look()
+                    self._waiting, self._lengths = await self._store.lengths(self._groups)
+                    await asyncio.sleep(LOOK_S)
+        finally:
+            await self._store.close()
+
+    def status(self) -> dict[str, Any] | None:
+        """As JSON values; `None` without a member."""
+        if self._socket is None:
+            return None
+        number = self._member.number
+        return {
+            "socket": str(self._socket),
+            "trouble": self._member.trouble,
+            "number": number,
+            "waiting": self._waiting,
+            "counts": dict(self._counts),
+            "groups": [
+                {
+                    "name": group.name,
+                    "number": group.position.number,
+                    "behind": max(0, number - group.position.number),
+                    "entries": length,
+                    "obstacle": group.obstacle or None,
+                }
+                for group, length in zip(self._hand_over.groups, self._lengths, strict=True)
+            ],
+        }
+
+    def metrics(self) -> list[str]:
+        """The same for Prometheus."""
+        status = self.status()
+        if status is None:
+            return []
+        counts: list[Sample] = [({"event": name}, count) for name, count in self._counts.items()]
+        lines = [
+            *family("rmb_gateway_order_up", "gauge", "1 while messages can be agreed.", [({}, not status["trouble"])]),
+            *family("rmb_gateway_order_waiting", "gauge", "Messages without a number yet.", [({}, self._waiting)]),
+            *family("rmb_gateway_order_messages_total", "counter", "Ordered messages, by what happened.", counts),
+        ]
+        for name, field, text in (
+            ("rmb_gateway_order_behind", "behind", "Numbers of the log that a list has still to go through."),
+            ("rmb_gateway_order_list_entries", "entries", "What waits in a list for its reader."),
+        ):
+            lines += family(name, "gauge", text, [({"group": one["name"]}, one[field]) for one in status["groups"]])
+        return lines

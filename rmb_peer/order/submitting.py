@@ -1,0 +1,152 @@
+"""From `msgbus.system.ordered` into the log, one batch at a time, and a receipt for each message."""
+
+import asyncio
+import logging
+import secrets
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from rmb_peer.order.core import entries
+from rmb_peer.order.member import RETRY_S, agreeing
+from rmb_peer.order.store import OrderStore, Stamp
+from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, NoAnswer
+from rmb_peer.px.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
+from rmb_peer.queues import keys
+from rmb_peer.queues.base import DeadLetter, LocalQueues
+from rmb_peer.queues.ordered_messages import OrderedEntry, OrderedRequest, read_request, salvage_request, write_entry
+from rmb_peer.runtime.logs import event, get_logger
+
+NO_CLUSTER = (BadRequest.code, "this gateway orders nothing: start it with --order CONFIG.json")
+UNKNOWN = (NoAnswer.code, "the px cluster no longer knows whether it took this message: look for it in its list")
+
+_LOG = get_logger("order")
+
+
+@dataclass(slots=True)
+class _Item:
+    """What a program pushed, and how it ended."""
+
+    raw: bytes
+    request: OrderedRequest
+    error: tuple[int, str] | None = None
+    number: int | None = None
+
+    @classmethod
+    def read(cls, raw: bytes) -> "_Item":
+        try:
+            return cls(raw, read_request(raw))
+        except BadRequest as error:
+            return cls(raw, salvage_request(raw), (error.code, str(error)))
+
+
+class Submitter:
+    """Takes what programs want ordered."""
+
+    def __init__(
+        self, store: OrderStore, queues: LocalQueues, twin: int, counts: Counter[str], wall_clock: Callable[[], float]
+    ) -> None:
+        """`queues` keeps dead letters; `counts` gets what was ordered and refused."""
+        self._store = store
+        self._queues = queues
+        self._twin = twin
+        self._counts = counts
+        self._wall_clock = wall_clock
+        self._begin_anew()
+
+    def _begin_anew(self) -> None:
+        """Name and count are not kept in the store: one that went back in time would use a count twice."""
+        self._client, self._seq = secrets.token_hex(16), 1
+
+    async def run(self, socket: Path) -> None:
+        """Work until cancelled. Nothing is taken while nothing can be agreed."""
+        while True:
+            try:
+                async with connected(socket) as line:
+                    while True:
+                        await self._store.until_there_is_work()
+                        await self._order_batch(line, (await agreeing(line))["message_bytes_max"])
+            except MemberUnavailable as error:
+                event(_LOG, logging.DEBUG, "cannot hand in", reason=str(error))
+                await asyncio.sleep(RETRY_S)
+
+    async def refuse_all(self) -> None:
+        """The work of a gateway without a cluster. It leaves alone what an earlier run with one had begun."""
+        while True:
+            await self._store.until_there_is_work()
+            stamp, batch = await self._store.take(Stamp("", 0, self._twin, 0))
+            if stamp.client:
+                event(_LOG, logging.WARNING, "ordered messages wait for a start with --order", messages=len(batch))
+                return
+            await self._finish(stamp, list(map(_Item.read, batch)), NO_CLUSTER)
+
+    async def _order_batch(self, line: MemberSocket, entry_bytes_max: int) -> None:
+        new = Stamp(self._client, self._seq, self._twin, entry_bytes_max)
+        stamp, batch = await self._store.take(new)
+        items = list(map(_Item.read, batch))
+        if not stamp.client:
+            await self._finish(stamp, items, NO_CLUSTER)
+            return
+        pieces = _split(items, stamp)
+        if stamp == new:
+            self._seq += sum(len(parts) + 1 for _, parts, _ in pieces)
+        try:
+            await _hand_in(line, stamp, pieces)
+        except Forgotten as forgotten:
+            self._begin_anew()
+            if stamp == new or forgotten.expected > 1:  # never sent before, or known not to have arrived
+                await self._store.restamp(new._replace(client=self._client, seq=self._seq))
+            else:
+                await self._finish(stamp, items, UNKNOWN)
+            return
+        await self._finish(stamp, items)
+
+    async def _finish(self, stamp: Stamp, items: list[_Item], failure: tuple[int, str] | None = None) -> None:
+        """Tell each sender; `failure` is the end of all that had none of their own."""
+        receipts, letters = [], []
+        source, now_s = str(stamp.twin), int(self._wall_clock())
+        for item in items:
+            request, error = item.request, item.error or failure
+            if error is not None:
+                letters.append(DeadLetter("received", item.raw, error[1], "", keys.ORDERED))
+            if request.reply_to:
+                receipt = OrderedEntry(request.reference, request.group, source, item.number, now_s=now_s, error=error)
+                receipts.append((request.reply_to, write_entry(receipt)))
+        if letters:
+            await self._queues.bury(letters)
+        if failed := await self._store.finish(stamp, receipts):
+            why = "the list for this receipt is full, or no list"
+            await self._queues.bury([DeadLetter("received", value, why, "", name) for name, value in failed])
+        self._counts.update(ordered=len(items) - len(letters), refused=len(letters))
+
+
+_Pieces = list[tuple[_Item, list[bytes], entries.Message]]
+
+
+def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
+    """The items that can be ordered, each with its parts and its message; those too large get their error."""
+    pieces: _Pieces = []
+    for item in items:
+        if item.error is None:
+            request = item.request
+            message = entries.Message(request.group, stamp.twin, request.reference, request.schema, request.data)
+            try:
+                pieces.append((item, *entries.split(message, stamp.entry_bytes_max)))
+            except MessageTooLarge as error:
+                item.error = (error.code, str(error))
+    return pieces
+
+
+async def _hand_in(line: MemberSocket, stamp: Stamp, pieces: _Pieces) -> None:
+    """First all parts, then all messages; each item gets its number."""
+    seq, encoded = stamp.seq, []
+    for _, parts, message in pieces:
+        if parts:
+            first = (await line.submit(stamp.client, seq, parts))[0]
+            seq += len(parts)
+            encoded.append(entries.encode(entries.behind_parts(message, first or 1)))
+        else:
+            encoded.append(entries.encode(message))
+    for (item, _, _), number in zip(pieces, await line.submit(stamp.client, seq, encoded), strict=True):
+        item.number = number

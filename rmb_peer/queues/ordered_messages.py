@@ -1,0 +1,163 @@
+"""The JSON that programs and gateway exchange about ordered lists (schemas/ordered_*.schema.json). Pure."""
+
+import re
+from typing import Any, NamedTuple
+
+import orjson
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
+
+API_VERSION = 1
+DEFAULT_GROUP = "default"
+GROUPS_MAX = 64
+"""Groups whose lists one gateway fills."""
+
+TEXT_CHARS_MAX = 1024
+"""Of `ref` and `shm`, which every gateway of the group gets."""
+
+GONE = 410
+"""Code of the entry that stands where a list lacks messages."""
+
+_GROUP = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
+
+
+class OrderedRequest(NamedTuple):
+    """What a program wants in the order.
+
+    Attributes:
+        reference: comes back with the receipt, and stands in every list.
+        group: whose lists get it.
+        data: the bytes.
+        schema: their content type.
+        reply_to: the list for the receipt, if the program wants one.
+    """
+
+    reference: str | None
+    group: str
+    data: bytes
+    schema: str | None
+    reply_to: str | None
+
+
+class OrderedEntry(NamedTuple):
+    """An entry of a group's list, or a receipt; see schemas/ordered_message.schema.json."""
+
+    reference: str | None
+    group: str
+    source: str = ""
+    number: int | None = None
+    data: bytes | None = None
+    schema: str | None = None
+    now_s: int = 0
+    error: tuple[int, str] | None = None
+    missed: tuple[int, int] | None = None
+
+
+def check_group(name: str) -> str:
+    """Return the name if a group can have it.
+
+    Raises:
+        BadRequest: it cannot.
+    """
+    if not _GROUP.fullmatch(name):
+        raise BadRequest(f"{name[:40]!a} is no name of a group: use up to 128 letters, digits, _ . and -")
+    return name
+
+
+def read_request(raw: bytes) -> OrderedRequest:
+    """Read what was pushed to `msgbus.system.ordered`.
+
+    Raises:
+        BadRequest: names the key and what it should be.
+    """
+    try:
+        return _request(json_fields.object_of(raw))
+    except BadRequest:
+        fields = lenient_json.object_of(raw)
+        if fields is None:
+            raise
+    return _request(lenient_json.ordered_fields(fields))
+
+
+def salvage_request(raw: bytes) -> OrderedRequest:
+    """As much of a request that cannot be read as it takes to tell its sender."""
+    fields = lenient_json.object_of(raw)
+    reference, group, reply_to = (
+        lenient_json.find_text(raw, name) if fields is None else lenient_json.readable(fields.get(name))
+        for name in ("ref", "grp", "ret")
+    )
+    return OrderedRequest(reference, group or "", b"", None, None if _is_own(reply_to) else reply_to)
+
+
+def write_request(request: OrderedRequest) -> bytes:
+    """As a program pushes it."""
+    reference, group, data, schema, reply_to = request
+    fields = {"ver": API_VERSION, "ref": reference, "grp": group, "dat": base64_text.encode(data)}
+    return orjson.dumps(fields | {"shm": schema, "ret": reply_to})
+
+
+def write_entry(entry: OrderedEntry) -> bytes:
+    """As a gateway pushes it."""
+    return orjson.dumps(
+        {
+            "ver": API_VERSION,
+            "ref": entry.reference,
+            "grp": entry.group,
+            "src": entry.source,
+            "num": entry.number,
+            "dat": None if entry.data is None else base64_text.encode(entry.data),
+            "shm": entry.schema,
+            "now": entry.now_s,
+            "err": None if entry.error is None else {"code": entry.error[0], "message": entry.error[1]},
+            "missed": entry.missed,
+        }
+    )
+
+
+def read_entry(raw: bytes) -> OrderedEntry:
+    """Read what a gateway pushed.
+
+    Raises:
+        BadRequest: it is nothing that a gateway pushes.
+    """
+    fields = json_fields.object_of(raw)
+    missed = None
+    match fields.get("missed"):
+        case [int(first), int(last)]:
+            missed = (first, last)
+    return OrderedEntry(
+        reference=json_fields.optional_text(fields, "ref"),
+        group=json_fields.text(fields, "grp"),
+        source=json_fields.text(fields, "src"),
+        number=None if fields.get("num") is None else json_fields.integer(fields, "num", json_fields.U64_MAX),
+        data=None if fields.get("dat") is None else json_fields.payload(fields),
+        schema=json_fields.optional_text(fields, "shm"),
+        now_s=json_fields.integer(fields, "now", json_fields.U64_MAX),
+        error=json_fields.error_of(fields),
+        missed=missed,
+    )
+
+
+def _request(fields: dict[str, Any]) -> OrderedRequest:
+    group, reply_to = json_fields.optional_text(fields, "grp"), json_fields.optional_text(fields, "ret")
+    if _is_own(reply_to):
+        raise BadRequest("`ret` must not name a queue of the gateway itself")
+    return OrderedRequest(
+        reference=_short_text(fields, "ref"),
+        group=DEFAULT_GROUP if group is None else check_group(group),
+        data=json_fields.payload(fields),
+        schema=_short_text(fields, "shm"),
+        reply_to=reply_to,
+    )
+
+
+def _short_text(fields: dict[str, Any], name: str) -> str | None:
+    text = json_fields.optional_text(fields, name)
+    if text is not None and len(text) > TEXT_CHARS_MAX:
+        raise BadRequest(f"`{name}` may have {TEXT_CHARS_MAX} characters")
+    return text
+
+
+def _is_own(name: str | None) -> bool:
+    return name is not None and name.startswith((keys.OWN_PREFIX, keys.SYSTEM_PREFIX))

@@ -1,0 +1,217 @@
+"""Ordered lists: the same messages in the same sequence on every gateway of a group.
+
+async with Client() as client, client.order("bookings") as order:
+    number = await order.send({"seat": "12A"})
+    async for message in order:
+        print(message.number, message.twin, message.json())
+"""
+
+import asyncio
+import contextlib
+import uuid
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import Any, Self
+
+import orjson
+from redis.exceptions import RedisError
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.queues import keys
+from rmb_peer.queues.ordered_messages import OrderedEntry, OrderedRequest, check_group, read_entry, write_request
+from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.sdk.errors import NOT_FOUND, BadAnswer, GatewayError, NoAnswer, NotTaken, OrderGap, StoreUnavailable
+from rmb_peer.sdk.payloads import decode_json, encode
+from rmb_peer.store.address import Command, StoreAddress
+from rmb_peer.store.client import StoreClient
+from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
+from rmb_peer.store.errors import reason_of
+from rmb_peer.store.url import public_url
+
+TIMEOUT_S = 30.0
+OPEN_MAX = 2048
+"""Messages of one object that wait for their number; the list of their receipts must hold them all."""
+
+_WAIT_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class OrderedMessage:
+    """A message in its place.
+
+    Attributes:
+        number: the same on every gateway. Numbers grow; other groups of the cluster have those in between.
+        twin: whose gateway handed it in.
+        payload: the bytes.
+        schema: their content type, when the sender said.
+        reference: the sender's `ref`.
+        agreed_at_s: Unix time by the clock of the member that led.
+    """
+
+    number: int
+    twin: int
+    payload: bytes
+    schema: str | None
+    reference: str | None
+    agreed_at_s: int
+
+    def json(self) -> Any:
+        """The payload as a JSON value; raises `ValueError` if it is none."""
+        return decode_json(self.payload)
+
+    def text(self) -> str:
+        """The payload as text; raises `UnicodeDecodeError` if it is no UTF-8."""
+        return self.payload.decode()
+
+
+class Order:
+    """One group. Use it as an async context manager; `send` to it, or iterate over it.
+
+    Attributes:
+        group: its name.
+    """
+
+    def __init__(self, url: str, address: StoreAddress, group: str) -> None:
+        """See `Client.order`."""
+        try:
+            self.group = check_group(group)
+        except BadRequest as error:
+            raise ValueError(str(error)) from None
+        self._url = url
+        self._list = keys.ORDER_PREFIX + group
+        self._reply_to = f"rmb-call.order.{uuid.uuid4().hex}"
+        self._redis = StoreClient(address)
+        self._reads = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
+        self._receipts = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
+        self._room = asyncio.Semaphore(OPEN_MAX)
+        self._unsent: list[bytes] = []
+        self._pushing: asyncio.Task[None] | None = None
+        self._in_turn = asyncio.Lock()
+        self._open: dict[str | None, asyncio.Future[OrderedEntry]] = {}
+        self._collecting: asyncio.Task[None] | None = None
+        self._in_hand: bytes | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, failure: type[BaseException] | None, *_: object) -> None:
+        """The last message counts as read, unless the block ends with an exception."""
+        try:
+            if failure is None and self._in_hand is not None:
+                await self._call(("LREM", self._list, -1, self._in_hand))
+        finally:
+            await self.close()
+
+    async def close(self) -> None:
+        """Release the connections, for those who only `send`, without `async with`."""
+        if self._collecting is not None:
+            await end_tasks([self._collecting])
+            with contextlib.suppress(StoreUnavailable):
+                await self._call(("DEL", self._reply_to))
+        for client in (self._redis, self._reads, self._receipts):
+            await client.close()
+
+    async def send(self, value: object, *, timeout_s: float = TIMEOUT_S) -> int:
+        """Put a message into the order. Calls that overlap keep the sequence in which they began.
+
+        Args:
+            value: a `Payload`, bytes, or anything that JSON can hold.
+            timeout_s: how long to wait for the number.
+
+        Returns:
+            its number; 0 if the cluster has it, but has forgotten under which.
+
+        Raises:
+            ValueError: the value is something else.
+            NotTaken: no gateway took it in time. It has been taken back, and may be sent again.
+            NoAnswer: the gateway has it, and orders it as soon as it can. Do not send it again.
+            GatewayError: the gateway refuses, for example because it is too large.
+            StoreUnavailable: Redis cannot be used.
+        """
+        payload, reference = encode(value), uuid.uuid4().hex
+        raw = write_request(OrderedRequest(reference, self.group, payload.data, payload.schema, self._reply_to))
+        async with self._room:
+            receipt = self._open[reference] = asyncio.get_running_loop().create_future()
+            try:
+                await self._push(raw)
+                self._collecting = self._collecting or asyncio.create_task(self._collect())
+                async with asyncio.timeout(timeout_s):
+                    entry = await receipt
+            except TimeoutError:
+                if await self._call(("LREM", keys.ORDERED, -1, raw)):
+                    raise NotTaken("nobody took the message: no gateway runs, or its px cluster cannot agree") from None
+                raise NoAnswer("no number yet; the gateway has the message, and orders it when it can") from None
+            finally:
+                del self._open[reference]
+        if entry.error is not None:
+            raise GatewayError(entry.error[1], code=entry.error[0])
+        return entry.number or 0
+
+    async def __aiter__(self) -> AsyncIterator[OrderedMessage]:
+        """The messages of this gateway's list, for one reader at a time. A store that goes away is waited for.
+
+        A message leaves the list when the next one is asked for: a reader that dies gets it once more.
+
+        Raises:
+            OrderGap: the list lacks messages here. Iterate again to go on behind them.
+            BadAnswer: something else than a gateway pushed to the list. Iterate again to drop it.
+            GatewayError: the gateway does not fill this list.
+            StoreUnavailable: Redis cannot be used at the start.
+        """
+        await self._check_filled()
+        store = RetryingStore(self._reads)
+        look: Command = ("BLMOVE", self._list, self._list, "RIGHT", "RIGHT", _WAIT_S)
+        while True:
+            drop: list[Command] = [] if self._in_hand is None else [("LREM", self._list, -1, self._in_hand)]
+            self._in_hand = (await store.call_many([*drop, look]))[-1]
+            if self._in_hand is not None:
+                yield self._message(self._in_hand)
+
+    def _message(self, raw: bytes) -> OrderedMessage:
+        try:
+            entry = read_entry(raw)
+            twin = int(entry.source or 0)
+        except (BadRequest, ValueError) as error:
+            raise BadAnswer(f"{self._list} holds something that no gateway wrote: {error}") from None
+        if entry.error is not None:
+            raise OrderGap(entry.error[1], range(entry.missed[0], entry.missed[1] + 1) if entry.missed else range(0))
+        return OrderedMessage(entry.number or 0, twin, entry.data or b"", entry.schema, entry.reference, entry.now_s)
+
+    async def _check_filled(self) -> None:
+        """Spare a reader from waiting for ever because of a flag that is missing."""
+        live = orjson.loads(await self._call(("GET", keys.STATUS_LIVE)) or b"{}")
+        filled = [group["name"] for group in (live.get("order") or {}).get("groups", ())]
+        if live.get("state") == "running" and self.group not in filled and not await self._call(("EXISTS", self._list)):
+            flags = f"--order CONFIG.json --order-groups {','.join([*filled, self.group])}"
+            raise GatewayError(f"the gateway does not fill this list: start it with {flags}", code=NOT_FOUND)
+
+    async def _push(self, raw: bytes) -> None:
+        """Push together with all that comes until it is our turn."""
+        self._unsent.append(raw)
+        self._pushing = self._pushing or asyncio.create_task(self._push_unsent())
+        await asyncio.shield(self._pushing)
+
+    async def _push_unsent(self) -> None:
+        async with self._in_turn:
+            values, self._unsent, self._pushing = self._unsent, [], None
+            await self._call(("LPUSH", keys.ORDERED, *values), any(len(value) >= LARGE_BYTES for value in values))
+
+    async def _collect(self) -> None:
+        """Give receipts to those who wait. They leave the list after that, so that a broken connection loses none."""
+        store, name = RetryingStore(self._receipts), self._reply_to
+        wait: list[Command] = [("BLMOVE", name, name, "RIGHT", "RIGHT", _WAIT_S), ("LRANGE", name, 0, -1)]
+        while True:
+            _, receipts = await store.call_many(wait)
+            for entry in map(read_entry, reversed(receipts)):
+                waiting = self._open.get(entry.reference)
+                if waiting is not None and not waiting.done():
+                    waiting.set_result(entry)
+            with contextlib.suppress(RedisError, TimeoutError):  # not repeated: it may have taken effect
+                await self._receipts.call(("LTRIM", name, 0, -len(receipts) - 1))
+
+    async def _call(self, command: Command, large: bool = False) -> Any:
+        try:
+            return await self._redis.call(command, large)
+        except (RedisError, TimeoutError) as error:
+            raise StoreUnavailable(public_url(self._url), reason_of(error)) from None

@@ -1,0 +1,229 @@
+"""Ordered lists on a real store and a real member, as programs, the SDK and the command meet them."""
+
+import asyncio
+import base64
+import json
+import os
+from contextlib import asynccontextmanager
+
+import pytest
+
+from rmb_peer.order import handing_over, lists, store, submitting
+from rmb_peer.order.lists import OrderedLists
+from rmb_peer.px.core import clients
+from rmb_peer.px.settings import read_settings
+from rmb_peer.queues import keys
+from rmb_peer.queues.opening import connect
+from rmb_peer.queues.redis_queues import RedisQueues
+from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken
+from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.client import StoreClient
+from tests.support.px_members import PATIENCE_S, cluster_files, eventually, member
+from tests.support.schemas import faults
+from tests.support.services import emptied
+
+LIST = "msgbus.system.order.g"
+
+
+class Place:
+    """A store, the files of a member, and what runs on them."""
+
+    def __init__(self, url, redis, config) -> None:
+        self.url, self.redis, self.config = url, redis, config
+
+    @asynccontextmanager
+    async def gateway(self, *groups: str, cluster: bool = True):
+        redis = await connect(self.url)
+        queues = RedisQueues(redis, random_bytes=os.urandom)
+        socket = read_settings(self.config).socket if cluster else None
+        ordered = OrderedLists(socket, groups or ("g",), 7, StoreAddress.of(redis), queues)
+        async with asyncio.TaskGroup() as tasks:
+            running = tasks.create_task(ordered.run())
+            try:
+                yield ordered
+            finally:
+                await end_tasks([running])
+                await queues.close()
+
+    def order(self):
+        return Client(self.url).order("g")
+
+    async def push(self, *data: bytes, **changes) -> None:
+        fields = {"ver": 1, "grp": "g", "ret": "mine"}
+        values = (json.dumps(fields | {"dat": base64.b64encode(one).decode()} | changes) for one in data)
+        await self.redis.lpush("msgbus.system.ordered", *values)
+
+    async def pop(self, name: str = "mine") -> dict:
+        entry = json.loads((await self.redis.brpop(name, PATIENCE_S))[1])
+        assert faults("ordered_message", entry) == []
+        return entry
+
+    async def data(self, count: int, name: str = LIST) -> list[bytes]:
+        return [base64.b64decode((await self.pop(name))["dat"]) for _ in range(count)]
+
+    async def killed_before_the_receipts(self) -> None:
+        """Run a gateway until what was pushed is agreed."""
+        agreed = asyncio.Event()
+
+        async def hang(*_):
+            agreed.set()
+            await asyncio.Future()
+
+        with pytest.MonkeyPatch.context() as patched:
+            patched.setattr(store.OrderStore, "finish", hang)
+            async with self.gateway():
+                await agreed.wait()
+
+
+@pytest.fixture
+async def place(store_of_worker, monkeypatch):
+    for module, name in [(handing_over, "QUIET_S"), (handing_over, "RETRY_S"), (submitting, "RETRY_S")]:
+        monkeypatch.setattr(module, name, 0.03)
+    monkeypatch.setattr(lists, "LOOK_S", 0.03)
+    with cluster_files(message_bytes_max=1000) as [config]:
+        async with emptied(store_of_worker) as redis:
+            yield Place(store_of_worker, redis, config)
+
+
+async def test_each_sender_hears_how_it_ended(place: Place) -> None:
+    """Mistakes get an error and a dead letter, and take no place in the order; near misses are understood."""
+    await place.push(b"x", grp="a b", ref="group")
+    await place.push(b"x", dat="?", ref="data")
+    await place.push(bytes(300_000), ref="large")
+    await place.redis.lpush(keys.ORDERED, "{'ret': 'mine', 'ref': 'python'}", b"\xff")
+    await place.push(b"x", ret=LIST)
+    await place.redis.lpush(keys.ORDERED, '{"grp":"g","ref":5,"dat":"_w==\\n","ret":"mine"}'.encode("utf-16"))
+    async with member(place.config), place.gateway():
+        for reference, code in [("group", 400), ("data", 400), ("large", 413), ("python", 400)]:
+            receipt = await place.pop()
+            assert (receipt["ref"], receipt["num"], receipt["err"]["code"]) == (reference, None, code)
+        receipt, entry = await place.pop(), await place.pop(LIST)
+    assert (receipt["ref"], receipt["num"], receipt["err"]) == ("5", 1, None)
+    assert (entry["ref"], entry["src"], entry["num"], entry["dat"]) == ("5", "7", 1, "/w==")
+    assert await place.redis.xlen(keys.DEAD) == 6
+
+
+async def test_a_receipt_without_a_place_is_a_dead_letter(place: Place) -> None:
+    """The message is ordered all the same."""
+    await place.redis.set("mine", "no list")
+    await place.push(b"x")
+    async with member(place.config), place.gateway():
+        [(_, letter)] = await eventually(lambda: place.redis.xrange(keys.DEAD))
+        assert await place.data(1) == [b"x"]
+    assert (letter[b"list"], json.loads(letter[b"raw"])["num"]) == (b"mine", 1)
+
+
+async def test_a_batch_that_is_found_again_is_ordered_once(place: Place) -> None:
+    """Also with large data, after the member's limit was raised, and after a run without the cluster."""
+    data = [b"first", os.urandom(2000), b""]
+    await place.push(*data)
+    async with member(place.config):
+        await place.killed_before_the_receipts()
+    async with place.gateway(cluster=False) as ordered:
+        await ordered._submitter.refuse_all()
+    place.config.write_text(place.config.read_text().replace('max": 1000', 'max": 9000'))
+    await place.push(b"last")
+    async with member(place.config), place.gateway():
+        assert [(await place.pop())["num"] for _ in range(4)] == [4, 5, 6, 7]
+        assert await place.data(4) == [*data, b"last"]
+
+
+async def test_every_script_may_run_twice(place: Place, monkeypatch) -> None:
+    """As when the store's answer is lost."""
+    run = StoreClient.run
+
+    async def twice(*arguments):
+        await run(*arguments)
+        return await run(*arguments)
+
+    monkeypatch.setattr(StoreClient, "run", twice)
+    async with member(place.config), place.gateway():
+        for number in (1, 2, 3):
+            await place.push(b"%d" % number)
+            assert ((await place.pop())["num"], await place.data(1)) == (number, [b"%d" % number])
+
+
+async def test_a_store_that_goes_back_swallows_nothing(place: Place) -> None:
+    """Its list is filled again, and the next message is not taken for a repeat."""
+    async with member(place.config), place.gateway():
+        await place.push(b"one")
+        assert ((await place.pop())["num"], await place.data(1)) == (1, [b"one"])
+        await place.redis.flushall()
+        assert await place.data(1) == [b"one"]
+        await place.push(b"two")
+        assert ((await place.pop())["num"], await place.data(1)) == (2, [b"two"])
+
+
+@pytest.mark.parametrize(("module", "limit", "value"), [(keys, "LIST_ENTRIES_MAX", 2), (store, "LIST_BYTES_MAX", 1200)])
+async def test_a_full_list_holds_up_no_other(place: Place, monkeypatch, module, limit, value) -> None:
+    """Nor does a key that is no list; status and metrics tell, and both go on when they can."""
+    monkeypatch.setattr(module, limit, value)
+    data = [b"%d" % number * 500 for number in range(5)]
+    await place.redis.set(keys.ORDER_PREFIX + "taken", "no list")
+    for group, messages in [("g", data), ("taken", [b"t"]), ("other", [b"o"])]:
+        await place.push(*messages, grp=group, ret=None)
+    async with member(place.config), place.gateway("g", "taken", "other") as ordered:
+        assert await place.data(1, keys.ORDER_PREFIX + "other") == [b"o"]
+        full = {"name": "g", "number": 2, "behind": 5, "entries": 2, "obstacle": "full"}
+        await eventually(lambda: ordered.status()["groups"][0] == full)
+        assert 'rmb_gateway_order_behind{group="g"} 5' in ordered.metrics()
+        assert "WRONGTYPE" in ordered.status()["groups"][1]["obstacle"]
+        await place.redis.delete(keys.ORDER_PREFIX + "taken")
+        assert await place.data(5) + await place.data(1, keys.ORDER_PREFIX + "taken") == [*data, b"t"]
+
+
+async def test_a_gateway_that_the_cluster_forgot_goes_on(place: Place, monkeypatch) -> None:
+    """Other programs have pushed it out of the table of clients; their lines are in no list."""
+    monkeypatch.setattr(clients, "CLIENTS_MAX", 1)
+    async with member(place.config) as node, place.gateway(), place.order() as order:
+        assert [await order.send(b"one"), await node.submit(b"a line"), await order.send(b"two")] == [1, 2, 3]
+        assert await place.data(2) == [b"one", b"two"]
+
+
+async def test_what_nobody_knows_any_more_is_said(place: Place) -> None:
+    """A batch that was under way to a cluster which has forgotten its client is not ordered a second time."""
+    await place.push(b"x")
+    await place.redis.rename(keys.ORDERED, keys.ORDER_OUTBOX)
+    await place.redis.set(keys.ORDER_STAMP, '["of-an-earlier-run",5,7,1000]')
+    async with member(place.config), place.gateway(), place.order() as order:
+        assert (await place.pop())["err"]["code"] == 504
+        assert await order.send(b"next") == 1
+
+
+async def test_sends_that_overlap_keep_their_sequence(place: Place) -> None:
+    """And a reader that fails gets its last message again; one that leaves in order does not."""
+    async with member(place.config), place.gateway():
+        async with place.order() as order:
+            assert await asyncio.gather(*map(order.send, range(100))) == list(range(1, 101))
+        with pytest.raises(ZeroDivisionError):
+            async with place.order() as order:
+                async for message in order:
+                    1 / (message.json() - 50)
+        for value in (50, 51):
+            async with place.order() as order:
+                message = await anext(aiter(order))
+                assert (message.number, message.twin, message.json()) == (value + 1, 7, value)
+    assert await place.redis.keys("rmb-call.*") == []
+
+
+async def test_a_sender_that_gives_up_knows_whether_to_send_again(place: Place) -> None:
+    """Without a member the message is taken back; one that the gateway has is not."""
+    async with place.order() as order:
+        async with place.gateway() as ordered:
+            await eventually(lambda: "no px member answers" in ordered.status()["trouble"])
+            with pytest.raises(NotTaken):
+                await order.send(b"x", timeout_s=0.05)
+        assert not await place.redis.exists(keys.ORDERED, keys.ORDER_OUTBOX)
+        async with place.gateway(cluster=False):
+            with pytest.raises(GatewayError, match="start it with --order"):
+                await order.send(b"x")
+        taking = asyncio.create_task(place.redis.brpop(keys.ORDERED, PATIENCE_S))
+        await eventually(lambda: _blocked_by(place.redis, "brpop"))
+        with pytest.raises(NoAnswer, match="orders it when it can"):
+            await order.send(b"x", timeout_s=0.05)
+        await taking
+
+
+async def _blocked_by(redis, command: str) -> bool:
+    return any(client["cmd"] == command for client in await redis.client_list())
