@@ -53,7 +53,7 @@ from relay.monitoring.eviction import EvictionWatch
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.readiness import Readiness
-from relay.registry.opening import offered_registry, open_lookup
+from relay.registry.opening import hosts_registry, offered_registry, open_lookup
 from relay.routing.exchange import Exchange
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
@@ -61,6 +61,7 @@ from relay.settings.listening import address_of, listen, local_address_of, raise
 from relay.settings.watched_files import WatchedFiles
 from relay.signin.admission import Admission, AdmissionFileBad, AdmissionRule
 from relay.signin.invitations import Invitations
+from relay.signin.membership import Membership
 from relay.signin.suspended import Suspensions
 from relay.store.client import STORE_ERRORS, Store, connect, connect_for_news, server_of
 from relay.store.keys import FORMAT
@@ -181,7 +182,8 @@ class RelayApp:
 
     async def _start(self, stack: AsyncExitStack) -> None:
         config = self._config
-        admission = AdmissionRule(self._read_admission(), covers_all=config.limits.admission_scope == "all")
+        covers_all, gives_ids = config.limits.admission_scope == "all", self._lookup is None and hosts_registry(config)
+        admission = AdmissionRule(self._read_admission(), covers_all=covers_all, gives_ids=gives_ids)
         certificates = self._read_certificates()
         raise_open_files()
         listener = self._listen(config.listen_host, config.listen_port)
@@ -193,6 +195,11 @@ class RelayApp:
         store_url = next(iter(config.redis_cluster), config.redis_url) or await self._start_store(stack, tasks)
         await self._look_at_store(store_url)
         self.mailboxes = stored = await self._open_mailboxes(stack, tasks, store_url)
+        client = self._connect(stack, store_url)
+        invitations = Invitations(client, self._now_s)
+        membership = Membership(admission, invitations, client)
+        await membership.sync()
+        stack.push_async_callback(end_tasks, [tasks.create_task(membership.run())])
         app = web.Application(client_max_size=config.message_bytes_max)
         lookup = self._lookup or await open_lookup(
             stack,
@@ -202,7 +209,7 @@ class RelayApp:
             domains=domains,
             metrics=self.metrics,
             connect=lambda: self._connect(stack, store_url),
-            admission=admission,
+            membership=membership,
         )
         sessions = Sessions(config.sessions_max, config.limits.sessions_per_twin)
         self.metrics.sessions = lambda: len(sessions)
@@ -222,7 +229,6 @@ class RelayApp:
         self.error_replies = ErrorReplies(delivery, lookup, domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
         mailboxes, janitor = self._keep_house(stack, store_url, stored)
-        client = self._connect(stack, store_url)
         stack.push_async_callback(end_tasks, [tasks.create_task(EvictionWatch(client, self.metrics.evicting).run())])
         self.identity = identity = await open_identity(config.inbound.key_file, client)
         own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
@@ -265,7 +271,6 @@ class RelayApp:
             senders=senders,
             admission=admission,
         )
-        invitations = Invitations(client, self._now_s)
         await self._tell_commands(invitations, port, identity)
         session_log = SessionLog(lambda: len(sessions))
         stack.callback(session_log.end)
@@ -280,8 +285,7 @@ class RelayApp:
             well_known=self._well_known(domains, identity, own_name),
             admits=ProbeLookup(lookup, self._probe_identity),
             session_log=session_log,
-            admission=admission,
-            invitations=invitations,
+            membership=membership,
             body_s=config.limits.body_s,
         )
         server.add_to(app)

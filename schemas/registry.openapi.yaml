@@ -11,6 +11,11 @@ info:
     To register: look the account up; if it is absent, claim an id; sign a record with version 1, otherwise one above
     the current version; put it; after 409 begin again.
 
+    A relay that is closed to strangers answers them 401. Members send the header `RMB-Ticket` if they have a ticket,
+    and to read also `Authorization: RMB-Account ACCOUNT REGISTRY SECONDS SIGNATURE`: account and signature in hex, the
+    name of the registry, and the Unix time, five minutes off at most. The signature is that of a claim whose audience
+    is `read REGISTRY SECONDS`.
+
     Every error has a JSON body whose `error` says what to do. A path or method that is not listed here is answered
     with 404 or 405 in the same form.
 servers:
@@ -32,6 +37,7 @@ paths:
         "403": {$ref: "#/components/responses/Refused"}
         "408": {$ref: "#/components/responses/TooSlow"}
         "413": {$ref: "#/components/responses/TooLarge"}
+        "401": {$ref: "#/components/responses/Stranger"}
         "429": {$ref: "#/components/responses/TooMany"}
         "503": {$ref: "#/components/responses/Unavailable"}
     get:
@@ -62,6 +68,7 @@ paths:
                     type: [integer, "null"]
                     description: "`after` of the next page; null at the end; absent with `ids`"
         "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
         "429": {$ref: "#/components/responses/TooMany"}
         "503": {$ref: "#/components/responses/Unavailable"}
 
@@ -77,6 +84,7 @@ paths:
         "200": {$ref: "#/components/responses/Record"}
         "400": {$ref: "#/components/responses/Malformed"}
         "404": {$ref: "#/components/responses/Absent"}
+        "401": {$ref: "#/components/responses/Stranger"}
         "429": {$ref: "#/components/responses/TooMany"}
         "503": {$ref: "#/components/responses/Unavailable"}
     put:
@@ -108,6 +116,7 @@ paths:
                     properties:
                       version: {type: integer, minimum: 1, description: the version that is here}
         "413": {$ref: "#/components/responses/TooLarge"}
+        "401": {$ref: "#/components/responses/Stranger"}
         "429": {$ref: "#/components/responses/TooMany"}
         "503": {$ref: "#/components/responses/Unavailable"}
 
@@ -124,6 +133,7 @@ paths:
         "200": {$ref: "#/components/responses/Record"}
         "400": {$ref: "#/components/responses/Malformed"}
         "404": {$ref: "#/components/responses/Absent"}
+        "401": {$ref: "#/components/responses/Stranger"}
         "429": {$ref: "#/components/responses/TooMany"}
         "503": {$ref: "#/components/responses/Unavailable"}
 
@@ -160,6 +170,7 @@ paths:
                   next: {type: integer, minimum: 0, description: "`after` of the next question"}
                   twins: {$ref: "#/components/schemas/Records"}
         "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
         "429": {$ref: "#/components/responses/TooMany"}
         "503": {$ref: "#/components/responses/Unavailable"}
 
@@ -224,6 +235,9 @@ components:
       content: &error
         application/json:
           schema: {$ref: "#/components/schemas/Error"}
+    Stranger:
+      description: The relay is closed to strangers, and the request does not show that it is a member's.
+      content: *error
     Refused:
       description: Not signed by this account's key, made out to another registry, not this account's id, or full.
       content: *error

@@ -1,6 +1,6 @@
 """Lets pages in browsers use what everybody may use without signing in: what the relay offers, and its registry.
 
-No cookie or login decides there who may do what, so it does not matter which page asks.
+Nothing that a browser adds by itself decides there who may do what, so it does not matter which page asks.
 """
 
 from aiohttp import hdrs, web
@@ -29,7 +29,7 @@ def answer_preflight(request: web.BaseRequest) -> web.Response | None:
         status=204,
         headers={
             hdrs.ACCESS_CONTROL_ALLOW_METHODS: "GET, HEAD, POST, PUT",
-            hdrs.ACCESS_CONTROL_ALLOW_HEADERS: "*",
+            hdrs.ACCESS_CONTROL_ALLOW_HEADERS: "*, Authorization",
             hdrs.ACCESS_CONTROL_MAX_AGE: str(PREFLIGHT_S),
         },
     )

@@ -38,8 +38,8 @@ from relay.monitoring.probe import PROBE_TWIN
 from relay.routing.exchange import Exchange
 from relay.routing_rules import SHUTTING_DOWN, Refusal
 from relay.signin.admission import RETRY_S as ADMISSION_RETRY_S
-from relay.signin.admission import Admission, AdmissionRule, Admitted
-from relay.signin.invitations import Invitations
+from relay.signin.admission import Admission, Admitted
+from relay.signin.membership import Membership
 from relay.signin.token import SignInRefused, sign_in, sign_in_by_header, ticket_of, token_of
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.heartbeat import Rhythm
@@ -83,8 +83,7 @@ class Server:
         well_known: dict[str, Any],
         admits: TwinLookup,
         session_log: SessionLog,
-        invitations: Invitations,
-        admission: AdmissionRule,
+        membership: Membership,
         body_s: float,
     ) -> None:
         """Set up.
@@ -100,8 +99,7 @@ class Server:
             well_known: what `/.well-known/rmb` tells clients.
             admits: says who may sign in.
             session_log: says who comes and goes.
-            admission: who may sign in; changed by `admit` and `suspend`.
-            invitations: who else may, when it takes a ticket.
+            membership: who may sign in; changed by `admit` and `suspend`.
             body_s: how long a posted body may take to arrive.
         """
         self._exchange = exchange
@@ -112,8 +110,8 @@ class Server:
         self._well_known = orjson.dumps(well_known)
         self._links: Occupancy[str] = Occupancy(LINKS_PER_RELAY_MAX)
         exchange.metrics.links = lambda: self._links.total
-        self._admission = admission
-        self._invitations = invitations
+        self._admission = membership.rule
+        self._membership = membership
         self._body_s = body_s
         self._signing_in: Occupancy[str] = Occupancy(SIGN_INS_MAX)
         self._connections: dict[Connection, asyncio.Task[None]] = {}
@@ -201,7 +199,7 @@ class Server:
         owner = await self._sign_in(request, acknowledged)
         check_handshake(request.headers)
         probes = owner.twin == PROBE_TWIN  # of this process: it has signed in
-        admitted = Admitted() if probes else await self._admit(owner.twin, ticket_of(request))
+        admitted = Admitted() if probes else await self._membership.admit(owner.twin, ticket_of(request))
         if isinstance(admitted, Refusal):
             self._exchange.metrics.refusals[admitted.reason] += 1
             return _Plain(admitted.code, admitted.text, refusal_headers(admitted.reason, ADMISSION_RETRY_S))
@@ -210,12 +208,6 @@ class Server:
         connection = await self._accept(request, owner, acknowledged)
         self._admitted[connection] = owner.twin, admitted
         return self._upgraded(request, connection)
-
-    async def _admit(self, twin: int, ticket: str | None) -> Admitted | Refusal:
-        admitted = self._admission.admit(twin, ticket)
-        if isinstance(admitted, Refusal) and self._admission.takes_ticket(twin) and ticket is not None:
-            return await self._invitations.admit(twin, ticket)
-        return admitted
 
     async def _upgrade_relay(self, request: web.Request) -> web.StreamResponse:
         headers = request.headers

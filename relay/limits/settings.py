@@ -73,6 +73,8 @@ class LimitSettings:
         trusted_proxies: whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
         tls_certificate: PEM; `None` means no TLS here.
         tls_key: PEM; `None` means that the file of the certificate holds it.
+        registry_read: who may read a registry that is hosted here: "all", or "members", who may sign in.
+        registry_read_from: addresses that may read it besides members.
     """
 
     rate_messages: Rate | None = RATE_MESSAGES
@@ -92,6 +94,8 @@ class LimitSettings:
     trusted_proxies: tuple[Network, ...] = ()
     tls_certificate: Path | None = None
     tls_key: Path | None = None
+    registry_read: Literal["all", "members"] = "all"
+    registry_read_from: tuple[Network, ...] = ()
 
     def well_known(self) -> dict[str, Any]:
         """What `/.well-known/rmb` tells clients: the limits that concern them, and not whom the operator trusts."""
@@ -193,8 +197,21 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
         type=keyword,
         choices=("all", "sign-in"),
         default="all",
-        help="with a list: whether others get no id, record and mailbox either, or only may not sign in (default: "
-        "%(default)s)",
+        help="whether others get no id, record and mailbox either, or only may not sign in (default: %(default)s)",
+    )
+    add(
+        "--registry-read",
+        type=keyword,
+        choices=("all", "members"),
+        default="all",
+        help="who may read the registry that this relay hosts: everybody, or who may sign in (default: %(default)s)",
+    )
+    add(
+        "--registry-read-from",
+        action=Several,
+        type=networks,
+        metavar="CIDR",
+        help="addresses that may read it besides members, such as other relays that use it; repeatable",
     )
     add(
         "--admit",
@@ -242,6 +259,10 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
         parser.error("--ticket-file needs --admission ticket")
     if flags.admission == "list" and not listed:
         parser.error("--admission list needs --admit or --admit-file, or nobody could sign in")
+    if flags.registry_read == "members" and flags.admission == "open":
+        parser.error("--registry-read members needs --admission list or ticket, or everybody is a member")
+    if flags.registry_read_from and flags.registry_read != "members":
+        parser.error("--registry-read-from needs --registry-read members")
     if flags.tls_key and not flags.tls_cert:
         parser.error("--tls-key needs --tls-cert")
     return LimitSettings(
@@ -262,6 +283,8 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
         trusted_proxies=tuple(flags.trusted_proxy or ()),
         tls_certificate=flags.tls_cert,
         tls_key=flags.tls_key,
+        registry_read=flags.registry_read,
+        registry_read_from=tuple(flags.registry_read_from or ()),
     )
 
 

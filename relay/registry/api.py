@@ -10,8 +10,8 @@
 | `GET /changes?after=N&limit=M&wait=S` | `{"feed": …, "next": n, "twins": […]}`, each twin at its latest change |
 
 Every error is a JSON object `{"error": text}` whose text says what to do. A 404 for a twin that does not exist also has
-`"absent": true`, so that it cannot be mistaken for the 404 of a server that is no registry. Nobody signs in: records
-are public, and what is written carries its own proof.
+`"absent": true`, so that it cannot be mistaken for the 404 of a server that is no registry. What is written carries
+its own proof. A relay that is closed to strangers answers them 401, see `access`.
 """
 
 import asyncio
@@ -25,6 +25,7 @@ from aiohttp import web
 
 from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import Network, read_address, within
+from relay.registry.access import RegistryAccess, Stranger
 from relay.registry.store import (
     Changes,
     IdNotYours,
@@ -41,6 +42,7 @@ from rmb_peer.protocol.ss58 import decode_account
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.claim import Claim
+from rmb_peer.registry.credentials import SCHEME
 from rmb_peer.registry.urls import REGISTRY_PATH
 
 BODY_BYTES_MAX = 16 * 1024
@@ -99,6 +101,7 @@ def add_registry_routes(
     clock: Callable[[], float] = time.monotonic,
     admission: AdmissionRule | None = None,
     uncounted: Collection[Network] = (),
+    access: RegistryAccess | None = None,
 ) -> None:
     """Serve `store` under `/registry/v1`.
 
@@ -113,9 +116,10 @@ def add_registry_routes(
         clock: monotonic seconds.
         admission: who may have an id and a record; everybody when `None`.
         uncounted: addresses that may read and write as often as they like.
+        access: looks at tickets, and says who may read; everybody when `None`.
     """
     limits = _Limits(claim_limit or AddressRates(CLAIMS_PER_MINUTE), client_address or _remote, clock, uncounted)
-    api = _RegistryApi(store, audience_names, limits, admission or AdmissionRule())
+    api = _RegistryApi(store, audience_names, limits, admission or AdmissionRule(), access)
     app.on_shutdown.append(api.stop_waiting)
     routes: dict[str, dict[str, _Handler]] = {
         "/twins": {"GET": api.list_twins, "POST": api.claim},
@@ -179,12 +183,18 @@ class _Limits:
 
 class _RegistryApi:
     def __init__(
-        self, store: RegistryStore, audience_names: Collection[str], limits: _Limits, admission: AdmissionRule
+        self,
+        store: RegistryStore,
+        audience_names: Collection[str],
+        limits: _Limits,
+        admission: AdmissionRule,
+        access: RegistryAccess | None,
     ) -> None:
         self._store = store
         self._audience_names = audience_names
         self._limits = limits
         self._admission = admission
+        self._access = access
         self._waiting = 0
         self._stopping = False
 
@@ -201,10 +211,13 @@ class _RegistryApi:
             names = ", ".join(sorted(self._audience_names)[:_NAMES_SHOWN_MAX]) or "no name at all"
             raise _Refused(403, f"the claim is made out to another registry; this one is known as {names}")
         claim.verify()
+        invited = await self._store.id_of(claim.account) is None and await self._by_ticket(request, None)
         try:
-            claimed = await self._store.claim(claim.account, may_be_new=not self._admission.closed)
+            claimed = await self._store.claim(claim.account, may_be_new=invited or not self._admission.closed)
         except (RegistryFull, RegistryClosed) as error:
             raise _Refused(403, error.detail) from None
+        if invited:
+            await self._by_ticket(request, claimed.id)
         return _json(201 if claimed.new else 200, {"id": claimed.id})
 
     async def store(self, request: web.Request) -> web.Response:
@@ -215,7 +228,10 @@ class _RegistryApi:
         if record.twin.id != twin_id:
             raise BadRequest(f"the record has id {record.twin.id}, and the path names {twin_id}: make them equal")
         if not self._admission.has_place(twin_id):
-            raise _Refused(403, f"twin {twin_id} is not admitted to this relay: ask its operator to be added")
+            record.verify()
+            is_owner = await self._store.id_of(record.twin.account) == twin_id
+            if not (is_owner and await self._by_ticket(request, twin_id)):
+                raise _Refused(403, f"twin {twin_id} is not admitted to this relay: ask its operator to be added")
         try:
             try:
                 first = await self._store.store(record)
@@ -223,7 +239,11 @@ class _RegistryApi:
                 if record.twin.version == 1:
                     raise
                 self._limits.claim(request)
+                listed = twin_id in self._admission.now.twins
+                invited = not listed and await self._by_ticket(request, None)
                 first = await self._store.store(record, returning=True)
+                if invited:
+                    await self._by_ticket(request, twin_id)
         except IdNotYours as error:
             raise _Refused(403, f"{error.detail} (POST {REGISTRY_PATH}/twins)") from None
         except VersionNotGreater as error:
@@ -233,7 +253,7 @@ class _RegistryApi:
     async def twin(self, request: web.Request) -> web.Response:
         """`GET /twins/{id}`."""
         twin_id = _twin_id(request.match_info["id"])
-        self._limits.read(request)
+        await self._may_read(request)
         record = await self._store.record(twin_id)
         if record is None:
             raise _Refused(404, f"there is no twin {twin_id} here", absent=True)
@@ -245,7 +265,7 @@ class _RegistryApi:
             account = decode_account(request.match_info["account"])
         except ValueError as error:
             raise BadRequest(str(error)) from None
-        self._limits.read(request)
+        await self._may_read(request, about=account)
         twin_id = await self._store.id_of(account)
         record = None if twin_id is None else await self._store.record(twin_id)
         if record is None:
@@ -256,11 +276,11 @@ class _RegistryApi:
         """`GET /twins`: chosen ones, or page by page."""
         if "ids" in request.query:
             ids = _ids(request.query["ids"])
-            self._limits.read(request, len(ids))
+            await self._may_read(request, len(ids))
             return _twins(await self._store.records(ids))
         limit = _number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
         after = _number(request, "after", 0, 0, TWIN_ID_MAX)
-        self._limits.read(request, limit)
+        await self._may_read(request, limit)
         records, following = await self._store.record_page(after, limit)
         return _twins(records, next=following)
 
@@ -272,7 +292,7 @@ class _RegistryApi:
         limit = _number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
         after = _number(request, "after", 0, 0, VERSION_MAX) if "after" in request.query else None
         wait_s = _number(request, "wait", 0, 0, WAIT_S_MAX)
-        self._limits.read(request)
+        await self._may_read(request)
         if after is None or not wait_s or self._waiting >= WAITING_MAX:
             changes = await self._store.changes(after, limit)
         else:
@@ -283,6 +303,18 @@ class _RegistryApi:
                 self._waiting -= 1
         self._limits.read_more(request, len(changes.records))
         return _twins(changes.records, feed=changes.feed, next=changes.next)
+
+    async def _may_read(self, request: web.Request, records_max: int = 0, about: bytes | None = None) -> None:
+        self._limits.read(request, records_max)
+        if self._access is not None:
+            await self._access.check_reader(request, about)
+
+    async def _by_ticket(self, request: web.Request, twin_id: int | None) -> bool:
+        """Admit by the ticket of a request, or raise `Stranger`; false where tickets do not decide."""
+        if self._access is None or not (self._admission.closed and self._admission.takes_ticket(twin_id)):
+            return False
+        await self._access.check_member(request, twin_id)
+        return True
 
     async def _next_changes(self, after: int, limit: int, wait_s: float) -> Changes:
         clock = asyncio.get_running_loop().time
@@ -304,6 +336,8 @@ def _answering(handler: _Handler) -> _Handler:
             return await handler(request)
         except _Refused as error:
             return error.response
+        except Stranger as error:
+            return _json(401, {"error": error.detail}, {"WWW-Authenticate": SCHEME})
         except BadRequest as error:
             return _json(400, {"error": str(error)})
         except InvalidSignature as error:

@@ -9,11 +9,12 @@ from contextlib import AsyncExitStack
 from aiohttp import web
 
 from relay.monitoring.metrics import Metrics
+from relay.registry.access import RegistryAccess
 from relay.registry.api import add_registry_routes
 from relay.registry.none import NoTwins
 from relay.registry.store import RegistryStore
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, RelayConfig
-from relay.signin.admission import AdmissionRule
+from relay.signin.membership import Membership
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import twin_key
 from rmb_peer.registry.base import Registry
@@ -48,7 +49,7 @@ async def open_lookup(
     domains: Collection[str],
     metrics: Metrics,
     connect: Callable[[], Store],
-    admission: AdmissionRule,
+    membership: Membership,
 ) -> RefreshingLookup:
     """Open what the configuration names.
 
@@ -59,7 +60,7 @@ async def open_lookup(
         app: gets the routes of a registry that is hosted here.
         domains: names under which clients may address a registry that is hosted here.
         metrics: shows how many twins are remembered.
-        admission: who may have an id and a record in a registry that is hosted here.
+        membership: who may use a registry that is hosted here.
         connect: opens a client of the store: for a registry that is hosted here, and for what is kept of another.
 
     Returns:
@@ -74,8 +75,7 @@ async def open_lookup(
     kept = None
     if config.registry == REGISTRY_HOSTED:
         registry = store = RegistryStore(connect(), twins_max=config.twins_max)
-        uncounted = config.limits.uncounted
-        add_registry_routes(app, store, audience_names=domains, admission=admission, uncounted=uncounted)
+        _serve(app, store, config, domains, membership)
     else:
         from rmb_peer.registry.opening import open_registry
 
@@ -85,6 +85,22 @@ async def open_lookup(
     follower = tasks.create_task(cached.follow())
     stack.push_async_callback(end_tasks, [follower])
     return cached
+
+
+def hosts_registry(config: RelayConfig) -> bool:
+    """Whether this relay gives the ids."""
+    return offered_registry(config) == REGISTRY_PATH
+
+
+def _serve(
+    app: web.Application, store: RegistryStore, config: RelayConfig, domains: Collection[str], membership: Membership
+) -> None:
+    limits, rule = config.limits, membership.rule
+    readers = limits.registry_read_from if limits.registry_read == "members" else None
+    if readers is None and rule.closed:
+        event(_LOG, logging.INFO, "strangers can read the records of twins: --registry-read members forbids it")
+    access = RegistryAccess(membership, store, domains, readers, time.time)
+    add_registry_routes(app, store, audience_names=domains, admission=rule, uncounted=limits.uncounted, access=access)
 
 
 def _chain_nodes(config: RelayConfig) -> tuple[str, ...]:

@@ -7,7 +7,8 @@ Each question about who may send is decided in one place:
 | may this address open one more connection | `entrance/listener.py` |
 | the same behind a trusted proxy, for one more request | `entrance/request_middleware.py` |
 | is this client the twin that it says | `signin/token.py` |
-| does the operator admit this twin | `signin/admission.py` |
+| does the operator admit this twin | `signin/membership.py`, by the rule of `signin/admission.py` |
+| may it claim, write or read at the registry | `registry/access.py` |
 | may this twin have one more session | `delivery/sessions.py` |
 | may this twin send as much | `limits/twin_rates.py`, `limits/windows.py` |
 | does an envelope of a client have its own source | `routing/routing.py` |

@@ -7,7 +7,7 @@ is enough because tickets are random (`openssl rand -hex 32`), unlike passwords.
 import hashlib
 import hmac
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
@@ -65,12 +65,16 @@ class Admission:
     mode: Mode = "open"
     twins: frozenset[int] = frozenset()
     tickets: tuple[bytes, ...] = ()
+    _ticket_set: frozenset[bytes] = field(init=False, repr=False, compare=False)
 
-    def admit(self, twin: int, ticket: str | None) -> Admitted | Refusal:
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "_ticket_set", frozenset(self.tickets))  # asked for each envelope that has to wait
+
+    def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
         """Decide on a twin that has signed in.
 
         Args:
-            twin: its id.
+            twin: its id; `None` for somebody who has none.
             ticket: the one that it presented.
 
         Returns:
@@ -78,11 +82,12 @@ class Admission:
         """
         if self.mode == "open" or twin in self.twins:
             return Admitted()
+        who = "a new twin" if twin is None else f"twin {twin}"
         if self.mode == "list":
-            return not_admitted(f"twin {twin} is not on the list of this relay: ask its operator to be added")
+            return not_admitted(f"{who} is not on the list of this relay: ask its operator to be added")
         if ticket is None:
             return not_admitted(
-                f"twin {twin} needs a ticket for this relay: ask its operator for one and give it to the gateway with "
+                f"{who} needs a ticket for this relay: ask its operator for one and give it to the gateway with "
                 "--relay-ticket-file"
             )
         digest = hash_of(ticket)
@@ -95,28 +100,35 @@ class Admission:
         """Whether a twin that was admitted earlier would be admitted now."""
         if self.mode == "open" or twin in self.twins:
             return True
-        return self.mode == "ticket" and (admitted.invited or admitted.ticket in self.tickets)
+        return self.mode == "ticket" and (admitted.invited or admitted.ticket in self._ticket_set)
 
 
 class AdmissionRule:
     """The rule that is in force, and the twins that the operator has suspended.
 
-    Who may not sign in has no use for an id, a record or a mailbox here, so it gets none. With tickets that is not
-    known: a gateway shows its ticket when it signs in.
+    Who may not sign in has no use for an id, a record or a mailbox here, so it gets none. With tickets that goes by
+    the one that a twin has shown last.
 
     Attributes:
         now: what the flags and files say.
         suspended: ids of twins that are shut out whatever these say.
         covers_all: false when the rule is about signing in alone (`--admission-scope sign-in`).
+        holders: the ticket that each twin has shown last, see `membership`.
     """
 
-    def __init__(self, now: Admission | None = None, *, covers_all: bool = True) -> None:
-        """Start with nobody suspended."""
+    def __init__(self, now: Admission | None = None, *, covers_all: bool = True, gives_ids: bool = False) -> None:
+        """Start with nobody suspended.
+
+        Where this relay `gives_ids`, a twin that never showed a ticket has its id from the operator, or from before
+        tickets were asked for, and keeps its place.
+        """
+        self._gives_ids = gives_ids
+        self.holders: dict[int, Admitted] = {}
         self.now = now or Admission()
         self.suspended: frozenset[int] = frozenset()
         self.covers_all = covers_all
 
-    def admit(self, twin: int, ticket: str | None) -> Admitted | Refusal:
+    def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
         """Decide on a twin that has signed in; see `Admission.admit`."""
         if twin in self.suspended:
             return not_admitted(f"twin {twin} is suspended at this relay: ask its operator")
@@ -126,18 +138,24 @@ class AdmissionRule:
         """Whether a twin that was admitted earlier would be admitted now."""
         return twin not in self.suspended and self.now.still(twin, admitted)
 
-    def takes_ticket(self, twin: int) -> bool:
+    def takes_ticket(self, twin: int | None) -> bool:
         """Whether a ticket can let a twin in."""
         return self.now.mode == "ticket" and twin not in self.suspended
 
     @property
     def closed(self) -> bool:
-        """Whether new twins have to be entered by the operator."""
-        return self.covers_all and self.now.mode == "list"
+        """Whether new twins need a ticket, or have to be entered by the operator."""
+        return self.covers_all and self.now.mode != "open"
 
     def has_place(self, twin: int) -> bool:
         """Whether a twin may have a record and a mailbox here."""
-        return twin not in self.suspended and (not self.closed or twin in self.now.twins)
+        if twin in self.suspended:
+            return False
+        if not self.closed or twin in self.now.twins:
+            return True
+        if (admitted := self.holders.get(twin)) is not None:
+            return self.now.still(twin, admitted)
+        return self._gives_ids and self.now.mode == "ticket"
 
 
 def hash_of(ticket: str) -> bytes:

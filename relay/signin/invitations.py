@@ -16,7 +16,7 @@ import orjson
 from relay.routing_rules import Refusal
 from relay.signin.admission import TICKETS_MAX, Admitted, hash_of, not_admitted
 from relay.store.client import STORE_ERRORS, Store
-from relay.store.keys import ABOUT, INVITATIONS, INVITED, presence_key
+from relay.store.keys import ABOUT, INVITATIONS, INVITED, TICKET_CHANGES, presence_key
 from rmb_peer.protocol.errors import LocalError
 
 LOOK_S = 3.0
@@ -84,18 +84,19 @@ class Invitations:
         self._store: Any = store
         self._now_s = now_s
 
-    async def admit(self, twin: int, ticket: str) -> Admitted | Refusal:
-        """Decide on a twin whose ticket is in no file."""
+    async def admit(self, twin: int | None, ticket: str) -> Admitted | Refusal:
+        """Decide on a twin whose ticket is in no file; `None` for somebody who has no id yet."""
         digest = hash_of(ticket)
         guest = f"{digest.hex()}:{twin}"
         try:
             found = _ticket(await self._store.hget(INVITATIONS, digest.hex()))
             if found is None:
                 return not_admitted("this ticket is not known to the relay: ask its operator for another")
-            if not found.is_over(self._now_s()):
+            if found.is_over(self._now_s()):
+                if twin is None or not await self._store.hexists(INVITED, guest):
+                    return not_admitted("this invitation is over: ask the relay's operator for another")
+            elif twin is not None:
                 await self._store.hsetnx(INVITED, guest, int(self._now_s()))
-            elif not await self._store.hexists(INVITED, guest):
-                return not_admitted("this invitation is over: ask the relay's operator for another")
         except STORE_ERRORS:
             return STORE_AWAY
         return Admitted(digest, invited=True)
@@ -161,6 +162,7 @@ class Invitations:
         if gone:
             guests = [one for one in await self._store.hkeys(INVITED) if one.partition(b":")[0] in gone]
             await self._store.hdel(INVITATIONS, *gone)
+            await self._store.incr(TICKET_CHANGES)
             if guests:
                 await self._store.hdel(INVITED, *guests)
         return len(gone)

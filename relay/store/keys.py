@@ -154,6 +154,12 @@ INVITATIONS = "relay.invitations"
 INVITED = "relay.invited"
 """Hash: `<SHA-256 of a ticket>:<twin>` to the Unix second when the twin first came with it."""
 
+TICKET_HOLDERS = "relay.ticket-holders"
+"""Hash: twin to the SHA-256 of the ticket that it showed last, in hex."""
+
+TICKET_CHANGES = "relay.ticket-changes"
+"""How often a twin has shown another ticket than before, or an invitation was taken back."""
+
 
 def posted_key(digest: str) -> str:
     """The result of a post of another relay, for a few minutes."""

@@ -80,8 +80,10 @@ async def open_carrier(
     from rmb_peer.bridges.node_carrier import NodeCarrier
     from rmb_peer.bridges.relay_carrier import RelayCarrier
     from rmb_peer.direct.quic import open_socket
+    from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.known_twins import open_known_twins
     from rmb_peer.registry.opening import open_registry
+    from rmb_peer.transport.tickets import Tickets
 
     direct = settings.direct
     async with AsyncExitStack() as stack:
@@ -103,10 +105,12 @@ async def open_carrier(
                 event(_LOG, logging.WARNING, "no iroh relay answers", relays=" ".join(direct.iroh_relays))
         if settings.relays:
             known = await stack.enter_async_context(open_known_twins(settings.redis or settings.data))
-            registry = open_registry(settings.registry or "relay:", relays=settings.relays)
+            ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of
+            credentials = Credentials(identity.signer, settings.relays, ticket_of)
+            registry = open_registry(settings.registry or "relay:", relays=settings.relays, credentials=credentials)
             stack.push_async_callback(registry.close)
             registry.remember(known)
-            yield RelayCarrier(settings, identity, registry, answer, socket, may_know)
+            yield RelayCarrier(settings, identity, registry, answer, socket, may_know, ticket_of)
         else:
             assert direct is not None, "a bridge has relays or direct links"
             assert socket is not None

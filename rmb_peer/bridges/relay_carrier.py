@@ -44,10 +44,12 @@ class RelayCarrier:
         answer: Handler,
         socket: Socket | None,
         may_know: Callable[[int], bool],
+        ticket_of: Callable[[str], str | None],
     ) -> None:
         """Prepare; see `open_carrier`."""
         self._settings, self._identity, self._registry, self._answer = settings, identity, registry, answer
         self._socket, self._may_know = socket, may_know
+        self._relays = Relays(settings.relays, ticket_of=ticket_of)
         self._cache = CachedRegistry(registry)
         self._endpoint: Endpoint | None = None
         self._twins: Twins | None = None
@@ -58,7 +60,7 @@ class RelayCarrier:
         """See `Carrier`."""
         twin = await self._own_twin()
         who = LocalTwin(twin.id, self._identity, SESSION, twin.public_key == self._identity.public_key)
-        self._endpoint = endpoint = Endpoint(who, Relays(self._settings.relays), self._cache, tasks)
+        self._endpoint = endpoint = Endpoint(who, self._relays, self._cache, tasks)
         endpoint.on_request(PREFIX, self._asked)
         if self._socket is not None:
             self._twins = Twins(twin.id, self._socket.address, self._socket.relays, self._ask_by_relay, self._may_know)

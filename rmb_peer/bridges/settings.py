@@ -83,6 +83,7 @@ class BridgeSettings:
         http: where `/health` and `/metrics` are served; nowhere by default.
         direct: links without relays; none by default.
         buckets: of S3; none by default.
+        relay_ticket_file: tickets for relays that ask for one, as for a gateway.
     """
 
     network: str = NETWORK
@@ -97,6 +98,7 @@ class BridgeSettings:
     http: str | None = None
     direct: DirectLinks | None = None
     buckets: BucketSettings | None = None
+    relay_ticket_file: Path | None = None
 
     @property
     def needs_nats(self) -> bool:

@@ -14,7 +14,7 @@
     stream = "PLANT"
 
 `direct-listen` and `iroh-relay` in `[bridge]` are for direct links. Relays, registry and store are those of the
-gateway: `relay`, `registry`, `redis`, `data` at the top of the file.
+gateway: `relay`, `relay-ticket-file`, `registry`, `redis`, `data` at the top of the file.
 """
 
 from collections.abc import Mapping
@@ -61,6 +61,7 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         registry=top.text("registry", None),
         redis=None if top.text("redis", "embedded").startswith("embedded") else top.text("redis", None),
         data=top.path("data") or Path("rmb-data"),
+        relay_ticket_file=top.path("relay-ticket-file"),
         http=bridge.text("http", None),
         direct=_direct(bridge),
         buckets=bucket_settings.of_toml(bridge, publish, subscribe, _readers, _twins, check_author),

@@ -89,7 +89,9 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
     from rmb_peer.commands.examining.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.examining.relay import examine_relay
     from rmb_peer.commands.examining.store import examine_store, gateway_runs, store_url
+    from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.opening import open_registry
+    from rmb_peer.transport.tickets import Tickets
 
     for finding in examine_store(config):
         yield finding
@@ -101,7 +103,8 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
             yield finding
         if "wrong" not in results:
             reached.append(url)
-    registry = open_registry(*config.registry_urls, relays=config.relay)
+    credentials = Credentials(identity.signer, config.relay, Tickets(config.relay_ticket_file, config.relay).of)
+    registry = open_registry(*config.registry_urls, relays=config.relay, credentials=credentials)
     try:
         twin, about_record = await find_record(config, identity, registry)
         for finding in about_record:

@@ -12,7 +12,7 @@ from rmb_peer.commands.shared.secret import add_secret_flags, read_secret
 from rmb_peer.protocol.signatures import KEY_TYPES
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import plain, several, variable
-from rmb_peer.runtime.settings import Several, list_type
+from rmb_peer.runtime.settings import Several, list_type, path_type
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.identity import Identity
@@ -48,14 +48,25 @@ def add_registry_flags(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def add_write_flags(parser: argparse.ArgumentParser, relay_help: str) -> None:
-    """Add the flags of `create` and `update`."""
-    add_registry_flags(parser)
-    parser.add_argument("--relay", action=Several, type=list_type(relay_url), metavar="URL", help=relay_help)
+def add_identity_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that say who asks."""
     add_secret_flags(parser)
     parser.add_argument(
         "-k", "--key-type", type=str.lower, choices=KEY_TYPES, default=KEY_TYPES[0], help="(default sr25519)"
     )
+    parser.add_argument(
+        "--relay-ticket-file",
+        type=path_type,
+        metavar="FILE",
+        help="ticket for a relay that asks for one (or in RMB_RELAY_TICKET)",
+    )
+
+
+def add_write_flags(parser: argparse.ArgumentParser, relay_help: str) -> None:
+    """Add the flags of `create` and `update`."""
+    add_registry_flags(parser)
+    parser.add_argument("--relay", action=Several, type=list_type(relay_url), metavar="URL", help=relay_help)
+    add_identity_flags(parser)
     parser.add_argument("--plain", action="store_true", help="publish no encryption key: receive plain payloads")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
 
@@ -72,18 +83,23 @@ def default_relays() -> list[str]:
     return [relay_url(one) for one in several(variable(RELAY_VARIABLE) or "") or (RELAY_DEFAULT,)]
 
 
-def open_named(arguments: argparse.Namespace, relays: list[str]) -> "Registry":
-    """The registry that the flags name.
+def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Identity | None" = None) -> "Registry":
+    """The registry that the flags name; one that is closed to strangers is shown the identity, and a ticket.
 
     Raises:
         BadRequest: it cannot be one.
     """
+    from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.opening import open_registry, open_tfchain
+    from rmb_peer.transport.tickets import Tickets
 
     nodes = chain_urls(arguments)
     if nodes:
         return open_tfchain(*nodes)
-    return open_registry(arguments.registry or variable(REGISTRY_VARIABLE) or "relay:", relays=relays)
+    tickets = Tickets(getattr(arguments, "relay_ticket_file", None), relays)
+    credentials = Credentials(None if identity is None else identity.signer, relays, tickets.of)
+    url = arguments.registry or variable(REGISTRY_VARIABLE) or "relay:"
+    return open_registry(url, relays=relays, credentials=credentials)
 
 
 def read_identity(arguments: argparse.Namespace) -> "Identity":

@@ -39,7 +39,7 @@ async def _create(arguments: argparse.Namespace) -> int:
     from rmb_peer.registry.tfchain.terms import Terms
 
     identity, relays = read_identity(arguments), arguments.relay or default_relays()
-    registry = open_named(arguments, relays)
+    registry = open_named(arguments, relays, identity)
     try:
         names = relay_names(registry, relays)
         key = None if arguments.plain else identity.public_key

@@ -6,13 +6,16 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
+from rmb_peer.commands.shared.secret import SECRET_VARIABLE
 from rmb_peer.commands.twin_common import (
     PROG,
     RELAY_VARIABLE,
+    add_identity_flags,
     add_registry_flags,
     default_relays,
     open_named,
     print_twin,
+    read_identity,
     told_failures,
     twin_id,
 )
@@ -50,6 +53,7 @@ def add_show(show: argparse.ArgumentParser) -> None:
         metavar="URL",
         help="compare with what the gateway on this Redis remembers of the twin; also the variable RMB_REDIS",
     )
+    add_identity_flags(show)
     show.add_argument("--json", action="store_true", help="print one JSON object")
 
 
@@ -76,7 +80,8 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
 
     from rmb_peer.registry.base import RegistryUnavailable
 
-    registry = open_named(arguments, [arguments.relay])
+    has_secret = arguments.mnemonic or arguments.mnemonic_file or variable(SECRET_VARIABLE)
+    registry = open_named(arguments, [arguments.relay], read_identity(arguments) if has_secret else None)
     try:
         async with asyncio.timeout(LOOK_UP_S_MAX), _compared(registry, arguments.redis or variable(REDIS_VARIABLE)):
             if arguments.id is not None:

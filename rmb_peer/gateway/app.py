@@ -51,6 +51,7 @@ from rmb_peer.queues.shares import WaitingLimits
 from rmb_peer.queues.sole_gateway import AnotherGateway, Rivals, describe, gateway_client_name
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
+from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.kept import KeptTwins
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.opening import open_registry
@@ -402,7 +403,8 @@ class Gateway:
 
     @asynccontextmanager
     async def _registry(self) -> AsyncIterator[Registry]:
-        registry = open_registry(*self._config.registry_urls, relays=self._config.relay)
+        credentials = Credentials(self._identity.signer, self._config.relay, self._tickets.of)
+        registry = open_registry(*self._config.registry_urls, relays=self._config.relay, credentials=credentials)
         try:
             yield registry
         finally:

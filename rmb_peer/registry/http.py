@@ -69,6 +69,7 @@ class JsonClient:
         body: dict[str, Any] | None = None,
         answer_bytes_max: int = ANSWER_BYTES_MAX,
         held_back_s: float = 0.0,
+        headers: dict[str, str] | None = None,
     ) -> Reply:
         """One request and its answer. Redirects are not followed.
 
@@ -86,7 +87,8 @@ class JsonClient:
                 raise RegistryUnavailable(f"{self.base} cannot be reached: {error}") from None
         session = self._session
         data = None if body is None else orjson.dumps(body)
-        headers = {} if body is None else {"Content-Type": "application/json"}
+        if body is not None:
+            headers = {"Content-Type": "application/json", **(headers or {})}
         timeout = aiohttp.ClientTimeout(total=self._total_s + held_back_s, sock_connect=self._connect_s)
         try:
             async with session.client.request(

@@ -13,10 +13,13 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 if TYPE_CHECKING:
+    from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.tfchain.registry import TfchainRegistry
 
 
-def open_registry(url: str, *more: str, relays: Sequence[str] = (), at_once: bool = False) -> Registry:
+def open_registry(
+    url: str, *more: str, relays: Sequence[str] = (), at_once: bool = False, credentials: "Credentials | None" = None
+) -> Registry:
     """The registry behind a URL. Nothing is read or connected before it is used.
 
     Args:
@@ -26,6 +29,7 @@ def open_registry(url: str, *more: str, relays: Sequence[str] = (), at_once: boo
         more: further nodes of the same chain.
         relays: `ws://` or `wss://` URLs; only `relay:` uses them.
         at_once: whether `watch` of a registry that a relay hosts hears of changes at once, as other relays need it.
+        credentials: for a registry of a relay that is closed to strangers.
 
     Raises:
         BadRequest: the URL names no registry that we can open; the text says what can be.
@@ -42,7 +46,7 @@ def open_registry(url: str, *more: str, relays: Sequence[str] = (), at_once: boo
     if scheme in ("http", "https"):
         from rmb_peer.registry.relay_hosted import HELD_BACK_S, RelayHostedRegistry
 
-        return RelayHostedRegistry(url, held_back_s=HELD_BACK_S if at_once else 0)
+        return RelayHostedRegistry(url, held_back_s=HELD_BACK_S if at_once else 0, credentials=credentials)
     if scheme == "memory":
         from rmb_peer.registry.memory import MemoryRegistry
 
@@ -50,7 +54,7 @@ def open_registry(url: str, *more: str, relays: Sequence[str] = (), at_once: boo
     if scheme == "relay":
         from rmb_peer.registry.discovered import DiscoveredRegistry
 
-        return DiscoveredRegistry(relays)
+        return DiscoveredRegistry(relays, opener=lambda offered: open_registry(offered, credentials=credentials))
     raise BadRequest(f"{url[:200]!r} is not a registry: {HOW_TO_CHOOSE}")
 
 

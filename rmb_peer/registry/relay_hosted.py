@@ -7,6 +7,7 @@ DESIGN.md lists what a dishonest host can still do.
 import asyncio
 import logging
 import random
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +19,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.claim import Claim
+from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, JsonClient, Reply
 from rmb_peer.registry.pins import Contradiction, Dishonest, Pins
 from rmb_peer.registry.urls import parse_registry_url
@@ -42,9 +44,10 @@ _BATCH = 500
 _BATCH_BYTES_MAX = 1024 * 1024  # 500 records of the greatest size take about 750 KiB
 _RECORD_BYTES_MAX = 2048
 _OK = (200, 201)
+_STRANGER = 401
 _NOT_YOURS = 403
 _CONFLICT = 409
-_AGAIN_LATER = (408, 425, 429)  # the statuses of 4xx that mean "not now"
+_AGAIN_LATER = (_STRANGER, 408, 425, 429)  # the statuses of 4xx that mean "not now": a ticket may still come
 _LOG = get_logger("registry")
 
 
@@ -63,6 +66,7 @@ class RelayHostedRegistry(Registry):
         total_s: float = TOTAL_S_MAX,
         poll_s: float = POLL_S,
         held_back_s: int = 0,
+        credentials: Credentials | None = None,
     ) -> None:
         """Nothing is opened before the first request.
 
@@ -72,11 +76,14 @@ class RelayHostedRegistry(Registry):
             total_s: longest wait for an answer.
             poll_s: how often `watch` asks for changes.
             held_back_s: `HELD_BACK_S` to hear of changes at once, which keeps a request open at the host.
+            credentials: shown when the host asks who we are.
 
         Raises:
             BadRequest: `url` is not `http(s)://host[:port][/registry/v1]`.
         """
-        parsed = parse_registry_url(url)
+        self._url = parsed = parse_registry_url(url)
+        self._credentials = credentials
+        self._is_closed_to_strangers = False
         self._audience = parsed.audience
         self._http = JsonClient(parsed.base, connect_s=connect_s, total_s=total_s)
         self._poll_s = poll_s
@@ -218,7 +225,7 @@ class RelayHostedRegistry(Registry):
         if version > VERSION_MAX:
             raise RegistryRefused(f"the record of twin {twin_id} has the last version there is: use a new key")
         twin = Twin(twin_id, signer.account, relays, public_key, version)
-        return twin, await self._http.request("PUT", f"/twins/{twin_id}", body=sign_twin(twin, signer).to_json())
+        return twin, await self._request("PUT", f"/twins/{twin_id}", body=sign_twin(twin, signer).to_json())
 
     async def _is_ours(self, twin: Twin) -> Twin:
         self._ours[twin.account] = twin
@@ -229,7 +236,7 @@ class RelayHostedRegistry(Registry):
 
     async def _claim(self, signer: Signer) -> int:
         claim = Claim.make(signer, self._audience)
-        reply = await self._http.request("POST", "/twins", body=claim.to_json())
+        reply = await self._request("POST", "/twins", body=claim.to_json())
         self._accepted(reply)
         twin_id = reply.body.get("id") if isinstance(reply.body, dict) else None
         if type(twin_id) is not int or not 1 <= twin_id <= TWIN_ID_MAX:
@@ -253,12 +260,22 @@ class RelayHostedRegistry(Registry):
         self, path: str, query: dict[str, str] | None = None, bytes_max: int = 64 * 1024, held_back_s: float = 0.0
     ) -> Any:
         """The body of an answer to GET; `None` when the host says that there is no such thing."""
-        reply = await self._http.request("GET", path, query=query, answer_bytes_max=bytes_max, held_back_s=held_back_s)
+        reply = await self._request("GET", path, query=query, answer_bytes_max=bytes_max, held_back_s=held_back_s)
         if reply.status == 404 and isinstance(reply.body, dict) and reply.body.get("absent") is True:
             return None  # any other 404 comes from a server that is no registry
         if reply.status != 200:
             raise self._unusable(reply)
         return reply.body
+
+    async def _request(self, method: str, path: str, **options: Any) -> Reply:
+        """Readers say who they are only to a host that has asked for it."""
+        if self._credentials is None or (method == "GET" and not self._is_closed_to_strangers):
+            reply = await self._http.request(method, path, **options)
+            if reply.status != _STRANGER or self._credentials is None:
+                return reply
+            self._is_closed_to_strangers = True
+        headers = self._credentials.headers(self._url, int(time.time()))
+        return await self._http.request(method, path, headers=headers, **options)
 
     def _accepted(self, reply: Reply) -> None:
         if reply.status in _OK:

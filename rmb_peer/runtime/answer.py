@@ -13,6 +13,9 @@ replace `Server`, and leave this one."""
 REFUSAL_HEADER = "RMB-Refusal"
 """Header by which a relay of ours says, in one word, why it refuses an upgrade."""
 
+TICKET_HEADER = "RMB-Ticket"
+"""Header in which a gateway presents its ticket. Not in the query, which proxies write into their logs."""
+
 CLOCK_S_MAX = 60.0
 """Clocks that are further apart are told: tokens, and signatures of relays, are valid for a minute."""
 

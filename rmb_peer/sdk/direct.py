@@ -33,6 +33,7 @@ from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import Stopped, until_stopped
@@ -219,7 +220,8 @@ class DirectClient(Asker):
             yield self._registry  # its owner closes it
             return
         async with AsyncExitStack() as stack:
-            registry = open_registry(self._registry or "relay:", relays=self._relays)
+            credentials = Credentials(self._identity.signer, self._relays, lambda url: self._ticket)
+            registry = open_registry(self._registry or "relay:", relays=self._relays, credentials=credentials)
             stack.push_async_callback(registry.close)
             if self._known_twins is not None:
                 from rmb_peer.registry.known_twins import open_known_twins

@@ -3,9 +3,7 @@
 from dataclasses import dataclass
 
 from rmb_peer.runtime.answer import REFUSAL_HEADER, Answer
-
-TICKET_HEADER = "RMB-Ticket"
-"""Header in which a gateway presents its ticket. Not in the query, which proxies write into their logs."""
+from rmb_peer.runtime.answer import TICKET_HEADER as TICKET_HEADER
 
 RETRY_AFTER_S_MAX = 600.0
 """Longest time that we stay away because a relay says so. With a longer pause a mistake

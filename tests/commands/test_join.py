@@ -16,7 +16,7 @@ from tests.support.relay_process import RelayProcess
 
 async def test_a_guest_joins(tmp_path: Path) -> None:
     """The text of one command is all that the other needs; the configuration that it writes runs a gateway."""
-    relay = await RelayProcess.start(tmp_path / "relay", "--admission", "ticket")
+    relay = await RelayProcess.start(tmp_path / "relay", "--admission", "ticket", "--registry-read", "members")
     folder = tmp_path / "me here"
     try:
         from relay.cli import main as relay_main

@@ -165,6 +165,10 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
             for _ in range(2):
                 await check(url, "POST", "/twins", body=claim("a", url))
             await check(url, "PUT", "/twins/{id}", body=record("c", 1, 2).to_json())
+        async with hosted(redis, closed=True) as url:
+            await ask_all(url)
+            await check(url, "POST", "/twins", body=claim("c", url))
+            await check(url, "PUT", "/twins/{id}", body=record("c", 1, 2).to_json())
         with monkeypatch.context() as patched:
             patched.setattr(registry_api, "READS_PER_MINUTE", 1.0)
             async with hosted(redis) as url:

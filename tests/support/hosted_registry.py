@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any
@@ -10,8 +11,12 @@ from aiohttp import web
 from redis.asyncio import Redis
 
 from relay.limits.address_rates import AddressRates
+from relay.registry.access import RegistryAccess
 from relay.registry.api import add_registry_routes
 from relay.registry.store import RegistryStore
+from relay.signin.admission import Admission, AdmissionRule
+from relay.signin.invitations import Invitations
+from relay.signin.membership import Membership
 from rmb_peer.protocol.signatures import KeyType, Signer, make_signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin, sign_twin
@@ -46,13 +51,17 @@ async def serve(app: web.Application, port: int = 0) -> AsyncIterator[str]:
 
 @asynccontextmanager
 async def hosted(
-    redis: Redis, *, port: int = 0, claims_per_minute: float = 10_000, **limits: Any
+    redis: Redis, *, port: int = 0, claims_per_minute: float = 10_000, closed: bool = False, **limits: Any
 ) -> AsyncIterator[str]:
-    """A relay's registry over `redis`; `limits` go to its store."""
+    """A relay's registry over `redis`; `limits` go to its store. A `closed` one has no members."""
     app = web.Application()
     names: set[str] = set()
     store = RegistryStore(redis, **limits)
-    add_registry_routes(app, store, audience_names=names, claim_limit=AddressRates(claims_per_minute))
+    rule = AdmissionRule(Admission("ticket" if closed else "open"), gives_ids=True)
+    members = Membership(rule, Invitations(redis, time.time), redis)
+    access = RegistryAccess(members, store, names, () if closed else None, time.time)
+    claims = AddressRates(claims_per_minute)
+    add_registry_routes(app, store, audience_names=names, claim_limit=claims, admission=rule, access=access)
     async with serve(app, port) as url:
         names.add(url.removeprefix("http://"))
         yield url
