@@ -41,7 +41,7 @@ from relay.http.server import Server, prepare
 from relay.http.status_source import relay_source
 from relay.limit_reload import admission_of, rates_of, reload_limits
 from relay.limits.occupancy import Occupancy
-from relay.limits.senders import Senders
+from relay.limits.senders import Senders, Via
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import WINDOW_S, RateLimiter
 from relay.mailboxes.base import Limit, Mailboxes, MailboxFailed
@@ -215,7 +215,8 @@ class RelayApp:
         self.metrics.sessions = lambda: len(sessions)
         epochs = SenderEpochs()
         self.presence = await self._open_presence(stack, tasks, store_url, sessions, epochs)
-        senders = Senders()
+        senders = Senders(lookup=lookup)
+        stack.push_async_callback(end_tasks, [tasks.create_task(senders.run())])
         payers = senders.payers if config.retention.sender_share < 100 else _nobody
         delivery = Delivery(
             stored,
@@ -225,6 +226,7 @@ class RelayApp:
             presence=self.presence,
             siblings=config.processes - 1,
             payers=payers,
+            crowded_bytes=config.retention.stored_bytes // 64,
         )
         self.error_replies = ErrorReplies(delivery, lookup, domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
@@ -647,6 +649,6 @@ def _places(config: RelayConfig, domains: frozenset[str]) -> Places:
     )
 
 
-def _nobody(data: bytes) -> str:
+def _nobody(data: bytes, via: Via | None = None) -> str:
     """Who pays where one sender may fill everything."""
     return ""

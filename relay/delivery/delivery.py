@@ -7,6 +7,7 @@ from functools import partial
 from relay.delivery.handover import DirectEnvelope, Handover
 from relay.delivery.presence import ALONE, Presence, connected_elsewhere
 from relay.delivery.sessions import Session, Sessions
+from relay.limits.senders import Via
 from relay.mailboxes.base import ENTRIES_MAX, EntryId, Mailboxes, Receipt, StoredEnvelope, Then
 from relay.mailboxes.presence_script import foreign_of
 from relay.monitoring.metrics import Metrics
@@ -18,6 +19,9 @@ PACED_DEPTH = ENTRIES_MAX // 2
 
 PACE_S_MAX = 0.02
 """Pause per envelope when the mailbox is nearly full: 50 a second, which nearly every client takes. Estimate."""
+
+SMALL_BYTES = 4096
+"""Envelopes that cannot fill a store within the seconds until it is seen to be crowded."""
 
 
 class Delivery:
@@ -40,7 +44,8 @@ class Delivery:
         entries_max: int = ENTRIES_MAX,
         presence: Presence = ALONE,
         siblings: int = 0,
-        payers: Callable[[bytes], str] = lambda data: "",
+        payers: Callable[[bytes, Via | None], str] = lambda data, via: "",
+        crowded_bytes: int = 0,
     ) -> None:
         """Join what stores with who is connected.
 
@@ -52,7 +57,9 @@ class Delivery:
             presence: where sessions are that are not connected to this process.
             siblings: other processes that stop when this one does (`--processes`).
             payers: who is charged for an envelope that has to wait, see `Mailboxes.append`.
+            crowded_bytes: with so much in the store, small envelopes for connected sessions have payers, too.
         """
+        self._crowded_bytes = crowded_bytes
         self._entries_max = entries_max
         self._paced_depth = entries_max * PACED_DEPTH // ENTRIES_MAX
         self._mailboxes = mailboxes
@@ -97,16 +104,18 @@ class Delivery:
         """Whether an append to any mailbox of this twin has no result yet."""
         return any(owner.twin == twin for owner in self._under_way)
 
-    def deliver(self, owner: Address, data: bytes, lifetime_s: int) -> "asyncio.Future[Receipt]":
+    def deliver(
+        self, owner: Address, data: bytes, lifetime_s: int, via: Via | None = None
+    ) -> "asyncio.Future[Receipt]":
         """Append to a mailbox; if the session is connected, its feed hears of it. See `Mailboxes.append`.
 
         What the session has been handed without the store is older, so it is appended first.
         """
         future: asyncio.Future[Receipt] = asyncio.get_running_loop().create_future()
-        self.deliver_then(owner, data, lifetime_s, partial(settle, future))
+        self.deliver_then(owner, data, lifetime_s, partial(settle, future), via)
         return future
 
-    def deliver_then(self, owner: Address, data: bytes, lifetime_s: int, then: Then) -> float:
+    def deliver_then(self, owner: Address, data: bytes, lifetime_s: int, then: Then, via: Via | None = None) -> float:
         """`deliver`, for those who have many; see `Mailboxes.put`. `then` hears after the feed.
 
         Returns:
@@ -115,14 +124,14 @@ class Delivery:
         session = self._sessions.get(owner)
         if session is not None and session.handover is not None:
             session.handover.back_up_all()
-        self._append(owner, data, lifetime_s, session, partial(self._on_appended, owner, data, then))
+        self._append(owner, data, lifetime_s, session, partial(self._on_appended, owner, data, then), via)
         return self._pace_s(session)
 
     def back_up(self, owner: Address, envelope: DirectEnvelope, lifetime_s: int, handover: Handover) -> None:
         """Append what a session has been handed without the store."""
         self._metrics.backed_up += 1
         then = partial(self._on_backed_up, owner, envelope, handover)
-        self._append(owner, envelope.data, lifetime_s, self._sessions.get(owner), then)
+        self._append(owner, envelope.data, lifetime_s, self._sessions.get(owner), then, envelope.via)
 
     def delete(self, owner: Address, ids: list[EntryId]) -> "asyncio.Future[None]":
         """Remove entries; see `Mailboxes.delete`."""
@@ -138,10 +147,13 @@ class Delivery:
             return 0.0
         return PACE_S_MAX * (session.depth - self._paced_depth) / (self._entries_max - self._paced_depth)
 
-    def _append(self, owner: Address, data: bytes, lifetime_s: int, session: Session | None, then: Then) -> None:
+    def _append(
+        self, owner: Address, data: bytes, lifetime_s: int, session: Session | None, then: Then, via: Via | None
+    ) -> None:
         self._under_way[owner] = self._under_way.get(owner, 0) + 1
         connected = session is not None or bool(self._presence.peek(owner))
-        payers = "" if connected else self._payers(data)
+        is_free = connected and len(data) < SMALL_BYTES and self._metrics.stored.bytes < self._crowded_bytes
+        payers = "" if is_free else self._payers(data, via)
         self._mailboxes.put(owner, data, lifetime_s, then, connected=connected, payers=payers)
 
     def _on_appended(self, owner: Address, data: bytes, then: Then, appended: Receipt | Exception) -> None:

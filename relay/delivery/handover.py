@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from relay.delivery.feed import Feed
 from relay.delivery.sender_epochs import UNKNOWN
+from relay.limits.senders import Via
 from relay.mailboxes.base import EntryId, MailboxFailed, StoredEnvelope
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal, store_failed
@@ -65,16 +66,20 @@ class DirectEnvelope:
         entry: where it is stored, if it is.
         told: whether the sender has heard how it ended.
         ended: whether the client has settled it.
+        via: the relay that has brought it, if one has.
     """
 
-    __slots__ = ("came_s", "data", "ended", "entry", "expires_at_s", "number", "sender", "tick", "told")
+    __slots__ = ("came_s", "data", "ended", "entry", "expires_at_s", "number", "sender", "tick", "told", "via")
 
-    def __init__(self, data: bytes, expires_at_s: int, sender: DirectSender, number: int) -> None:
+    def __init__(
+        self, data: bytes, expires_at_s: int, sender: DirectSender, number: int, via: Via | None = None
+    ) -> None:
         """Begin untold."""
         self.data = data
         self.expires_at_s = expires_at_s
         self.sender = sender
         self.number = number
+        self.via = via
         self.tick = 0
         self.came_s = 0.0
         self.entry: EntryId | None = None

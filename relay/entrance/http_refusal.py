@@ -9,7 +9,10 @@ from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.runtime.answer import REFUSAL_HEADER, RELAY_HEADER
 
-OWN_HEADERS = {"Server": f"rmb-relay/{__version__}", RELAY_HEADER: SUBPROTOCOL}
+PUBLIC_VERSION = f"{__version__.partition('.')[0]}.x"
+"""What strangers are told: the rest would say which faults this relay still has."""
+
+OWN_HEADERS = {"Server": f"rmb-relay/{PUBLIC_VERSION}", RELAY_HEADER: SUBPROTOCOL}
 """On every answer: it is a relay's, and not that of a web server in its place."""
 
 

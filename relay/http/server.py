@@ -22,7 +22,7 @@ from relay.connections.session_log import SessionLog
 from relay.connections.upgrade import AtEnd, Upgraded
 from relay.connections.websocket import BadHandshake, ClientSocket, check_handshake, offers, wants_websocket
 from relay.delivery.sessions import Sessions
-from relay.entrance.http_refusal import OWN_HEADERS, refusal_headers
+from relay.entrance.http_refusal import OWN_HEADERS, PUBLIC_VERSION, refusal_headers
 from relay.entrance.request_middleware import accepted_connection
 from relay.federation.inbound.admission import Caller, PostAnswer, bad_request
 from relay.federation.inbound.gate import PostGate
@@ -32,7 +32,7 @@ from relay.federation.link_signature import NONCE_HEADER
 from relay.http.cross_origin import WELL_KNOWN_PATH, allow_pages, answer_preflight
 from relay.http.draining import WIND_UP_S_MAX, stop_one_by_one
 from relay.limits.occupancy import Occupancy
-from relay.limits.senders import block_of
+from relay.limits.senders import Via, block_of
 from relay.mailboxes.base import Mailboxes
 from relay.monitoring.probe import PROBE_TWIN
 from relay.routing.exchange import Exchange
@@ -41,6 +41,7 @@ from relay.signin.admission import RETRY_S as ADMISSION_RETRY_S
 from relay.signin.admission import Admission, Admitted
 from relay.signin.membership import Membership
 from relay.signin.token import SignInRefused, sign_in, sign_in_by_header, ticket_of, token_of
+from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.heartbeat import Rhythm
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
@@ -108,6 +109,7 @@ class Server:
         self._message_bytes_max = message_bytes_max
         self._common = Common(exchange, sessions, mailboxes, rhythm, message_bytes_max, direct_s_max, session_log)
         self._well_known = orjson.dumps(well_known)
+        self._well_known_to_all = orjson.dumps(well_known | {"software": f"rmb-relay {PUBLIC_VERSION}"})
         self._links: Occupancy[str] = Occupancy(LINKS_PER_RELAY_MAX)
         exchange.metrics.links = lambda: self._links.total
         self._admission = membership.rule
@@ -281,6 +283,7 @@ class Server:
             rhythm=self._common.rhythm,
             message_bytes_max=self._message_bytes_max,
             refuse_rate=partial(self._gate.refuse_rate, caller),
+            block=block_of(request.remote or ""),
         )
 
     async def _post(self, request: web.Request) -> web.StreamResponse:
@@ -294,7 +297,8 @@ class Server:
             refused = await self._read(request, body)
             if refused is not None:
                 return refused
-            handle = partial(accept_post, exchange=self._exchange)
+            via = Via(entrant.caller.name, block_of(entrant.address))
+            handle = partial(accept_post, exchange=self._exchange, via=via)
             return _answer(await self._gate.accept(entrant, bytes(body), handle))
         finally:
             self._bodies_bytes -= len(body)
@@ -323,7 +327,9 @@ class Server:
         return _Plain(413, f"message is too large: at most {self._message_bytes_max} bytes are accepted")
 
     async def _tell_clients(self, request: web.Request) -> web.StreamResponse:
-        return web.Response(body=self._well_known, content_type="application/json")
+        at_machine = Access().answer(request.remote, request.headers) == "welcome"
+        body = self._well_known if at_machine else self._well_known_to_all
+        return web.Response(body=body, content_type="application/json")
 
 
 class _Plain(web.Response):

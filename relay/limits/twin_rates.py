@@ -12,6 +12,10 @@ from relay.limits.token_bucket import Bucket, Rate
 from relay.limits.twin_state import TwinState
 from relay.routing_rules import Refusal
 
+EXCESS = Rate(250, 25)
+"""Envelopes of rmb.1 that are read although their twins are in debt, for all twins together. To refuse one costs as
+much as to carry one, so without a limit the twins that are too fast would have the whole relay."""
+
 
 @dataclass(frozen=True, slots=True)
 class Rates:
@@ -120,6 +124,15 @@ class TwinRates(TwinState[Allowance]):
         super().__init__(lambda: Allowance(self._rates), absent_twins_max)
         self._rates = rates
         self.slow_s_max = rates.slow_s_max
+        self._excess = Bucket(EXCESS)
+
+    def excess_wait_s(self, debt_s: float, now_s: float) -> float:
+        """Queue up to have one envelope read in spite of a debt; how long that takes. Never longer than to pay it."""
+        wait_s = self._excess.wait_s(1, now_s)
+        if wait_s >= debt_s:
+            return debt_s
+        self._excess.spend(1, now_s)
+        return wait_s
 
     def change(self, rates: Rates) -> None:
         """Apply other rates from now on. Buckets whose rate has changed start full."""

@@ -2,7 +2,8 @@
 -- KEYS: marker, list of what was dropped, sums; then mailbox, counters, presence and shares of each mailbox
 -- ARGV: number of the batch, seconds the marker lives, the caps count, bytes, twin_count, twin_bytes, mailboxes and
 --   store, 1 to drop the oldest, bytes dropped at most, Unix second, our process, what one sender may have: entries and
---   bytes of a mailbox, bytes of the store; then of each mailbox: name of its field, its field of presence, its owner;
+--   bytes of a mailbox, bytes of the store, percent of a twin's caps;
+--   then of each mailbox: name of its field, its field of presence, its owner;
 --   then runs of items for one mailbox: its place among the mailboxes, from 1, second to look for them, seconds their
 --   mailbox has to live, 1 if its session is connected, who pays for them, how many they are, their data.
 --   Runs keep arguments few: successive items are mostly alike, and each argument costs the client time.
@@ -20,6 +21,13 @@ local results = {ARGV[1], ''}
 -- Who fills the store matters when it is not nearly empty. A cluster has no sums.
 local all = KEYS[3] ~= KEYS[5] and stored_now * 64 >= store_max and KEYS[3]
 
+local function fills_twin(box, size, payer)
+  local has, part = payer.at_twin, ARGV[16] * payer.weight / 100
+  if has.count == 0 then return false end
+  if payer.count == 0 and box.name ~= 'm' and has.mailboxes >= mailboxes_max * part then return true end
+  return has.count >= twin_count_max * part or has.bytes + size > twin_bytes_max * part
+end
+
 local function limit(box, size, present, payers)
   if box.count >= count_max then return 'count' end
   if box.bytes + size > bytes_max then return 'bytes' end
@@ -32,11 +40,16 @@ local function limit(box, size, present, payers)
   -- What waits for sessions that are away must not cut off connected ones: these have an eighth more.
   if sums_bytes + size > store_room + (present and math.floor(store_max / 8) or 0) then return 'store' end
   for _, payer in ipairs(payers) do
-    if payer.count > 0 and (payer.count >= share_count or payer.bytes + size > share_bytes) then return 'share' end
+    local weight = payer.weight
+    if not present then
+      local fills = payer.count >= share_count * weight or payer.bytes + size > share_bytes * weight
+      if payer.count > 0 and fills then return 'share' end
+      if fills_twin(box, size, payer) then return 'twin_share' end
+    end
     local holds = payer.held + payer.all + size
     -- The last eighth of the store is for those who have little, so that many senders together do not fill it either.
     local little = sums_bytes + size <= store_room - store_max / 8 or holds <= store_max / 1024
-    if all and (holds > share_store or not little) then return 'store_share' end
+    if all and (holds > share_store * weight or not little) then return 'store_share' end
   end
 end
 
@@ -44,19 +57,21 @@ local function worth_it(box, size, why)
   local twin = box.twin
   if why == 'count' then return true end
   if size > bytes_max or why == 'mailboxes' or why == 'store' then return false end
-  if why == 'share' or why == 'store_share' then return false end
+  if why == 'share' or why == 'twin_share' or why == 'store_share' then return false end
   if why == 'twin_count' then return twin.count - box.count < twin_count_max end
   if why == 'twin_bytes' then return twin.bytes - box.bytes + size <= twin_bytes_max end
   return true
 end
 
-local at = 16 + 3 * (#KEYS - 3) / 4
+local at = 17 + 3 * (#KEYS - 3) / 4
 while at <= #ARGV do
-  local k, m = 4 * ARGV[at], 13 + 3 * ARGV[at]
+  local k, m = 4 * ARGV[at], 14 + 3 * ARGV[at]
   local expires, ttl, present, items = tonumber(ARGV[at + 1]), tonumber(ARGV[at + 2]), ARGV[at + 3] == '1', ARGV[at + 5]
   local names = ARGV[at + 4]
   at = at + 6
   local box, problem = open(KEYS[k], KEYS[k + 1], ARGV[m])
+  -- A connected session takes what it is sent. One that does not must be no way round the shares of the store.
+  if box and present and not (all and box.twin.bytes > store_max / 1024) then names = '' end
   local payers = box and payers_of(box, KEYS[k + 3], names, all)
   for n = at, at + items - 1 do
     local data, result = ARGV[n], nil
@@ -67,8 +82,8 @@ while at <= #ARGV do
         if not oldest then break end
         local size = size_of(oldest[2])
         redis.call('XDEL', box.key, oldest[1])
-        removed(box, oldest[1], size)
         unpaid(box, KEYS[k + 3], oldest[1], size)
+        removed(box, oldest[1], size)
         redis.pcall('RPUSH', KEYS[2], oldest[2][2] or '')
         dropped, dropped_bytes = dropped + 1, dropped_bytes + size
         why = limit(box, #data, present, payers)

@@ -146,6 +146,7 @@ class Appender:
             limits.share_of(limits.count, of_mailbox=True),
             limits.share_of(limits.bytes, of_mailbox=True),
             limits.share_of(limits.stored_bytes),
+            limits.share_of(100, of_mailbox=True),
         ]
         boxes: dict[tuple[int, str | None], int] = {}
         runs: list[Any] = []

@@ -20,7 +20,9 @@ from rmb_peer.protocol.errors import LocalError
 EntryId = tuple[int, int]
 """Milliseconds and a counter, as Redis numbers stream entries; tuples compare in order of age."""
 
-Limit = Literal["count", "bytes", "twin_count", "twin_bytes", "mailboxes", "store", "share", "store_share"]
+Limit = Literal[
+    "count", "bytes", "twin_count", "twin_bytes", "mailboxes", "store", "share", "twin_share", "store_share"
+]
 """The limit of `retention` that an append exceeds: of its mailbox, its twin, the store, or its sender."""
 
 Why = Literal["expired", "age", "cap"]
@@ -59,6 +61,7 @@ LIMITS: dict[Limit, tuple[str, int]] = {
     "mailboxes": ("too much waits for this twin: at most {} of its sessions may have messages waiting", 60),
     "store": ("this relay is full: at most {} bytes may wait", 60),
     "share": ("too much of yours waits there: one sender may have {} % of a mailbox", 5),
+    "twin_share": ("too much of yours waits for this twin: one sender may have {} % over all its sessions", 30),
     "store_share": ("too much of yours waits on this relay: one sender may have {} % of its room", 60),
 }
 """For each limit the text for the sender, and the seconds until another try may help: a client that reads at all takes
@@ -159,7 +162,8 @@ class Mailboxes(Protocol):
             connected: whether the session takes what it is sent. Then only the limits of its own mailbox and of the
                 store count: strangers who fill the other mailboxes of its twin must not cut it off.
             payers: names, with blanks between them, of those who count as its sender: each may have a share of a
-                mailbox and of the store. With none, it is in nobody's share.
+                mailbox, of all of its twin, and of the store; a name with `r` in front has two. With none, it is in
+                nobody's share.
 
         Returns:
             a future, which fails with `MailboxFailed`, above all `MailboxFull`.

@@ -34,7 +34,7 @@ local function open(key, stored, name, unchecked)
     local both = redis.pcall('HMGET', stored, 't', name)
     if both['err'] then return nil, both['err'] end
     local count, bytes, mailboxes = string.match(both[1] or '', '^(%d+) (%d+) (%d+)$')
-    twin = {boxes = {}, count = tonumber(count or 0), bytes = tonumber(bytes or 0)}
+    twin = {key = stored, boxes = {}, count = tonumber(count or 0), bytes = tonumber(bytes or 0)}
     twin.mailboxes = tonumber(mailboxes or 0)
     twins[stored], found = twin, both[2]
   end

@@ -86,9 +86,9 @@ class Janitor:
         self._now_s = now_s
         self._on_twin = on_twin
         self._sleep = sleep
-        self._hurried: OrderedDict[Address, bool] = OrderedDict()
-        """Full mailboxes; true if all those of the twin are to be read."""
-        self._not_before: OrderedDict[Address, float] = OrderedDict()
+        self._hurried: OrderedDict[tuple[Address, bool], None] = OrderedDict()
+        """Full mailboxes, and whether all those of the twin are to be read."""
+        self._not_before: OrderedDict[tuple[Address, bool], float] = OrderedDict()
         """When a full mailbox may be read again."""
         self._stirred = asyncio.Event()
 
@@ -101,15 +101,17 @@ class Janitor:
 
     def read_soon(self, owner: Address, limit: Limit) -> None:
         """Read a mailbox soon into which something did not fit, to drop what has expired."""
-        if limit in ("store", "store_share") or len(self._hurried) >= HURRIED_MAX or owner in self._hurried:
+        whole_twin = limit not in ("count", "bytes", "share")
+        full = Address(owner.twin) if whole_twin else owner, whole_twin  # not once for each invented session
+        if limit in ("store", "store_share") or len(self._hurried) >= HURRIED_MAX or full in self._hurried:
             return
         now_s = self._now_s()
-        if self._not_before.get(owner, 0.0) > now_s:
+        if self._not_before.get(full, 0.0) > now_s:
             return
-        self._not_before[owner] = now_s + AGAIN_S
+        self._not_before[full] = now_s + AGAIN_S
         while len(self._not_before) > HURRIED_MAX:
             self._not_before.popitem(last=False)
-        self._hurried[owner] = limit not in ("count", "bytes", "share")
+        self._hurried[full] = None
         self._stirred.set()
 
     async def round(self) -> None:
@@ -159,7 +161,7 @@ class Janitor:
             await self._stirred.wait()
             self._stirred.clear()
             while self._hurried:
-                owner, whole_twin = self._hurried.popitem(last=False)
+                (owner, whole_twin), _ = self._hurried.popitem(last=False)
                 try:
                     await self._look_soon(owner, whole_twin)
                 except (*STORE_ERRORS, MailboxFailed) as error:

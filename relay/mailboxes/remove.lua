@@ -23,8 +23,8 @@ for i = 2, #KEYS, 3 do
         size = one and size_of(one[2])
       end
       if size then
-        removed(box, id, size)
         unpaid(box, KEYS[i + 2], id, size)
+        removed(box, id, size)
         gone[#gone + 1] = id
         if #gone == 1000 then
           redis.call(unpack(gone))

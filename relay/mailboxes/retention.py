@@ -81,6 +81,7 @@ class Retention:
             "mailboxes": self.twin_mailboxes,
             "store": self.stored_bytes,
             "share": self.sender_share,
+            "twin_share": self.sender_share,
             "store_share": self.sender_share,
         }
         return limits[limit]

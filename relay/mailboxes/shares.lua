@@ -1,17 +1,28 @@
--- Counts who has sent what waits in a mailbox, and in the whole store. Only what was stored for a session that was away
--- is counted: a connected one takes what it is sent.
+-- Counts who has sent what waits in a mailbox, in all mailboxes of its twin, and in the whole store.
 -- The hash `shares` of a mailbox has a field for each of its entries, `<id>`: names of who pays for it; and one for each
 -- payer, `<name>`: entries and bytes. The hash of the sums has a field `$<name>` with the bytes in all mailboxes, as long
--- as the store holds enough for that to matter.
+-- as the store holds enough for that to matter. The counters of a twin have one with entries, bytes and mailboxes.
 -- payers_of: those of an entry that is to be added, with what they have
 -- forget_shares: those of the whole store, and with them what was counted wrongly
 -- paid, unpaid: count an entry that was added or deleted
 -- save_shares: write what has changed; returns whether anything has
+local function payer_at(twin, name)
+  twin.payers = twin.payers or {}
+  if not twin.payers[name] then
+    local count, bytes, mailboxes = string.match(redis.call('HGET', twin.key, '$' .. name) or '', '^(%d+) (%d+) (%d+)$')
+    twin.payers[name] = { -- a stream that expired as a whole has left its payers counted
+      count = math.min(tonumber(count or 0), twin.count), bytes = math.min(tonumber(bytes or 0), twin.bytes),
+      mailboxes = math.min(tonumber(mailboxes or 0), twin.mailboxes)}
+  end
+  return twin.payers[name]
+end
+
 local function payer_in(box, name)
   local payer = box.payers[name]
   if payer then return payer end
   local count, bytes = string.match(redis.call('HGET', box.shares, name) or '', '^(%d+) (%d+)$')
-  payer = {count = tonumber(count or 0), bytes = tonumber(bytes or 0), all = 0}
+  payer = {count = tonumber(count or 0), bytes = tonumber(bytes or 0), all = 0, at_twin = payer_at(box.twin, name)}
+  payer.weight = string.sub(name, 1, 1) == 'r' and 2 or 1 -- another relay sends for many
   box.payers[name] = payer
   return payer
 end
@@ -39,6 +50,9 @@ local function payers_of(box, shares, names, sums)
 end
 
 local function change_payer(payer, count, bytes)
+  local at_twin = payer.at_twin
+  at_twin.count, at_twin.bytes = math.max(at_twin.count + count, 0), math.max(at_twin.bytes + bytes, 0)
+  if payer.count == 0 or payer.count + count == 0 then at_twin.mailboxes = math.max(at_twin.mailboxes + count, 0) end
   payer.count, payer.bytes = math.max(payer.count + count, 0), math.max(payer.bytes + bytes, 0)
   payer.all, payer.changed = payer.all + bytes, true
 end
@@ -69,6 +83,12 @@ local function save_shares(sums, now)
           redis.pcall('HSET', box.shares, name, string.format('%d %d', payer.count, payer.bytes))
         else
           redis.pcall('HDEL', box.shares, name)
+        end
+        local at = payer.at_twin
+        if at.count > 0 then
+          redis.pcall('HSET', box.twin.key, '$' .. name, string.format('%d %d %d', at.count, at.bytes, at.mailboxes))
+        else
+          redis.pcall('HDEL', box.twin.key, '$' .. name)
         end
         if sums and payer.all ~= 0 and redis.call('HINCRBY', sums, '$' .. name, text(payer.all)) <= 0 then
           redis.call('HDEL', sums, '$' .. name)

@@ -72,7 +72,8 @@ class Backpressure:
         """The twin sends too fast: wait until it owes nothing, but for `slow_s_max` at most.
 
         What has been held back for that long is read, and refused. Where that time cannot be known, it is taken to be
-        as long as the client has been slowed down: its pings wait behind its envelopes.
+        as long as the client has been slowed down: its pings wait behind its envelopes. No window bounds what such a
+        client sends, so it takes turns with all others like it.
         """
         assert self._exchange.rates is not None
         now_s = asyncio.get_running_loop().time()
@@ -80,6 +81,8 @@ class Backpressure:
             self._slowed_since_s = now_s
         since_s = self._slowed_since_s if held_since_s is None else held_since_s
         pause_s = min(debt_s, since_s + self._exchange.rates.slow_s_max - now_s)
+        if pause_s <= 0 and held_since_s is None:
+            pause_s = self._exchange.rates.excess_wait_s(debt_s, now_s)
         if pause_s > 0:
             self._exchange.metrics.slowed_s += pause_s
             await asyncio.sleep(pause_s)

@@ -7,6 +7,7 @@ that signed in; `relay.federation.inbound.link_policy` has the one for other rel
 from dataclasses import dataclass
 from typing import Protocol
 
+from relay.limits.senders import Via
 from relay.limits.twin_rates import Allowance
 from relay.routing.exchange import Exchange
 from relay.routing_rules import (
@@ -44,9 +45,11 @@ class SenderPolicy(Protocol):
 
     Attributes:
         allowance: how fast it may send; `None` for no limit.
+        via: the relay that it is; `None` for a client.
     """
 
     allowance: Allowance | None
+    via: Via | None
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
         """Count an envelope that came; say why this sender may not send it, if it may not."""
@@ -68,6 +71,8 @@ class SenderPolicy(Protocol):
 
 class ClientPolicy:
     """The rules for a client that signed in (spec rmb 6.3, 6.4)."""
+
+    via: Via | None = None
 
     def __init__(self, owner: Address, exchange: Exchange) -> None:
         """Start for a session that has just signed in.

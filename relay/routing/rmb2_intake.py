@@ -48,6 +48,7 @@ class Rmb2Intake:
         self._routing = Routing(exchange, policy, self, spawn)
         self._backpressure = self._routing.backpressure
         self._allowance = policy.allowance
+        self._via = policy.via
         self._exchange = exchange
         self._sender = sender
         self._message_bytes_max = message_bytes_max
@@ -112,7 +113,7 @@ class Rmb2Intake:
     def hand_over(self, envelope: Envelope, data: bytes, session: Session, ticket: int) -> bool:
         """The sender keeps it until the far client has settled it."""
         assert session.handover is not None
-        direct = DirectEnvelope(data, envelope.timestamp + envelope.expiration, self._sender, ticket)
+        direct = DirectEnvelope(data, envelope.timestamp + envelope.expiration, self._sender, ticket, self._via)
         if not session.handover.offer(direct, self._since()):
             return False
         log_routed(envelope, "direct")

@@ -214,4 +214,6 @@ class Routing:
             else:
                 self.refuse(envelope, store_failed(destination, str(stored)), ticket)
 
-        self.backpressure.pause_s += self._delivery.deliver_then(destination, data, lifetime_s, on_stored)
+        self.backpressure.pause_s += self._delivery.deliver_then(
+            destination, data, lifetime_s, on_stored, self._policy.via
+        )

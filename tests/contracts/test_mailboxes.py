@@ -257,6 +257,31 @@ async def test_nobody_shuts_a_mailbox_for_the_others(opened: Open) -> None:
         await boxes.append(A, b"1", 300, payers="t4")
 
 
+@pytest.mark.parametrize("limits", [{"twin_count": 8}, {"twin_bytes": 800}, {"twin_mailboxes": 8}], ids=str)
+async def test_nobody_shuts_a_twin_by_invented_sessions(opened: Open, limits: dict[str, int]) -> None:
+    """A quarter of what may wait for all its sessions; what is deleted does not count any more."""
+    boxes, _ = await opened(Retention(**limits))
+    first, _ = [await boxes.append(Address(9, name), bytes(100), 300, payers="t1") for name in "ab"]
+    with pytest.raises(MailboxFull, match="too much of yours waits for this twin"):
+        await boxes.append(Address(9, "c"), bytes(100), 300, payers="t1")
+    await boxes.delete(Address(9, "a"), [first.id])
+    await boxes.append(Address(9, "c"), bytes(100), 300, payers="t1")
+    with pytest.raises(MailboxFull, match="too much of yours waits for this twin"):
+        await boxes.append(Address(9, "d"), bytes(100), 300, payers="t1")
+    await boxes.append(Address(9, "real"), bytes(100), 300, payers="t2")
+    await boxes.append(Address(8, "d"), bytes(100), 300, payers="t1")
+
+
+async def test_sessions_that_do_not_read_are_no_way_to_fill_the_store(opened: Open) -> None:
+    """A stranger can connect his own. Who has used up a share still reaches those that read."""
+    boxes, _ = await opened(Retention(stored_bytes=1000))
+    for name in "abc":
+        await boxes.append(Address(1, name), bytes(100), 300, connected=True, payers="t1")
+    with pytest.raises(MailboxFull, match="too much of yours waits on this relay"):
+        await boxes.append(Address(1, "d"), bytes(100), 300, connected=True, payers="t1")
+    await boxes.append(Address(2), bytes(100), 300, connected=True, payers="t1")
+
+
 async def test_nobody_fills_the_store(opened: Open) -> None:
     """A quarter of its bytes, over all mailboxes; what is deleted does not count any more."""
     boxes, _ = await opened(Retention(stored_bytes=1000))

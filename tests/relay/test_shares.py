@@ -1,17 +1,24 @@
 """A relay that strangers use as they like still has room for everybody else."""
 
 import asyncio
+import time
 from dataclasses import replace
 from pathlib import Path
 
+import aiohttp
 import pytest
 from websockets.exceptions import InvalidStatus
 
+from relay.federation.settings import FederationSettings
+from relay.federation.signature import sign_post
 from relay.http import server
 from relay.limits.client_address import LOOPBACK
 from relay.limits.settings import LimitSettings
 from relay.mailboxes.retention import Retention
-from tests.support.relay import Directory, receive_error, relay, request, send, until
+from rmb_peer import __version__
+from rmb_peer.protocol.link.outcomes import IS_SAFE
+from tests.support.calling_relay import calling_relay
+from tests.support.relay import DOMAIN, Directory, receive_error, relay, request, send, until
 
 STRANGER, FRIEND, AWAY = 1, 2, 3
 
@@ -20,7 +27,7 @@ async def test_a_stranger_cannot_shut_a_mailbox(tmp_path: Path) -> None:
     """He has a quarter of it, and is told so; a friend's message still finds room, in any order of coming."""
     async with (
         relay(tmp_path, Directory(STRANGER, FRIEND, AWAY), retention=Retention(count=100)) as bed,
-        bed.client(STRANGER) as stranger,
+        bed.client(STRANGER, max_queue=None) as stranger,
         bed.client(FRIEND) as friend,
     ):
         for number in range(100):
@@ -41,7 +48,7 @@ async def test_a_connected_session_gets_it_all(tmp_path: Path) -> None:
     async with (
         relay(tmp_path, Directory(1, 2), retention=Retention(count=100)) as bed,
         bed.client(1) as sender,
-        bed.client(2) as reader,
+        bed.client(2, max_queue=None) as reader,
     ):
         for number in range(60):
             await send(sender, request(1, 2, f"{number}"))
@@ -87,3 +94,44 @@ async def test_a_closed_relay_keeps_nothing_for_strangers(tmp_path: Path) -> Non
         await send(member, request(1, 3))
         await until(lambda: bed.app.metrics.message_rx == 1)
         assert len(await bed.waiting("3")) == 1
+
+
+@pytest.mark.parametrize("way", ["post", "link"])
+async def test_another_relay_speaks_for_its_own_twins_only(tmp_path: Path, way: str) -> None:
+    """Sources that do not name it have one share together, and it does not use up theirs. With its own it has two."""
+    directory, at_home = Directory(FRIEND, AWAY), FederationSettings(allow=("localhost",))
+    async with (
+        relay(tmp_path, directory, retention=Retention(count=8), federation=at_home) as bed,
+        calling_relay() as other,
+        aiohttp.ClientSession() as web,
+        bed.client(FRIEND) as friend,
+    ):
+
+        async def taken(number: int, source: int) -> bool:
+            envelope = request(source, AWAY, str(number))
+            if way == "link":
+                async with other.link(bed) as link:
+                    await link.send(envelope)
+                    return await link.outcome(envelope.uid) == IS_SAFE
+            body = envelope.SerializeToString()
+            headers = sign_post(other.identity, other.name, DOMAIN, body, time.time())
+            async with web.post(bed.http, data=body, headers=headers) as answer:
+                return answer.status == 202
+
+        for own in (11, 12):
+            directory.add(own, (other.name,))
+        directory.uncached.add(100)
+        sources = [(FRIEND, True), (FRIEND, True), (100, False), (101, False), (11, True), (12, True), (12, False)]
+        assert [(source, await taken(number, source)) for number, (source, _) in enumerate(sources)] == sources
+        await until(lambda: 100 in directory.asked)
+        await send(friend, request(FRIEND, AWAY, "hello"))
+        await (await friend.ping())
+        assert b"hello" in (await bed.waiting(str(AWAY)))[-1]
+
+
+async def test_strangers_are_not_told_the_exact_version(tmp_path: Path) -> None:
+    """The operator at the machine is; a web server in front does not make an operator of a stranger."""
+    async with relay(tmp_path, Directory()) as bed, aiohttp.ClientSession(bed.http) as web:
+        for headers in ({"Host": DOMAIN}, {"X-Forwarded-For": "192.0.2.1"}, {}):
+            async with web.get("/.well-known/rmb", headers=headers) as answer:
+                assert (__version__ in f"{answer.headers} {await answer.text()}") == (not headers)

@@ -66,12 +66,14 @@ class MemoryMailboxes:
         mailbox = self._mailboxes.get(owner) or _Mailbox()
         future: asyncio.Future[Receipt] = asyncio.get_running_loop().create_future()
         size = len(data)
-        limit = self._limit(owner, mailbox, size, connected) or self._share(mailbox, size, payers)
+        if connected and self._of_twin(owner.twin)[1] <= self._retention.stored_bytes / 1024:
+            payers = ""
+        limit = self._limit(owner, mailbox, size, connected) or self._share(owner, size, payers, connected)
         while limit and self._can_drop(owner, mailbox, size, limit):
             oldest = mailbox.entries.popleft()
             mailbox.bytes -= len(oldest.data)
             self._on_dropped(oldest.data)
-            limit = self._limit(owner, mailbox, size, connected) or self._share(mailbox, size, payers)
+            limit = self._limit(owner, mailbox, size, connected) or self._share(owner, size, payers, connected)
         if limit:
             future.set_exception(MailboxFull(limit, self._retention.value(limit)))
             return future
@@ -163,24 +165,36 @@ class MemoryMailboxes:
             return "store"
         return None
 
-    def _share(self, mailbox: _Mailbox, size: int, payers: str) -> Limit | None:
+    def _share(self, owner: Address, size: int, payers: str, connected: bool) -> Limit | None:
         """The share of a sender that one more entry would exceed, if any."""
         limits = self._retention
         for payer in payers.split():
-            here = [len(entry.data) for entry in mailbox.entries if payer in mailbox.payers.get(entry.id, ())]
-            too_many = len(here) >= limits.share_of(limits.count, of_mailbox=True)
-            if here and (too_many or sum(here) + size > limits.share_of(limits.bytes, of_mailbox=True)):
-                return "share"
-            everywhere = sum(
-                len(entry.data)
-                for each in self._mailboxes.values()
-                for entry in each.entries
-                if payer in each.payers.get(entry.id, ())
+            weight = 2 if payer.startswith("r") else 1
+            sizes = {
+                whose: [len(entry.data) for entry in each.entries if payer in each.payers.get(entry.id, ())]
+                for whose, each in self._mailboxes.items()
+            }
+            here = sizes.get(owner, [])
+            count_max, bytes_max, percent = (
+                weight * limits.share_of(most, of_mailbox=True) for most in (limits.count, limits.bytes, 100)
             )
+            if here and not connected and (len(here) >= count_max or sum(here) + size > bytes_max):
+                return "share"
+            at_twin = [each for whose, each in sizes.items() if each and whose.twin == owner.twin]
+            fills_twin = (
+                sum(map(len, at_twin)) >= limits.twin_count * percent / 100
+                or sum(map(sum, at_twin)) + size > limits.twin_bytes * percent / 100
+                or (not here and owner.session is not None and len(at_twin) >= limits.twin_mailboxes * percent / 100)
+            )
+            if at_twin and not connected and fills_twin:
+                return "twin_share"
+            everywhere = sum(map(sum, sizes.values()))
             stored = sum(each.bytes for each in self._mailboxes.values())
             nearly_full = stored + size > limits.stored_bytes * 7 / 8
             holds = everywhere + size
-            if holds > limits.share_of(limits.stored_bytes) or (nearly_full and holds > limits.stored_bytes / 1024):
+            if holds > weight * limits.share_of(limits.stored_bytes) or (
+                nearly_full and holds > limits.stored_bytes / 1024
+            ):
                 return "store_share"
         return None
 

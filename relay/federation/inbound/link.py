@@ -22,6 +22,7 @@ from relay.delivery.handover import OnLink
 from relay.federation.inbound.link_policy import RelayPolicy
 from relay.federation.signature import SCHEME
 from relay.limits.occupancy import Occupancy
+from relay.limits.senders import Via
 from relay.routing.exchange import Exchange
 from relay.routing.rmb2_intake import Rmb2Intake
 from relay.routing_rules import Refusal
@@ -88,6 +89,7 @@ def relay_connection(
     rhythm: Rhythm,
     message_bytes_max: int,
     refuse_rate: Callable[[int], Refusal | None],
+    block: str = "",
 ) -> Connection:
     """Take over a WebSocket that another relay opened.
 
@@ -99,11 +101,12 @@ def relay_connection(
         rhythm: pings.
         message_bytes_max: largest envelope.
         refuse_rate: see `RelayPolicy`.
+        block: of its address, see `block_of`.
     """
 
     def speak(connection: Connection) -> Rmb2:
         frames: Frames[OnLink] = Frames(Link(WINDOW, answers=False), exchange.metrics, socket.send)
-        policy = RelayPolicy(exchange, refuse_rate)
+        policy = RelayPolicy(exchange, refuse_rate, Via(domain, block))
         intake = Rmb2Intake(exchange, policy, frames, connection.spawn, message_bytes_max=message_bytes_max)
         return Rmb2(connection, frames, intake)
 

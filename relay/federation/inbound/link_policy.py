@@ -10,6 +10,7 @@
 from collections.abc import Callable
 
 from relay.federation.inbound.post import refuse_foreign, refuse_unsigned
+from relay.limits.senders import Via
 from relay.limits.twin_rates import Allowance
 from relay.routing.exchange import Exchange
 from relay.routing.policy import Forward
@@ -37,14 +38,18 @@ class RelayPolicy:
     allowance: Allowance | None = None
     """`refuse_rate` counts instead: the rate is that of the relay, not of a twin."""
 
-    def __init__(self, exchange: Exchange, refuse_rate: Callable[[int], Refusal | None]) -> None:
+    def __init__(
+        self, exchange: Exchange, refuse_rate: Callable[[int], Refusal | None], via: Via | None = None
+    ) -> None:
         """Start with a connection that was just made.
 
         Args:
             exchange: what all connections share.
             refuse_rate: counts an envelope of so many bytes against the rate of the other relay; says so when that is
                 too high.
+            via: the other relay.
         """
+        self.via = via
         self._exchange = exchange
         self._refuse_rate = refuse_rate
         self._put_off: set[int] = set()

@@ -6,6 +6,7 @@ anybody on the Internet could call any service (spec rmb 10.1).
 """
 
 from relay.federation.inbound.admission import ACCEPTED, PostAnswer, answer_of, bad_request
+from relay.limits.senders import Via
 from relay.log_lines import log_routed
 from relay.mailboxes.base import MailboxFailed
 from relay.routing.exchange import Exchange
@@ -18,12 +19,13 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 
 
-async def accept_post(data: bytes, exchange: Exchange) -> PostAnswer:
+async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -> PostAnswer:
     """Decide on a body, and store it if it is accepted.
 
     Args:
         data: the body of the post.
         exchange: what all sessions share.
+        via: the relay that posts.
     """
     try:
         envelope = parse_envelope(data)
@@ -39,7 +41,7 @@ async def accept_post(data: bytes, exchange: Exchange) -> PostAnswer:
         if refusal is SHUTTING_DOWN:
             return answer_of(refusal)
         return PostAnswer(404, refusal.text) if refusal is OFFLINE else bad_request(refusal.text)
-    return await _store(envelope, data, exchange)
+    return await _store(envelope, data, exchange, via)
 
 
 def refuse_unsigned(envelope: Envelope) -> Refusal | None:
@@ -78,12 +80,12 @@ def refuse_foreign(twin: Twin | None, exchange: Exchange) -> Refusal | None:
     return Refusal("not_ours", f"destination twin {twin.id} does not use this relay; its relays: {relays}")
 
 
-async def _store(envelope: Envelope, data: bytes, exchange: Exchange) -> PostAnswer:
+async def _store(envelope: Envelope, data: bytes, exchange: Exchange, via: Via | None) -> PostAnswer:
     destination = destination_of(envelope)
     connected = exchange.delivery.connected(destination)
     lifetime_s = envelope_ttl_s(envelope, int(exchange.now_s())) or 0
     try:
-        await exchange.delivery.deliver(destination, data, lifetime_s)
+        await exchange.delivery.deliver(destination, data, lifetime_s, via)
     except MailboxFailed as error:
         log_routed(envelope, "refused", str(error))
         return PostAnswer(500, f"switch error: {error}")

@@ -17,7 +17,6 @@ from relay.federation.outbound.posting import REJECTED, outcome_of
 from relay.federation.outbound.speaker import PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
 from relay.federation.places import PlaceRefused, Places
 from relay.federation.resolver import CheckedResolver
-from rmb_peer import __version__
 from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.runtime.answer import TEXT_CHARS_MAX, Answer
@@ -49,7 +48,7 @@ def open_session(places: Places, connect_s_max: float) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
         connector=connector,
         timeout=aiohttp.ClientTimeout(total=None, sock_connect=connect_s_max, connect=2 * connect_s_max),
-        headers={hdrs.USER_AGENT: f"rmb-relay/{__version__}"},
+        headers={hdrs.USER_AGENT: "rmb-relay"},
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,
         trust_env=False,

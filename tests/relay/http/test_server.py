@@ -162,7 +162,7 @@ async def test_limits_are_told(tmp_path: Path) -> None:
 async def test_headers_do_not_tell_the_parts(bed: TestBed) -> None:
     """The version of the relay is public, the versions of its libraries are not."""
     _, headers, _ = await get(bed, "/healthz")
-    assert headers["Server"] == f"rmb-relay/{__version__}"
+    assert headers["Server"] == f"rmb-relay/{__version__.split('.')[0]}.x"
 
 
 async def test_an_upgrade_that_a_web_server_dropped(bed: TestBed) -> None:

@@ -246,3 +246,19 @@ async def test_tls_and_a_renewed_certificate(tmp_path: Path, monkeypatch: pytest
                 assert await serial(newer) == 11
             await send(older, request(7, 7, payload=bytes(3_000_000)))  # many TLS records
             assert len((await receive(older)).plain) == 3_000_000
+
+
+async def test_twins_that_are_too_fast_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """When they have been slowed down for long enough, they still cannot keep the relay busy with refusals."""
+    monkeypatch.setattr("relay.limits.twin_rates.EXCESS", Rate(0.001, 4))
+    limits = LimitSettings(rate_messages=Rate(0.001, 1), slow_s_max=0.01)
+    async with relay(tmp_path, Directory(7, 8), limits=limits) as bed:
+        metrics = bed.app.metrics
+        clients = {twin: await bed.client(twin) for twin in (7, 8)}
+        for twin, client in clients.items():
+            for n in range(50):
+                await send(client, request(twin, twin, f"u{n}"))
+        await until(lambda: metrics.slowed_s > 1500 or metrics.refusals["rate_messages"] > 20)
+        for client in clients.values():
+            client.transport.abort()
+        assert 4 <= metrics.refusals["rate_messages"] <= 20

@@ -252,3 +252,11 @@ async def test_the_rounds_are_made_by_one_process(store: Store) -> None:
             await until(lambda: other.gone == ["3"])
         finally:
             await end_tasks([first, second])
+
+
+async def test_a_full_twin_is_read_once_for_all_invented_sessions(store: Store) -> None:
+    """Each reading goes through all its mailboxes, and the store does nothing else meanwhile."""
+    async with bench(store) as b:
+        for n in range(100):
+            b.janitor.read_soon(Address(1, str(n)), "mailboxes")
+        assert len(b.janitor._hurried) == 1
