@@ -4,7 +4,7 @@ import datetime
 import ipaddress
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -44,6 +44,8 @@ def check_name(name: str) -> None:
     """
     if len(name) > 64 or not all(_LABEL.fullmatch(label) for label in name.split(".")):
         raise ValueError(f"{name!r} cannot be a member's name: use letters, digits, - and . (64 at most)")
+    if name.lower() == "root":
+        raise ValueError("'root' cannot be a member's name: the files of the root have it")
 
 
 def make_root(name: str) -> Pair:
@@ -108,12 +110,16 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def write_pair(pair: Pair, certificate: Path, key: Path) -> None:
+def write_pair(pair: Pair, certificate: Path, key: Path, *, force: bool = False) -> None:
     """Write both as PEM; nobody else can read the key.
 
     Raises:
-        FileExistsError: one of them is there already.
+        ValueError: one of them is there already, and is to stay.
     """
+    for path in (key, certificate):
+        if path.exists() and not force:
+            raise ValueError(f"{path} exists; only `px certs root` and `px certs node` overwrite, with --force")
+        path.unlink(missing_ok=True)
     content = pair.key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
@@ -132,32 +138,56 @@ def read_pair(certificate: Path, key: Path) -> Pair:
     loaded = _read(key, lambda data: serialization.load_pem_private_key(data, None))
     if not isinstance(loaded, ec.EllipticCurvePrivateKey):
         raise ValueError(f"{key} was not made by this program")  # noqa: TRY004 - what is wrong is the file
-    return Pair(_read(certificate, x509.load_pem_x509_certificate), loaded)
+    for one in read_certificates(certificate):  # a file of roots may hold several
+        if one.public_key() == loaded.public_key():
+            return Pair(one, loaded)
+    raise ValueError(f"{key} is not the key of {certificate}")
+
+
+def read_certificates(path: Path) -> list[x509.Certificate]:
+    """Those of a PEM file.
+
+    Raises:
+        ValueError: it cannot be used; the text names it.
+    """
+    return _read(path, x509.load_pem_x509_certificates)
+
+
+def days_left(certificate: x509.Certificate) -> int:
+    """How long it is still valid; negative when it has ended."""
+    return (certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)).days
+
+
+def names_of(certificate: x509.Certificate) -> list[str]:
+    """The names and addresses that it is good for."""
+    lists = (one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName))
+    return [str(name.value) for names in lists for name in names]
 
 
 class Credentials:
     """What a member shows to others, and how it judges what they show."""
 
-    def __init__(self, certificate: Path, key: Path, roots: Path) -> None:
-        """Read the files.
+    def __init__(self, certificate: Path, key: Path, roots: Path, own_roots: Mapping[str, Path] = {}) -> None:
+        """Read the files. For a name in `own_roots` only these vouch: one owner cannot pass for another.
 
         Raises:
             ValueError, OSError: one of them cannot be used; the text names it.
         """
-        self.chain = _read(certificate, x509.load_pem_x509_certificates)
+        self.chain = read_certificates(certificate)
         loaded = _read(key, lambda data: serialization.load_pem_private_key(data, None))
         if not isinstance(loaded, Key):
             raise ValueError(  # noqa: TRY004 - what is wrong is the file
                 f"{key}: a key of a kind that cannot be used here; take ECDSA P-256"
             )
         self._key: Key = loaded
-        self._roots = Store(_read(roots, x509.load_pem_x509_certificates))
+        self._roots = read_certificates(roots)
+        self._own_roots = {name: read_certificates(path) for name, path in own_roots.items()}
         if self.chain[0].public_key() != self._key.public_key():
             raise ValueError(f"{key} is not the key of {certificate}")
 
-    def days_left(self) -> int:
-        """How long the certificate is still valid."""
-        return (self.chain[0].not_valid_after_utc - datetime.datetime.now(datetime.UTC)).days
+    def same_as(self, other: "Credentials") -> bool:
+        """Whether both show the same and trust the same."""
+        return (self.chain, self._roots, self._own_roots) == (other.chain, other._roots, other._own_roots)
 
     def sign(self, data: bytes) -> bytes:
         """A signature that `verify` accepts."""
@@ -177,7 +207,9 @@ class Credentials:
         """
         try:
             leaf, *others = [x509.load_der_x509_certificate(certificate) for certificate in chain]
-            PolicyBuilder().store(self._roots).build_client_verifier().verify(leaf, others)
+            PolicyBuilder().store(Store(self._own_roots.get(name, self._roots))).build_client_verifier().verify(
+                leaf, others
+            )
             names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
             if name not in names.get_values_for_type(x509.DNSName):
                 raise NotProven(f"its certificate does not have the name {name!r}")

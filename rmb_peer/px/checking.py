@@ -1,24 +1,53 @@
-"""Reads a stopped member's journal and says whether it is whole."""
+"""Reads all of a journal or a backup and says whether it is whole."""
 
-from pathlib import Path
+from collections.abc import Callable
+from importlib.resources.abc import Traversable
+from typing import NamedTuple
 
-from rmb_peer.px.core.entries import member_id
-from rmb_peer.px.core.member import Member
-from rmb_peer.px.journal import Journal
+from rmb_peer.px.archive import SNAPSHOT, Archive, Damaged, End
+from rmb_peer.px.history import onlooker
 
 
-def check(folder: Path) -> str:
-    """What the journal holds, in a sentence. Changes nothing.
+class Content(NamedTuple):
+    """What a journal holds: the history from `first` to `last` without a gap, and the state after it."""
+
+    first: int
+    last: int
+    digest: bytes
+
+    def __str__(self) -> str:
+        kept = f" (history from {self.first} on)" if self.first > 1 else ""
+        return f"{self.last} messages{kept}, fingerprint {self.digest.hex()[:8]}"
+
+
+def check(root: Traversable, advance: Callable[[int], None] = lambda _: None) -> Content:
+    """Check every block, and every snapshot against the messages before it. `advance` hears of the bytes read.
 
     Raises:
-        JournalError: it is not whole, is in use, or is none.
+        JournalError: it is not whole, or is no journal.
     """
-    journal = Journal(folder)
-    try:
-        member = Member(member_id("", journal.storage), frozenset(), lambda: 0)
-        for _ in member.restore(journal.read(mend=False)):
-            pass
+    archive, content = Archive(root), None
+    archive.identity()
+
+    def reached(end: End) -> None:
+        advance(end.end - end.begin)
+
+    for segment in archive.numbered(SNAPSHOT):
+        archive.start(segment)  # `starts` passes over one that is damaged
+    for start in archive.starts():
+        follows = content is not None and content.last == start.number
+        if content is not None:
+            checkpoint = archive.checkpoint(start)
+            if (follows or not checkpoint.installed) and checkpoint.snapshot.digest != content.digest:
+                raise Damaged(f"{root}: the messages up to {start.number} do not add up to their snapshot")
+        member = onlooker()
+        try:
+            for _ in member.restore(archive.records(start, reached)):
+                pass
+        except FileNotFoundError as error:
+            raise Damaged(f"{error.filename or error} is missing") from None
         state = member.replica.state
-        return f"{folder} is whole: {state.number} messages, fingerprint {state.digest.hex()[:8]}"
-    finally:
-        journal.close()
+        content = Content(content.first if content and follows else start.number + 1, state.number, state.digest)
+    if content is None:
+        raise Damaged(f"{root} has neither a snapshot nor the first segment")
+    return content

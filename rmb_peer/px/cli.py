@@ -1,13 +1,16 @@
 """The command `px`: one member of a cluster that agrees on one order of messages."""
 
 import argparse
-import asyncio
 import os
 import sys
 from collections.abc import Callable
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from rmb_peer.px.cli_certs import add_actions
+from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.command import run_command
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
@@ -15,24 +18,28 @@ from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.logs import setup_logging
 
 OK, FAILED, USAGE = 0, 1, 2
-_COMMANDS = ("certs", "send", "tail", "status", "members", "check", "dev")
+_COMMANDS = ("certs", "send", "tail", "status", "members", "backup", "restore", "recover", "check", "dev")
+OPEN_SHOWN_MAX = 20
 
 _HELP = """\
 Members of a cluster agree on one order of messages. Each takes lines from its standard input; all print the same lines
 in the same order, whatever is killed.
 
-  px CONFIG.json                 take part: lines in, agreed lines out
+  px CONFIG.json                 take part: lines in, agreed lines out; also --from N, --until-eof
   px certs new FOLDER NAME=HOST:PORT …
                                  make certificates and a configuration file for each member
   px certs add FOLDER NAME=HOST:PORT
                                  the same for one more member
-  px certs renew FOLDER          new certificates, which are good for a year
+  px certs renew FOLDER          new certificates, which are good for a year; single steps: root, node, show
   px send CONFIG.json [LINE …]   hand in lines, or standard input, and print the number of each
   px tail CONFIG.json [--from N] print agreed messages from a number on, now and later
   px status CONFIG.json          who leads, and who is behind
-  px members CONFIG.json add NAME | remove NAME | replace OLD NEW
+  px members CONFIG.json add NAME | remove NAME | replace OLD NEW | set NAME … | found --without NAME
                                  change who votes
-  px check FOLDER                say whether the journal of a stopped member is whole
+  px backup CONFIG.json FILE     write state and history into one file, while the member runs
+  px restore CONFIG.json FILE    found a new cluster on a backup
+  px recover DATA [--yes]        found a new cluster on a survivor's data folder, when a majority is lost
+  px check DATA | FILE           say whether a stopped member's data folder, or a backup, is whole
   px dev                         three members on this machine; one is killed and comes back
 
 A configuration file whose name is one of these words: ./certs
@@ -60,16 +67,21 @@ def _guarded(arguments: list[str]) -> int:
     """What a user can mend is told in a sentence."""
     from rmb_peer.px.journal import JournalError
     from rmb_peer.px.node import NodeError
+    from rmb_peer.px.talking import NoAnswer
 
     try:
         if arguments[0] not in _COMMANDS:
             return _run(arguments)
         parsed = build_parser().parse_args(arguments)
         return int(parsed.run(parsed))
-    except (JournalError, NodeError) as error:
+    except (JournalError, NodeError, NoAnswer) as error:
         return _complain(str(error), FAILED)
     except ValueError as error:
         return _complain(str(error), USAGE)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        return _complain(f"{error.filename}: {error.strerror}" if error.filename else str(error), FAILED)
 
 
 def _complain(text: str, code: int) -> int:
@@ -89,111 +101,173 @@ def build_parser() -> argparse.ArgumentParser:
             command.add_argument("config", type=Path, metavar="CONFIG.json", help="configuration file of the member")
         return command
 
-    certs = add("certs", _certs, "Make a root, and a certificate and configuration file for each member.", config=False)
-    certs.add_argument("action", choices=["new", "add", "renew"])
-    certs.add_argument("folder", type=Path, metavar="FOLDER", help="where they are; for `new` it must not exist")
-    certs.add_argument("members", nargs="*", metavar="NAME=HOST:PORT", help="a member, and where the others reach it")
+    add_actions(commands.add_parser("certs", prog="px certs", description="Make and renew certificates."))
 
     send = add("send", _send, "Hand in lines and print the number of each; ends when all are agreed.")
     send.add_argument("lines", nargs="*", metavar="LINE", help="a message (default: the lines of standard input)")
 
     tail = add("tail", _tail, "Print agreed messages, now and later, one JSON object each.")
-    tail.add_argument("--from", type=int, default=1, dest="first", metavar="N", help="the first number (default: 1)")
+    tail.add_argument(
+        "--from", type=_number, default=1, dest="first", metavar="N", help="the first number (default: 1)"
+    )
 
     status = add("status", _status, "Show who leads, who is behind, who cannot be reached. Exit code 1: no majority.")
     status.add_argument("--json", action="store_true", help="for programs")
 
     members = add("members", _members, "Change who votes. A new voter catches up first.")
-    members.add_argument("action", choices=["add", "remove", "replace"])
-    members.add_argument("names", nargs="+", metavar="NAME", help="members; for `replace` the old and the new one")
+    members.add_argument("action", choices=["add", "remove", "replace", "set", "found"])
+    members.add_argument(
+        "names", nargs="*", metavar="NAME", help="for `replace` the old and the new; for `set` all voters"
+    )
+    members.add_argument("--without", nargs="+", default=[], metavar="NAME", help="for `found`: who is left out")
 
-    check = add("check", _check, "Read the journal of a stopped member and say whether it is whole.", config=False)
-    check.add_argument("folder", type=Path, metavar="FOLDER", help="its data folder, as alpha.data")
+    backup = add("backup", _backup, "Write a member's state and history into one file, and check it.")
+    backup.add_argument("file", type=Path, metavar="FILE", help="an older backup of this name is replaced")
+
+    restore = add("restore", _restore, "Found a new cluster on a backup: at one member; the others start empty.")
+    restore.add_argument("file", type=Path, metavar="FILE", help="written by `px backup` at any member")
+
+    recover = add(
+        "recover", _recover, "Found a new cluster on what a survivor has; the others start empty.", config=False
+    )
+    recover.add_argument("folder", type=Path, metavar="DATA", help="the stopped survivor's data folder, as alpha.data")
+    recover.add_argument("--yes", action="store_true", help="do it (default: say what would be done)")
+
+    check = add(
+        "check", _check, "Read a stopped member's journal, or a backup, and say whether it is whole.", config=False
+    )
+    check.add_argument("path", type=Path, metavar="DATA", help="a data folder, as alpha.data, or a backup")
 
     add("dev", _dev, "Start three members here, kill the one that leads, and compare their output.", config=False)
     return parser
 
 
 def _run(arguments: list[str]) -> int:
-    from rmb_peer.px.node import Node
-    from rmb_peer.px.settings import read_settings
+    from rmb_peer.px.node import FolderDeleted, Node
     from rmb_peer.runtime.server import run_until_signalled
 
     parser = DiscreetParser(prog="px", description="Take part in a cluster.", allow_abbrev=False)
     parser.add_argument("config", type=Path, metavar="CONFIG.json", help="configuration file of the member")
     parser.add_argument("-d", "--debug", action="count", default=0, help="log more")
+    parser.add_argument("--from", type=_number, default=0, dest="first", metavar="N", help="print from this number on")
+    parser.add_argument("--until-eof", action="store_true", help="stop when all lines of the input are out")
     parsed = parser.parse_args(arguments)
-    settings = read_settings(parsed.config)
+    settings = replace(read_settings(parsed.config), first=parsed.first, until_eof=parsed.until_eof)
+    if parsed.until_eof and settings.inputs != ("-",):
+        raise ValueError('--until-eof needs standard input as the only input: set log.in to ["-"]')
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        if stream is None:  # closed by the parent: no file of ours may get its number
+            os.open(os.devnull, os.O_RDWR)
     setup_logging(parsed.debug)
     try:
-        run_until_signalled(lambda: Node(settings), "px")
-    except ImportError:
-        return _complain('QUIC needs a library: pip install "rmb-peer[px]"; or set "log": {"carrier": "tcp"}', FAILED)
+        run_until_signalled(lambda: Node(settings), "px", Node.reload)
+    except FolderDeleted as deleted:
+        _complain(f"{settings.data} was deleted; begins again with what the others have", OK)
+        again = [sys.executable, "-m", "rmb_peer.px", *arguments, "--from", str(deleted.printed + 1)]
+        os.execv(sys.executable, again)  # noqa: S606 - this program, which keeps its process id and its pipes
     return OK
 
 
-def _certs(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.founding import add_member, make_cluster, renew
-
-    if parsed.action == "renew":
-        for file in renew(parsed.folder):
-            print(file)
-        print("Copy each to its machine and start the members again, one after the other.")
-        return OK
-    if not parsed.members:
-        raise ValueError("name the members, for example alpha=10.0.0.1:7401")
-    if parsed.action == "add":
-        for member in parsed.members:
-            configs = add_member(parsed.folder, member)
-        print("Copy these to their machines, and the new member's certificate and key with root.pem:")
-        print("".join(f"  {config}\n" for config in configs), end="")
-        print(
-            "Start the members again, one after the other; then let the new one vote: px members CONFIG.json add NAME"
-        )
-        return OK
-    configs = make_cluster(parsed.folder, parsed.members)
-    print("Copy to each machine root.pem and the three files with its name, and start it there:")
-    for config in configs:
-        print(f"  px {config}")
-    print(f"{parsed.folder / 'root.key'} makes further certificates. No member needs it: keep it somewhere safe.")
-    return OK
+def _number(text: str) -> int:
+    if not text.isdecimal() or not 0 < int(text) < 1 << 63:
+        raise argparse.ArgumentTypeError("messages have the numbers 1, 2, 3 …")
+    return int(text)
 
 
 def _send(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.settings import read_settings
-    from rmb_peer.px.talking import send
+    from rmb_peer.px.talking import send, typed_lines
 
-    lines = map(os.fsencode, parsed.lines) if parsed.lines else (line.rstrip(b"\n") for line in sys.stdin.buffer)
-    return asyncio.run(send(read_settings(parsed.config), lines))
+    settings, given = read_settings(parsed.config), [os.fsencode(line) for line in parsed.lines]
+    return send(settings, [given] if given else typed_lines(settings.message_bytes_max))
 
 
 def _tail(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.settings import read_settings
     from rmb_peer.px.talking import tail
 
-    return asyncio.run(tail(read_settings(parsed.config), parsed.first))
+    return tail(read_settings(parsed.config), parsed.first)
 
 
 def _status(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.settings import read_settings
     from rmb_peer.px.talking import status
 
-    return asyncio.run(status(read_settings(parsed.config), as_json=parsed.json))
+    return status(read_settings(parsed.config), as_json=parsed.json)
 
 
 def _members(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.settings import read_settings
-    from rmb_peer.px.talking import members
+    from rmb_peer.px.talking import found, members
 
-    if parsed.action == "replace" and len(parsed.names) != 2:
-        raise ValueError("replace takes two names: the old one and the new one")
-    return asyncio.run(members(read_settings(parsed.config), parsed.action, parsed.names))
+    action, words = parsed.action, parsed.names
+    if action == "found" or parsed.without:
+        if action != "found" or words or not parsed.without:
+            raise ValueError("write: px members CONFIG.json found --without NAME")
+        return found(read_settings(parsed.config), _names(parsed.without))
+    if action == "replace" and len(words) != 2:
+        raise ValueError("replace takes two names: the old one and the new one; `set` names all voters")
+    if not _names(words):
+        raise ValueError(f"write: px members CONFIG.json {action} NAME")
+    if action == "set":
+        return members(read_settings(parsed.config), None, _names(words))
+    removed, added = {"add": ([], words), "remove": (words, []), "replace": (words[:1], words[1:])}[action]
+    return members(read_settings(parsed.config), _names(removed), _names(added))
+
+
+def _names(words: list[str]) -> list[str]:
+    return " ".join(words).replace(",", " ").split()
+
+
+def _backup(parsed: argparse.Namespace) -> int:
+    from rmb_peer.px.backup import back_up
+    from rmb_peer.px.talking import confirmed_number
+
+    settings = read_settings(parsed.config)
+    number = confirmed_number(settings)
+    print(f"{parsed.file}: {back_up(settings.data, parsed.file, number or 0)}")
+    if number is None:
+        _complain(f"{settings.name} does not run or reaches no majority: other members may know later messages", OK)
+    return OK
+
+
+def _restore(parsed: argparse.Namespace) -> int:
+    from rmb_peer.px.backup import restore
+
+    settings = read_settings(parsed.config)
+    return _founded(settings.name, *restore(settings, parsed.file))
+
+
+def _founded(name: str, cluster: str, last: int) -> int:
+    print(
+        f"{name} has founded the cluster {cluster} with {last} messages. Start it, and the others with empty folders."
+    )
+    print("Each votes when it has caught up; until then new messages are on one disk only.")
+    return OK
+
+
+def _recover(parsed: argparse.Namespace) -> int:
+    from rmb_peer.px.forms import as_json
+    from rmb_peer.px.journal import Journal
+    from rmb_peer.px.recovery import Recovery
+
+    with closing(Journal(parsed.folder)) as journal:
+        recovery, name = Recovery(journal), journal.identity.member
+        print(f"{name} knows {recovery.agreed} agreed messages.")
+        if recovery.open:
+            print(f"{recovery.last - recovery.agreed} more were open. They stay, confirmed or not:")
+            for line in as_json(recovery.open).splitlines()[:OPEN_SHOWN_MAX]:
+                print(f"  {line.decode()[:200]}")
+        print(f"What was agreed without {name} is missing: numbers from {recovery.agreed + 1} on are given anew.")
+        if parsed.yes:
+            return _founded(name, recovery.carry_out(name, recovery.others), recovery.last)
+    print(
+        f"With --yes {name} founds a new cluster, which {', '.join(recovery.others) or 'others'} can join only empty."
+    )
+    print("Do that at one survivor only, the one that knows most. Nothing was changed.")
+    return OK
 
 
 def _check(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.checking import check
+    from rmb_peer.px.backup import check_backup, check_folder
 
-    print(check(parsed.folder))
+    print(f"{parsed.path} is whole: {(check_folder if parsed.path.is_dir() else check_backup)(parsed.path)}")
     return OK
 
 

@@ -1,6 +1,7 @@
 """Messages and records as bytes, and back: `schemas/paxos.proto`."""
 
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 from google.protobuf.message import DecodeError
@@ -8,8 +9,10 @@ from google.protobuf.message import DecodeError
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import Ballot
+from rmb_peer.px.core.clients import Receipt
 from rmb_peer.px.core.entries import Batch, Configuration, Entry, Nothing, Submission
-from rmb_peer.px.core.events import Marked, Promised, Record, Stored
+from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Record, Stored
+from rmb_peer.px.core.state import Era, Snapshot
 
 _KINDS: dict[str, Any] = {
     "prepare": msg.Prepare,
@@ -30,6 +33,7 @@ _KINDS: dict[str, Any] = {
     "confirmed": msg.Confirmed,
     "take_over": msg.TakeOver,
     "reconfigure": msg.Reconfigure,
+    "snapshot": Snapshot,
 }
 _NAMES = {kind: name for name, kind in _KINDS.items()}
 
@@ -38,26 +42,18 @@ class Malformed(ValueError):
     """These bytes are no message, or no record."""
 
 
-def encode_message(message: msg.Message) -> bytes:
-    """The bytes of one message."""
-    out = pb.Message()
-    part = getattr(out, _NAMES[type(message)])
-    part.SetInParent()
-    for name, value in zip(message._fields, message, strict=True):
-        if type(value) is Ballot:
-            _put_ballot(value, getattr(part, name))
-        elif name == "voters":
-            part.voters.extend(value)
-        elif type(value) is tuple:
-            for item in value:
-                _put_item(item, getattr(part, name).add())
-        else:
-            setattr(part, name, value)
+def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
+    """The bytes of one message; a number says how many bytes of the connection were read."""
+    out = pb.Message(cluster=cluster)
+    if isinstance(message, int):
+        out.consumed = message
+    else:
+        _put_fields(message, getattr(out, _NAMES[type(message)]))
     return out.SerializeToString()
 
 
-def decode_message(data: bytes) -> msg.Message:
-    """One message.
+def decode_message(data: bytes) -> tuple[str, msg.Message | int]:
+    """The sender's cluster, and one message.
 
     Raises:
         Malformed: it is none.
@@ -69,10 +65,20 @@ def decode_message(data: bytes) -> msg.Message:
     name = out.WhichOneof("kind")
     if name is None:
         raise Malformed("a message of a kind that this version does not know")
-    part = getattr(out, name)
-    kind = _KINDS[name]
-    message: msg.Message = kind(*(_value(getattr(part, field)) for field in kind._fields))
-    return message
+    return out.cluster, out.consumed if name == "consumed" else _fields(_KINDS[name], getattr(out, name))
+
+
+def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
+    """The bytes of a snapshot file's second block."""
+    out = pb.Checkpoint()
+    _put_fields(checkpoint, out)
+    return out.SerializeToString()
+
+
+def decode_checkpoint(data: bytes) -> Checkpoint:
+    """What `encode_checkpoint` has written."""
+    checkpoint: Checkpoint = _fields(Checkpoint, pb.Checkpoint.FromString(data))
+    return checkpoint
 
 
 def encode_records(records: Iterable[Record]) -> bytes:
@@ -82,9 +88,9 @@ def encode_records(records: Iterable[Record]) -> bytes:
         line = block.records.add()
         match record:
             case Promised(ballot):
-                _put_ballot(ballot, line.promised)
+                _put_fields(ballot, line.promised)
             case Stored():
-                _put_item(record, line.stored)
+                _put_fields(record, line.stored)
             case Marked(slot):
                 line.marked = slot
     return block.SerializeToString()
@@ -110,39 +116,45 @@ def decode_records(data: bytes) -> list[Record]:
     return records
 
 
-def _put_ballot(ballot: Ballot, out: pb.Ballot) -> None:
-    out.number, out.member = ballot
+def _put_fields(source: Any, out: Any) -> None:
+    """A named tuple of the core has the fields of its message in the schema."""
     out.SetInParent()
+    for name, value in zip(source._fields, source, strict=True):
+        kind = type(value)
+        if kind in _SCALARS:
+            setattr(out, name, value)
+        elif kind is Ballot:
+            ballot = getattr(out, name)
+            ballot.number, ballot.member = value
+        elif kind is tuple:
+            _put_items(value, getattr(out, name))
+        else:
+            _put(value, getattr(out, name))
 
 
-def _put_item(item: Any, out: Any) -> None:
-    """One element of a repeated field: a message of a client, an entry, or a report."""
-    if type(item) is Submission:
-        out.client, out.seq, out.data, out.origin = item
-    elif type(item) in (msg.Report, Stored):
-        out.slot = item.slot
-        _put_ballot(item.ballot, out.ballot)
-        _put_item(item.entry, out.entry)
-    elif type(item) is Batch:
-        out.batch.time_ms = item.time_ms
-        add = out.batch.messages.add
-        for client, seq, data, origin in item.messages:
-            add(client=client, seq=seq, data=data, origin=origin)
-        out.batch.SetInParent()
-    elif type(item) is Configuration:
-        out.configuration.voters.extend(item.voters)
-        out.configuration.SetInParent()
-    else:
-        out.nothing.SetInParent()
+def _put_items(items: tuple[Any, ...], out: Any) -> None:
+    for item in items:
+        if type(item) is Submission:
+            out.add(client=item.client, seq=item.seq, data=item.data, origin=item.origin)
+        elif type(item) is str:
+            out.append(item)
+        else:
+            _put(item, out.add())
+
+
+def _put(value: Any, out: Any) -> None:
+    _put_fields(value, getattr(out, _ENTRIES[type(value)]) if type(out) is pb.Entry else out)
+
+
+def _fields(kind: Any, part: Any) -> Any:
+    values = [getattr(part, name) for name in kind._fields]
+    return kind(*[value if type(value) in _SCALARS else _value(value) for value in values])
 
 
 def _value(value: Any) -> Any:
-    """A field as the core has it."""
-    if type(value) in (int, str, bytes, bool):
-        return value
-    if type(value) is pb.Ballot:
-        return _ballot(value)
-    return tuple(item if type(item) is str else _READ[type(item)](item) for item in value)
+    """A message or a repeated field as the core has it."""
+    read = _READ.get(type(value))
+    return read(value) if read is not None else tuple([_READ[type(item)](item) for item in value])
 
 
 def _ballot(ballot: pb.Ballot) -> Ballot:
@@ -150,7 +162,7 @@ def _ballot(ballot: pb.Ballot) -> Ballot:
 
 
 def _submission(item: pb.Submission) -> Submission:
-    return Submission(item.client, item.seq, item.data, item.origin)
+    return Submission(item.client, item.seq, tuple(item.data[:]) or (b"",), item.origin)
 
 
 def _report(report: pb.Report) -> msg.Report:
@@ -162,10 +174,26 @@ def _entry(entry: pb.Entry) -> Entry:
         case "batch":
             return Batch(tuple(map(_submission, entry.batch.messages)), entry.batch.time_ms)
         case "configuration":
-            return Configuration(tuple(entry.configuration.voters))
+            return _configuration(entry.configuration)
         case "nothing":
             return Nothing()
     raise Malformed("an entry of a kind that this version does not know")
 
 
-_READ: dict[type, Any] = {pb.Submission: _submission, pb.Report: _report, pb.Entry: _entry}
+def _configuration(item: pb.Configuration) -> Configuration:
+    return Configuration(tuple(item.voters), tuple(item.invited), item.recovers)
+
+
+_SCALARS = frozenset((int, str, bytes, bool))
+_ENTRIES = {Batch: "batch", Configuration: "configuration", Nothing: "nothing"}
+_READ: dict[type, Any] = {
+    str: str,
+    pb.Ballot: _ballot,
+    pb.Submission: _submission,
+    pb.Report: _report,
+    pb.Entry: _entry,
+    pb.Configuration: _configuration,
+    pb.Era: partial(_fields, Era),
+    pb.Receipt: partial(_fields, Receipt),
+    pb.Snapshot: partial(_fields, Snapshot),
+}

@@ -6,11 +6,13 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-
-import orjson
+from typing import Any
 
 from rmb_peer.px.founding import make_cluster
+from rmb_peer.px.settings import read_settings
+from rmb_peer.px.talking import NoAnswer, Talk
 
 NAMES = ("alpha", "beta", "gamma")
 PATIENCE_S = 30.0
@@ -19,17 +21,17 @@ PATIENCE_S = 30.0
 class Trial:
     """Three processes and their files, which go at the end."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, **log: object) -> None:
         members = [f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, _free_ports(len(NAMES)), strict=True)]
-        make_cluster(folder / "cluster", members, {"carrier": _carrier()})
+        make_cluster(folder / "cluster", members, {"carrier": _carrier(), **log})
         self.folder = folder / "cluster"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
-    def start(self, name: str) -> None:
+    def start(self, name: str, *flags: str) -> None:
         """Start a member; its output is added to what it has printed before."""
         with (self.folder / f"{name}.out").open("ab") as out, (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(  # noqa: S603 - this program
-                [sys.executable, "-m", "rmb_peer.px", str(self.config(name))],
+                [sys.executable, "-m", "rmb_peer.px", str(self.config(name)), *flags],
                 stdin=subprocess.PIPE,
                 stdout=out,
                 stderr=log,
@@ -50,17 +52,17 @@ class Trial:
         """What a member has printed."""
         return (self.folder / f"{name}.out").read_text().splitlines()
 
+    def status(self, name: str) -> dict[str, Any]:
+        """How a member is doing; empty if it does not answer."""
+        with suppress(NoAnswer), Talk(read_settings(self.config(name))) as talk:
+            return talk.ask(status=True)
+        return {}
+
     def leader(self) -> str | None:
         """Who leads, as the first member says that knows."""
         for name in self.processes:
-            with socket.socket(socket.AF_UNIX) as line:
-                try:
-                    line.connect(str(self.folder / f"{name}.data" / "px.sock"))
-                    line.sendall(b'{"status": true}\n')
-                    status = orjson.loads(line.makefile().readline())
-                except (OSError, ValueError):
-                    continue
-            if status["majority"] and status["voters"]:
+            status = self.status(name)
+            if status.get("majority") and status["voters"] and status["leader"]:
                 return str(status["leader"])
         return None
 

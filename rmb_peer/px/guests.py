@@ -5,9 +5,12 @@ A node writes only on the line that it has dialled itself, so the answer to a pi
 
 import asyncio
 import logging
+from collections import Counter
+from collections.abc import Container
 from contextlib import suppress
 
 from rmb_peer.px.core.guest_wire import GuestMessage, OwnPaxos, Ping, Pong, Splitter, encode
+from rmb_peer.px.streams import Stream
 from rmb_peer.runtime.logs import event, get_logger
 
 PAUSE_S = 2.0
@@ -24,26 +27,27 @@ class Guests:
 
     Attributes:
         round_trip_s: of the last ping, for each node.
+        paxos_messages: how many of its own Paxos each has sent.
     """
 
-    def __init__(self, me: str, known: frozenset[str]) -> None:
+    def __init__(self, me: str, known: Container[str]) -> None:
         """`known`: the names in the configuration file; others are ignored."""
         self._me = me
         self._known = known
-        self._writers: dict[str, asyncio.StreamWriter] = {}
+        self._writers: dict[str, Stream] = {}
         self._pongs: dict[str, asyncio.Queue[int]] = {}
         self._serving = 0
-        self._told: set[str] = set()
+        self.paxos_messages = Counter[str]()
         self.round_trip_s: dict[str, float] = {}
 
-    async def visit(self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def visit(self, name: str, stream: Stream) -> None:
         """Ping a node that we have dialled, until the connection ends."""
         event(_log, logging.INFO, "an original px is there; it cannot take part in the agreed order", member=name)
-        self._writers[name] = writer
+        self._writers[name] = stream
         self._pongs[name] = asyncio.Queue(MESSAGES_PER_S)
         pinging = asyncio.ensure_future(self._ping(name))
         try:
-            await reader.read()  # nothing comes but the end
+            await stream.reader.read()  # nothing comes but the end
         finally:
             pinging.cancel()
             del self._writers[name], self._pongs[name]
@@ -91,6 +95,9 @@ class Guests:
         elif isinstance(content, Pong):
             if name in self._pongs and not self._pongs[name].full():
                 self._pongs[name].put_nowait(content.seqnum)
-        elif isinstance(content, OwnPaxos) and name not in self._told:
-            self._told.add(name)
-            event(_log, logging.WARNING, "an original px asks for votes in its own Paxos; it gets none", member=name)
+        elif isinstance(content, OwnPaxos):
+            self.paxos_messages[name] += 1
+            if self.paxos_messages[name] == 1:
+                event(
+                    _log, logging.WARNING, "an original px asks for votes in its own Paxos; it gets none", member=name
+                )

@@ -1,237 +1,298 @@
-"""Connections to the other members. Each member dials every other one, and sends on the line that it has dialled.
+"""Connections to the other members. Each member dials every other one, so each pair has two lines, both two-way.
 
-The server's certificate proves its name in the handshake. The dialler proves its own in its first message, bound to
-that certificate, in the same way on every carrier.
+The line that the lower name has dialled carries the agreement, the other one old entries and snapshots, which so delay
+no vote. One line is enough: a member that nobody can dial takes part, too.
 """
 
 import asyncio
-import hashlib
 import logging
 import random
-import secrets
 from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
-from struct import Struct
+from contextlib import ExitStack, closing, suppress
 
-from cryptography.hazmat.primitives.serialization import Encoding
 from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.pb import paxos_pb2 as pb
-from rmb_peer.px.carriers import Carrier, Line, comes_from_guest
-from rmb_peer.px.certs import Credentials, NotProven
+from rmb_peer.px.carriers import make_carriers
+from rmb_peer.px.certs import NotProven
 from rmb_peer.px.codec import Malformed, decode_message, encode_message
+from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import name_of
-from rmb_peer.px.core.messages import Message
+from rmb_peer.px.core.messages import Chosen, Message
+from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.guests import Guests
+from rmb_peer.px.hello import LENGTH, Hellos, frame
 from rmb_peer.px.settings import Peer, Settings
+from rmb_peer.px.streams import UNPROVEN_MAX, Stream, a_task_each
 from rmb_peer.runtime.logs import event, get_logger
 
-VERSION = 1
-CONNECT_S = 10.0
-HELLO_S = 5.0
-HELLO_BYTES_MAX = 16 << 10
-MESSAGE_BYTES_MAX = 256 << 20
-UNPROVEN_MAX = 256
+CONNECT_S = 3.0
+ATTEMPTS_BEFORE_TCP = 3
+SILENT_TICKS = 4
+"""A line on which nothing has come for so many seconds is made anew."""
+
+MESSAGE_BYTES_MAX = 1 << 30
 IN_FLIGHT_BYTES_MAX = 32 << 20
+OLD_IN_FLIGHT_BYTES_MAX = 1 << 20
 """What a member has not read yet. More is dropped: the core repeats what matters."""
 
-CONSUMED_BYTES = 256 << 10
+CONSUMED_BYTES = 512 << 10
 """After so many bytes the reader says how far it is."""
 
-_LENGTH = Struct("<I")
-_COUNT = Struct("<Q")
+_TROUBLES = (OSError, EOFError, DecodeError, Malformed, NotProven)
 _log = get_logger("px")
 
 
 class _Line:
-    """Where messages to one member go."""
+    """A stream to a member whose name is proven."""
 
-    def __init__(self, writer: asyncio.StreamWriter) -> None:
-        self._writer = writer
-        self.sent = 0
-        self.consumed = 0
+    def __init__(self, stream: Stream, card: pb.Card) -> None:
+        self.stream = stream
+        self.card = card
+        self.sent = self.consumed = 0
+        self._read = self._told = self._silent_ticks = self._sent_at_tick = 0
+        self._buffer = bytearray()
 
     def send(self, data: bytes) -> None:
-        """Send, unless the member reads too slowly."""
-        if self.sent - self.consumed < IN_FLIGHT_BYTES_MAX:
-            self._writer.write(_LENGTH.pack(len(data)) + data)
-            self.sent += _LENGTH.size + len(data)
+        self.stream.write(data)
+        self.sent += len(data)
+
+    async def frames(self) -> list[bytes]:
+        """The messages that the next bytes complete."""
+        data = await self.stream.reader.read(IN_FLIGHT_BYTES_MAX)
+        if not data:
+            raise EOFError("no answer" if self._silent_ticks >= SILENT_TICKS else "it closed the connection")
+        self._read, self._silent_ticks = self._read + len(data), 0
+        if self._read >= self._told + CONSUMED_BYTES:
+            self._tell_consumed()
+        buffer, frames = self._buffer, []
+        buffer += data
+        while len(buffer) >= LENGTH.size:
+            end = LENGTH.size + LENGTH.unpack_from(buffer)[0]
+            if end > MESSAGE_BYTES_MAX:
+                raise Malformed(f"a message of {end} bytes; {MESSAGE_BYTES_MAX} are allowed")
+            if end > len(buffer):
+                break
+            frames.append(bytes(memoryview(buffer)[LENGTH.size : end]))
+            del buffer[:end]
+        return frames
+
+    def _tell_consumed(self) -> None:
+        self._told = self._read
+        self.send(frame(encode_message(self._read)))
+
+    def tick(self) -> None:
+        self._silent_ticks += 1
+        if self._silent_ticks >= SILENT_TICKS:
+            self.stream.close()
+        elif self.sent == self._sent_at_tick:
+            self._tell_consumed()
+        self._sent_at_tick = self.sent
 
 
 class Links:
-    """All connections of one member."""
+    """All connections of one member.
+
+    Attributes:
+        card: what this member says about itself.
+        certificates: those that others have shown last, by name.
+    """
 
     def __init__(
-        self,
-        settings: Settings,
-        me: str,
-        credentials: Credentials,
-        carrier: Carrier,
-        *,
-        received: Callable[[str, Message], None],
-        linked: Callable[[str, bool], None],
+        self, settings: Settings, card: pb.Card, tell: Callable[[ev.Event], None], join: Callable[[str], None]
     ) -> None:
-        """`linked` hears which member can be reached, or not any more."""
-        self._settings = settings
-        self._me = me
-        self._credentials = credentials
-        self._carrier = carrier
-        others = (EOFError, TimeoutError, DecodeError, Malformed, NotProven)
-        self._troubles: tuple[type[Exception], ...] = (*carrier.errors, *others)
-        self._received = received
-        self._linked = linked
-        self._lines: dict[str, _Line] = {}
+        """`tell` reaches the core; `join` hears the first cluster id that comes, and writes it on the card."""
+        self.card = card
+        self.hellos = Hellos(settings, card)
+        self.certificates: dict[str, bytes] = {}
+        self._peers = {peer.name: peer for peer in settings.peers}
+        self.guests = Guests(settings.name, self._peers)
+        self._retry_s = max(settings.retry_s, 0.05)
+        self._carriers = make_carriers(settings)
+        self._tell = tell
+        self._join = join
+        self._lines: dict[str, list[_Line]] = {}
         self._encoded: tuple[Message | None, bytes] = (None, b"")
         self._unproven = 0
-        self.guests = Guests(settings.name, frozenset(peer.name for peer in settings.peers))
-        self._dialling: dict[str, asyncio.Timeout] = {}
-        self._back = {peer.name: asyncio.Event() for peer in settings.peers}
-        self.why_not: dict[str, str] = {}
+        self._refusal = ""
+        self._peers_changed = asyncio.Event()
+        self._back: dict[str, asyncio.Event] = {}
+        self._failures: dict[str, int] = {}
+        self._why_not: dict[str, str] = {}
 
     def send(self, member: str, message: Message) -> None:
-        """Send to a member; nothing happens when there is no connection."""
-        line = self._lines.get(member)
-        if line is not None:
-            if message is not self._encoded[0]:  # the same message often goes to everybody
-                self._encoded = (message, encode_message(message))
-            with suppress(*self._carrier.errors):  # whoever holds the line notices, too
+        """Send to a member; nothing happens when there is no connection, or when it reads too slowly."""
+        lines = self._lines.get(member)
+        if lines:
+            old = type(message) in (Chosen, Snapshot)
+            line, limit = (lines[-1], OLD_IN_FLIGHT_BYTES_MAX) if old else (lines[0], IN_FLIGHT_BYTES_MAX)
+            if line.sent - line.consumed < limit:
+                if message is not self._encoded[0]:  # the same message often goes to everybody
+                    self._encoded = (message, frame(encode_message(message, self.card.cluster)))
                 line.send(self._encoded[1])
 
+    def carriers(self) -> dict[str, str]:
+        """What carries the agreement to each member that is connected."""
+        return {name_of(member): lines[0].stream.carrier for member, lines in self._lines.items()}
+
+    def why_not(self) -> dict[str, str]:
+        """Why each of the others is not."""
+        connected = self.carriers()
+        return {name: self._why_not.get(name, "no answer yet") for name in self._peers if name not in connected}
+
+    def tick(self) -> None:
+        """To be called every second."""
+        for line in self._all_lines():
+            line.tick()
+
+    def _all_lines(self) -> list[_Line]:
+        return [line for lines in self._lines.values() for line in lines]
+
+    def load(self, settings: Settings) -> None:
+        """Take over other certificates, roots and servers. Everybody proves anew who it is.
+
+        Raises:
+            ValueError, OSError: a file cannot be used.
+        """
+        hellos = Hellos(settings, self.card)
+        for carrier in self._carriers:
+            carrier.load(settings)
+        same, self.hellos = hellos.credentials.same_as(self.hellos.credentials), hellos
+        for line in self._all_lines():
+            if not same or self._peers.get(name_of(line.card.member)) not in settings.peers:
+                line.stream.close()
+        self._peers.clear()
+        self._peers.update({peer.name: peer for peer in settings.peers})
+        for waiting in (self._peers_changed, *self._back.values()):
+            waiting.set()
+
     async def run(self) -> None:
-        """Listen, and keep a line to everybody."""
-        async with self._carrier.listen(self._accept), asyncio.TaskGroup() as tasks:
-            for peer in self._settings.peers:
-                tasks.create_task(self._keep(peer))
-            await asyncio.Event().wait()  # also in a cluster of one
+        """Listen, and keep a line to everybody.
+
+        Raises:
+            OSError: the port cannot be used.
+        """
+        with ExitStack() as stack:
+            accept, keep = stack.enter_context(a_task_each(self._accept)), stack.enter_context(a_task_each(self._keep))
+            stack.callback(await self._carriers[0].listen(accept))
+            for carrier in self._carriers[1:]:
+                try:
+                    stack.callback(await carrier.listen(accept))
+                except OSError as error:
+                    event(_log, logging.WARNING, "cannot be dialled over TCP", reason=str(error))
+            while True:
+                for name in self._peers.keys() - self._back.keys():
+                    self._back[name] = asyncio.Event()
+                    keep(name)
+                await self._peers_changed.wait()
+                self._peers_changed.clear()
 
     # --- as dialler ---------------------------------------------------------------------------------------------------
 
-    async def _keep(self, peer: Peer) -> None:
-        backoff = Backoff(max(self._settings.retry_s, 0.05), 30.0, random.random)
-        back = self._back[peer.name]
-        while True:
+    async def _keep(self, name: str) -> None:
+        backoff, back = Backoff(self._retry_s, 30.0, random.random), self._back[name]
+        while name in self._peers:
             back.clear()
             try:
-                async with AsyncExitStack() as stack:
-                    async with asyncio.timeout(CONNECT_S) as self._dialling[peer.name]:
-                        line = await stack.enter_async_context(self._carrier.connect(peer))
-                    self._dialling.pop(peer.name, None)
-                    backoff.reset()
-                    if line.guest:
-                        self.why_not[peer.name] = "it is an original px, which cannot take part"
-                        await self.guests.visit(peer.name, line.reader, line.writer)
+                with closing(await self._connect(self._peers[name])) as stream:
+                    self.certificates[name] = stream.certificate
+                    if stream.guest:
+                        self._why_not[name] = "it is an original px, which cannot take part"
+                        self._tell(ev.LeftOut(name))
+                        backoff.reset()
+                        await self.guests.visit(name, stream)
                     else:
-                        await self._hold(await self._introduce(peer, line), line.reader, _Line(line.writer))
-                reason = "it closed the connection"
-            except self._troubles as error:
-                reason = str(error) or "no answer"
-            self._dialling.pop(peer.name, None)
-            self._note(peer, reason)
+                        card = await self.hellos.introduce(name, stream)
+                        backoff.reset()
+                        back.clear()
+                        self._why_not.pop(name, None)
+                        await self._hold(_Line(stream, card), first=self.card.member < card.member)
+            except _TROUBLES as error:
+                self._note(name, str(error) or "no answer")
             with suppress(TimeoutError):
                 async with asyncio.timeout(backoff.next_s()):
                     await back.wait()
                     backoff.reset()
+        del self._back[name]
 
-    async def _introduce(self, peer: Peer, line: Line) -> str:
-        """Prove who we are, and hear who the server is."""
-        line.writer.write(self._hello(line.certificate))
-        async with asyncio.timeout(HELLO_S):
-            member = str(pb.Welcome.FromString(await _read_frame(line.reader, HELLO_BYTES_MAX)).member)
-        if name_of(member) != peer.name:
-            raise NotProven(f"it says that it is {name_of(member)!r}")
-        return member
-
-    def _dial_again(self, name: str) -> None:
-        """Who has just dialled us can be dialled: an attempt from before may wait for packets that are lost."""
-        self._back[name].set()
-        if name in self._dialling:
-            self._dialling.pop(name).reschedule(asyncio.get_running_loop().time())
-
-    async def _hold(self, member: str, reader: asyncio.StreamReader, line: _Line) -> None:
-        """Messages can be sent until the line breaks."""
-        self._lines[member] = line
-        self.why_not.pop(name_of(member), None)
-        event(_log, logging.INFO, "connected", member=name_of(member))
-        self._linked(member, True)
+    async def _connect(self, peer: Peer) -> Stream:
         try:
-            with suppress(EOFError, *self._carrier.errors):
-                while True:
-                    (line.consumed,) = _COUNT.unpack(await reader.readexactly(_COUNT.size))
-        finally:
-            del self._lines[member]
-            self._linked(member, False)
+            async with asyncio.timeout(CONNECT_S):
+                stream = await self._carriers[0].connect(peer)
+        except TimeoutError:
+            self._failures[peer.name] = self._failures.get(peer.name, 0) + 1
+            if self._failures[peer.name] < ATTEMPTS_BEFORE_TCP or len(self._carriers) == 1:
+                raise
+            async with asyncio.timeout(CONNECT_S):
+                stream = await self._carriers[1].connect(peer)
+            event(_log, logging.WARNING, "QUIC does not get through; uses TCP", member=peer.name)
+        else:
+            self._failures.pop(peer.name, None)
+        return stream
 
-    def _note(self, peer: Peer, reason: str) -> None:
-        if self.why_not.get(peer.name) != reason:
-            self.why_not[peer.name] = reason
-            event(_log, logging.WARNING, "no connection", member=peer.name, reason=reason)
-
-    def _hello(self, certificate: bytes) -> bytes:
-        chain = [one.public_bytes(Encoding.DER) for one in self._credentials.chain]
-        hello = pb.Hello(version=VERSION, member=self._me, certificates=chain, nonce=secrets.token_bytes(16))
-        hello.signature = self._credentials.sign(_signed(hello, certificate))
-        data = hello.SerializeToString()
-        return _LENGTH.pack(len(data)) + data
+    def _note(self, name: str, reason: str) -> None:
+        if self._why_not.get(name) != reason and name not in self.carriers():
+            self._why_not[name] = reason
+            event(_log, logging.WARNING, "no connection", member=name, reason=reason)
 
     # --- as server ----------------------------------------------------------------------------------------------------
 
-    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _accept(self, stream: Stream) -> None:
         try:
-            if comes_from_guest(writer):
-                await self.guests.serve(reader)
+            if stream.guest:
+                await self.guests.serve(stream.reader)
             elif self._unproven < UNPROVEN_MAX:
-                await self._serve(reader, writer)
+                await self._serve(stream)
         except NotProven as error:
-            event(_log, logging.WARNING, "refused a connection", reason=str(error))
-        except self._troubles as error:
+            if self._refusal != str(error):
+                self._refusal = str(error)
+                event(_log, logging.WARNING, "refused a connection", reason=self._refusal)
+        except _TROUBLES as error:
             event(_log, logging.DEBUG, "a connection ended", reason=str(error))
         finally:
-            with suppress(*self._carrier.errors):
-                writer.close()
+            stream.close()
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve(self, stream: Stream) -> None:
         self._unproven += 1
         try:
-            async with asyncio.timeout(HELLO_S):
-                member = self._prove(pb.Hello.FromString(await _read_frame(reader, HELLO_BYTES_MAX)))
+            card = await self.hellos.welcome(stream)
         finally:
             self._unproven -= 1
-        self._dial_again(name_of(member))
-        welcome = pb.Welcome(member=self._me).SerializeToString()
-        writer.write(_LENGTH.pack(len(welcome)) + welcome)
-        total, told = 0, 0
-        while True:
-            data = await _read_frame(reader, MESSAGE_BYTES_MAX)
-            total += _LENGTH.size + len(data)
-            if total >= told + CONSUMED_BYTES:
-                told = total
-                writer.write(_COUNT.pack(total))
-            self._received(member, decode_message(data))
+        name = name_of(card.member)
+        if stream.carrier == "quic":
+            self._failures.pop(name, None)
+        if name in self._back:
+            self._back[name].set()  # who has just dialled us can be dialled
+        await self._hold(_Line(stream, card), first=card.member < self.card.member)
 
-    def _prove(self, hello: pb.Hello) -> str:
-        """Which member this is."""
-        if hello.version != VERSION:
-            raise NotProven(f"it speaks version {hello.version}; this program speaks {VERSION}")
-        name = name_of(hello.member)
-        if name not in {peer.name for peer in self._settings.peers}:
-            raise NotProven(f"{name!r} is not among the servers in the configuration file")
-        signed = _signed(hello, self._credentials.chain[0].public_bytes(Encoding.DER))
-        self._credentials.verify(name, list(hello.certificates), hello.signature, signed)
-        return hello.member
+    # --- either -------------------------------------------------------------------------------------------------------
 
-
-def _signed(hello: pb.Hello, server_certificate: bytes) -> bytes:
-    """What a dialler signs: it is good for this one server only."""
-    unsigned = pb.Hello()
-    unsigned.CopyFrom(hello)
-    unsigned.ClearField("signature")
-    content = unsigned.SerializeToString(deterministic=True)
-    return b"px hello 1\0" + hashlib.sha256(server_certificate).digest() + content
-
-
-async def _read_frame(reader: asyncio.StreamReader, bytes_max: int) -> bytes:
-    (length,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
-    if length > bytes_max:
-        raise Malformed(f"a message of {length} bytes; {bytes_max} are allowed here")
-    return await reader.readexactly(length)
+    async def _hold(self, line: _Line, *, first: bool) -> None:
+        """Messages come and go until the line breaks."""
+        member, name = line.card.member, name_of(line.card.member)
+        for other in self._all_lines():
+            if name_of(other.card.member) == name and other.card.life != line.card.life:
+                other.stream.close()  # to a process that is gone
+        if member not in self._lines:
+            event(_log, logging.INFO, "connected", member=name)
+        lines = self._lines.setdefault(member, [])
+        lines.insert(0 if first else len(lines), line)
+        try:
+            self._tell(ev.Linked(member, line.card.reader))
+            while True:
+                for data in await line.frames():
+                    cluster, message = decode_message(data)
+                    if isinstance(message, int):
+                        line.consumed = message
+                        continue
+                    if cluster and cluster != self.card.cluster:
+                        if self.card.cluster:
+                            raise NotProven(f"{name} has joined another cluster")
+                        self._join(cluster)
+                    self._tell(ev.Received(member, message))
+        finally:
+            lines.remove(line)
+            if not lines:
+                del self._lines[member]
+                self._tell(ev.Unlinked(member))

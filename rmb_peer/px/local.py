@@ -2,118 +2,185 @@
 
 import asyncio
 import base64
-import binascii
-from pathlib import Path
+from collections.abc import Awaitable
+from contextlib import suppress
 from typing import Any, Protocol
 
 import orjson
 
 from rmb_peer.px.clients import Clients, Lines, Outcome
 from rmb_peer.px.core.events import Agreed, Busy
+from rmb_peer.px.core.submissions import BATCH_MAX
+from rmb_peer.px.forms import LineSplitter, as_json, json_line
 from rmb_peer.px.history import History
-from rmb_peer.px.pipes import as_json
-from rmb_peer.px.streams import a_task_each
+from rmb_peer.px.settings import Settings
+from rmb_peer.px.streams import a_task_each, socket_address
+
+READ_BYTES = 256 << 10
+ID_CHARACTERS_MAX = 128
+SEQ_MAX = 1 << 62
+LAST_ANSWERS_S = 60.0
+"""So long a program that has closed its side is still answered."""
+
+_ESCAPED = len(r"\u0000")
+_USAGE = (
+    f'expected {{"id": "…", "seq": 1, "data": "…"}}, or "base64" for "data"; '
+    f"an id has 1 to {ID_CHARACTERS_MAX} characters"
+)
 
 
 class Operated(Protocol):
-    """What operators ask of a member."""
+    """What programs and operators ask of a member."""
 
-    def status(self) -> dict[str, Any]:
-        """How it is doing."""
-        ...
-
-    def read(self) -> "asyncio.Future[int]":
+    def read(self) -> Awaitable[int]:
         """The number up to which everything is known that was confirmed before."""
         ...
 
-    def change(self, names: list[str]) -> str:
-        """Have these members vote. Returns what is wrong with that, or nothing."""
+    def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
+        """The answer to an operator's question; None if it is none."""
         ...
 
 
-class LocalSocket:
-    """Takes messages, hands out what is agreed, and tells how the member is doing."""
+async def serve_socket(settings: Settings, clients: Clients, history: History, member: Operated) -> None:
+    """Serve until cancelled.
 
-    def __init__(self, path: Path, clients: Clients, history: History, member: Operated, bytes_max: int) -> None:
-        self._path = path
+    Raises:
+        OSError: the socket cannot be made.
+    """
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            with suppress(OSError):  # the program has gone
+                await _Program(writer, clients, history, member, settings.message_bytes_max).serve(reader)
+        finally:
+            writer.close()
+
+    with a_task_each(serve) as begin, socket_address(settings.socket) as address:
+        server = await asyncio.start_unix_server(begin, address, limit=READ_BYTES)  # replaces a killed process's
+        try:
+            settings.socket.chmod(0o600)
+            await asyncio.Event().wait()
+        finally:
+            server.close()
+            settings.socket.unlink(missing_ok=True)
+
+
+class _Program:
+    """One connection. Consecutive messages that arrive together are handed in together."""
+
+    def __init__(
+        self, writer: asyncio.StreamWriter, clients: Clients, history: History, member: Operated, bytes_max: int
+    ) -> None:
+        self._writer = writer
         self._clients = clients
         self._history = history
         self._member = member
         self._bytes_max = bytes_max
+        self._too_long = f"a message may have {bytes_max} bytes"
+        self._lines = Lines(clients)
+        self._client, self._seq = "", 0  # of the first of `_collected`; no client: plain lines
+        self._collected: list[bytes] = []
 
-    async def run(self) -> None:
-        """Serve until cancelled.
+    async def serve(self, reader: asyncio.StreamReader) -> None:
+        splitter, chunk = LineSplitter(_ESCAPED * (self._bytes_max + 1024)), b"begin"
+        while chunk:
+            chunk = await reader.read(READ_BYTES)
+            read = b""  # one answer is good for all reads that had come before it was asked for
+            for line in splitter.feed(chunk):
+                question = _object(line)
+                if question is None:
+                    self._collect("", 0, line)
+                elif "seq" in question:
+                    self._take(question)
+                elif "follow" in question:
+                    self._hand_in()
+                    await self._follow(question["follow"], question.get("cluster") or "", reader)
+                elif "read" in question:
+                    self._hand_in()
+                    read = read or json_line({"number": await self._member.read()})
+                    self._write(read)
+                else:
+                    answer = self._member.operate(question)
+                    self._write(json_line({"error": _USAGE} if answer is None else answer))
+            self._hand_in()
+            await self._writer.drain()
+            await self._lines.window.wait_below()
+        async with asyncio.timeout(LAST_ANSWERS_S):
+            await self._lines.window.wait_below(1)
 
-        Raises:
-            OSError: the socket cannot be made.
-        """
-        self._path.unlink(missing_ok=True)  # of a process that was killed; the journal's lock says that it is gone
-        with a_task_each(self._serve) as begin:
-            server = await asyncio.start_unix_server(begin, self._path, limit=2 * self._bytes_max + 4096)
-            self._path.chmod(0o600)
-            async with server:
-                await server.serve_forever()
+    def _write(self, data: bytes) -> None:
+        if not self._writer.is_closing():
+            self._writer.write(data)
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        lines = Lines(self._clients, lambda number: writer.write(b"ok %d\n" % number))
+    async def _follow(self, first: object, cluster: object, reader: asyncio.StreamReader) -> None:
+        """Until the program closes its side."""
+        if type(first) is not int or type(cluster) is not str:
+            self._write(json_line({"error": 'expected {"follow": 1}, with the number of the first message'}))
+            return
+
+        async def hand_out() -> None:
+            try:
+                with suppress(OSError):
+                    async for portion in self._history.follow(max(1, first), cluster):
+                        self._write(as_json(portion))
+                        await self._writer.drain()
+            finally:
+                self._writer.close()
+
+        handing_out = asyncio.ensure_future(hand_out())
         try:
-            while line := await reader.readline():
-                await self._answer(line.removesuffix(b"\n"), writer, lines)
-                await writer.drain()
-            await lines.wait_below(1)
-        except ValueError:
-            writer.write(_line({"error": f"a message may have {self._bytes_max} bytes"}))
-        except OSError:
-            pass  # the program has gone
+            while await reader.read(READ_BYTES):
+                pass
         finally:
-            writer.close()
+            handing_out.cancel()
 
-    async def _answer(self, line: bytes, writer: asyncio.StreamWriter, lines: Lines) -> None:
-        question = _object(line)
-        if question is None:
-            if len(line) > self._bytes_max:
-                raise ValueError
-            lines.add(line)
-        elif "follow" in question:
-            async for deliver in self._history.follow(max(1, int(question["follow"]))):
-                for number, message in enumerate(deliver.messages, deliver.first):
-                    writer.write(as_json(number, message, deliver.time_ms))
-                await writer.drain()
-        elif "status" in question:
-            writer.write(_line(self._member.status()))
-        elif "read" in question:
-            writer.write(_line({"number": await self._member.read()}))
-        elif "voters" in question:
-            wrong = self._member.change([str(name) for name in question["voters"]])
-            writer.write(_line({"error": wrong} if wrong else {}))
+    def _take(self, question: dict[str, Any]) -> None:
+        client, seq, text = question.get("id"), question["seq"], question.get("data")
+        if not (
+            type(client) is str and 0 < len(client) <= ID_CHARACTERS_MAX and type(seq) is int and 0 < seq < SEQ_MAX
+        ):
+            self._write(json_line({"error": _USAGE}))
+        elif type(text) is str:
+            self._collect(client, seq, text.encode())
         else:
-            self._submit(question, writer)
+            try:
+                self._collect(client, seq, base64.b64decode(question["base64"], validate=True))
+            except (KeyError, TypeError):
+                self._write(json_line({"seq": seq, "error": _USAGE}))
+            except ValueError:
+                self._write(json_line({"seq": seq, "error": "base64 holds something else"}))
 
-    def _submit(self, question: dict[str, Any], writer: asyncio.StreamWriter) -> None:
-        match question:
-            case {"id": str(client), "seq": int(seq), "data": str(text)} if seq > 0 and client:
-                data = text.encode()
-            case {"id": str(client), "seq": int(seq), "base64": str(text)} if seq > 0 and client:
-                try:
-                    data = base64.b64decode(text, validate=True)
-                except binascii.Error:
-                    writer.write(_line({"seq": seq, "error": "base64 holds something else"}))
-                    return
-            case _:
-                writer.write(_line({"error": 'expected {"id": "…", "seq": 1, "data": "…"}, or "base64" for "data"'}))
-                return
+    def _collect(self, client: str, seq: int, data: bytes) -> None:
         if len(data) > self._bytes_max:
-            writer.write(_line({"seq": seq, "error": f"a message may have {self._bytes_max} bytes"}))
-        else:
-            self._clients.submit(client.encode(), seq, data, lambda outcome: writer.write(_line(_told(outcome))))
+            self._write(json_line({"seq": seq, "error": self._too_long} if client else {"error": self._too_long}))
+            return
+        count = len(self._collected)
+        if not 0 < count < BATCH_MAX or client != self._client or (client and seq != self._seq + count):
+            self._hand_in()
+            self._client, self._seq = client, seq
+        self._collected.append(data)
+
+    def _hand_in(self) -> None:
+        data, self._collected = self._collected, []
+        if data and self._client:
+            close = self._lines.window.open(data)
+
+            def tell(outcome: Outcome) -> None:
+                close()
+                self._write(_answers(outcome))
+
+            self._clients.submit(self._client.encode(), self._seq, data, tell)
+        elif data:
+            self._lines.add(data, lambda numbers: self._write(b"ok %d\n" * len(numbers) % numbers))
 
 
-def _told(outcome: Outcome) -> dict[str, Any]:
+def _answers(outcome: Outcome) -> bytes:
+    seqs = range(outcome.submission.seq, outcome.submission.last + 1)
     if isinstance(outcome, Agreed):
-        return {"seq": outcome.seq, "number": outcome.number or None}
-    if isinstance(outcome, Busy):
-        return {"seq": outcome.seq, "busy": True}
-    return {"seq": outcome.seq, "expected": outcome.expected}
+        lines = b"".join([b'{"seq":%d,"number":%d}\n' % pair for pair in zip(seqs, outcome.numbers, strict=True)])
+        return lines.replace(b":0}", b":null}")
+    reason = {"busy": True} if isinstance(outcome, Busy) else {"expected": outcome.expected}
+    return b"".join(json_line({"seq": seq, **reason}) for seq in seqs)
 
 
 def _object(line: bytes) -> dict[str, Any] | None:
@@ -121,11 +188,7 @@ def _object(line: bytes) -> dict[str, Any] | None:
     if not line.startswith(b"{"):
         return None
     try:
-        content = orjson.loads(line)
+        content: dict[str, Any] = orjson.loads(line)
     except orjson.JSONDecodeError:
         return None
-    return content if isinstance(content, dict) else None
-
-
-def _line(content: dict[str, Any]) -> bytes:
-    return orjson.dumps(content) + b"\n"
+    return content

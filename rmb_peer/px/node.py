@@ -1,35 +1,42 @@
-"""One member as a process: carries out what the core wants."""
+"""One member as a process, or inside another program: carries out what the core wants."""
 
 import asyncio
-import errno
 import logging
 import secrets
 import time
-from collections.abc import Iterator
-from functools import partial
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
+from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.application import Application
-from rmb_peer.px.carriers import make_carrier
-from rmb_peer.px.certs import Credentials
+from rmb_peer.px.catching_up import CatchingUp
 from rmb_peer.px.clients import Clients, Lines
 from rmb_peer.px.core import events as ev
-from rmb_peer.px.core.entries import Submission, member_id, name_of
+from rmb_peer.px.core.entries import Configuration, Entry, member_id, name_of
 from rmb_peer.px.core.member import Member
-from rmb_peer.px.core.messages import Chosen, Message
+from rmb_peer.px.core.messages import Accept, Beaten, Chosen
+from rmb_peer.px.core.quorum import is_majority
+from rmb_peer.px.core.state import Snapshot
+from rmb_peer.px.disk import Disk
 from rmb_peer.px.history import History
 from rmb_peer.px.journal import Damaged, Journal, JournalError
 from rmb_peer.px.links import Links
-from rmb_peer.px.local import LocalSocket
-from rmb_peer.px.pipes import FORMS, Input, Output, open_input, open_output
+from rmb_peer.px.local import serve_socket
+from rmb_peer.px.operating import Operating
+from rmb_peer.px.pipes import Pipes
+from rmb_peer.px.recovery import keep_what_is_whole
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.logs import event, get_logger
 
-FETCH_BYTES_MAX = 1 << 20
-WARN_DAYS = 30
-NO_ROOM_S = 1.0
+TICK_S = 1.0
+DRAIN_S = 2.0
+"""So long a member that stops waits for the numbers of what it has taken."""
+
 GOODBYE_S = 0.05
-"""So that what hands the lead over still leaves."""
+"""So that it still votes for its successor."""
 
 _log = get_logger("px")
 
@@ -38,214 +45,127 @@ class NodeError(Exception):
     """The member cannot go on; the text says why and what to do."""
 
 
+class FolderDeleted(NodeError):
+    """The member can begin again with an empty one; its output had come to the number `printed`."""
+
+    def __init__(self, folder: Path, printed: int) -> None:
+        super().__init__(f"{folder} was deleted; started again, the member fetches everything from the others")
+        self.printed = printed
+
+
 class Node:
     """Journal, links, pipes and socket around one member."""
 
     def __init__(self, settings: Settings, application: Application | None = None) -> None:
-        """Prepare a member.
+        """Read the journal. With an application, standard input and output are left to its program.
 
         Raises:
-            ValueError, OSError, JournalError, ImportError: something that it needs cannot be used.
+            ValueError, OSError, JournalError: something that it needs cannot be used.
         """
         self._settings = settings
         self._application = application
-        credentials = Credentials(settings.certificate, settings.key, settings.roots)
-        if credentials.days_left() < WARN_DAYS:
-            event(_log, logging.WARNING, "the certificate ends soon; make new ones: px certs renew FOLDER",
-                  days=credentials.days_left(), file=str(settings.certificate))  # fmt: skip
-        carrier = make_carrier(settings)
-        self._names = frozenset({settings.name, *(peer.name for peer in settings.peers)})
-        self._open_journal()
-        self._links = Links(
-            settings, self._member.me, credentials, carrier, received=self._received, linked=self._link_changed
-        )
-        self._clients = Clients(self._member.me, self._submit)
-        self._inputs = [open_input(way) for way in settings.inputs if way != "-" or application is None]
-        self._output = open_output(settings.output) if settings.output != "-" or application is None else None
+        card = pb.Card(application=application.name if application is not None else "", reader=settings.reader)
+        card.life = secrets.randbits(62)
+        self._links = Links(settings, card, self._heard, self._join)
+        self._journal = Journal(settings.data, settings.name, card.application)
+        try:
+            self._restore()
+        except BaseException:
+            self._journal.close()
+            raise
+        self._clients = Clients(self._member.me, lambda messages: self._handle(ev.Submitted(messages)))
         self._own = Lines(self._clients)
+        piped = settings if application is None else _without_standard_streams(settings)
+        self._pipes = Pipes(piped, self._clients, self._history)
+        self._disk = Disk(self._journal, settings, application, self._told_by_disk, self._handed_out)
+        self._catching_up = CatchingUp(self._journal.archive, self._links.send)
+        self._operating = Operating(settings, self._member.replica, self._links, self._handle)
         self._stop = asyncio.Event()
-        self._wake = asyncio.Event()
-        self._writes: list[ev.Write] = []
-        self._synced = 0
+        self._failure = ""
+        self._synced = self._query = 0
         self._held: list[ev.Send] = []
+        self._numbers: dict[str, int] = {}
         self._differ: set[str] = set()
-        self._query = 0
         self._reads: dict[int, asyncio.Future[int]] = {}
 
-    def _open_journal(self) -> None:
-        """Read what is on the disk. What the disk has changed counts as lost: the others have it (R9)."""
-        settings = self._settings
-        self._journal = Journal(settings.data, settings.name)
+    def _restore(self) -> None:
         try:
             self._begin()
         except Damaged as damaged:
-            self._journal.close()
-            aside = settings.data.with_name(f"{settings.data.name}.damaged-{int(time.time())}")
-            settings.data.rename(aside)
-            event(_log, logging.ERROR, "the journal is damaged; begins again with what the others have",
-                  reason=str(damaged), kept=str(aside))  # fmt: skip
-            self._journal = Journal(settings.data, settings.name)
+            event(
+                _log,
+                logging.ERROR,
+                "the journal is damaged; keeps what is whole, and fetches the rest before it votes",
+                reason=str(damaged),
+            )
+            keep_what_is_whole(self._journal, self._member, self._application)
             self._begin()
+        self._links.card.member, self._links.card.cluster = self._member.me, self._journal.identity.cluster
+        self._member.replica.applied.append(self._applied)
+        self._note_era()
 
     def _begin(self) -> None:
-        self._member = self._blank()
-        self._history = History(self._replay)
-        for deliver in self._member.restore(self._journal.read()):
-            self._deliver(deliver)
+        settings = self._settings
+        me = member_id(settings.name, self._journal.identity.storage)
+        self._member = Member(
+            me, settings.founders(), lambda: int(time.time() * 1000), settings.beat_s, life=self._links.card.life
+        )
+        self._member.replica.changes_need_majority = settings.changes_need_majority
+        self._history = History(self._journal, self._member.replica.state)
+        self._act(self._member.restore(self._journal.read()))
 
-    def _deliver(self, deliver: ev.Deliver) -> None:
-        self._history.add(deliver)
-        if self._application is not None:
-            for number, message in enumerate(deliver.messages, deliver.first):
-                self._application.apply(number, message.data)
-
-    def _blank(self) -> Member:
-        me, life = member_id(self._settings.name, self._journal.storage), secrets.randbits(62)
-        return Member(me, self._names, lambda: int(time.time() * 1000), self._settings.beat_s, life=life)
-
-    def _replay(self) -> Iterator[ev.Deliver]:
-        return self._blank().restore(self._journal.again())
-
-    # --- running ------------------------------------------------------------------------------------------------------
+    # --- for the program around it ------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Take part until stopped.
+        """Take part until stopped, or removed from the voters.
 
         Raises:
-            NodeError: the member cannot go on.
+            NodeError, JournalError: the member cannot go on.
         """
-        settings = self._settings
-        complain = partial(event, _log, logging.WARNING)
-        socket = LocalSocket(settings.socket, self._clients, self._history, self, settings.message_bytes_max)
-        jobs = {
-            asyncio.ensure_future(job)
-            for job in (
-                self._stop.wait(),
-                self._links.run(),
-                self._beat(),
-                self._write(),
-                socket.run(),
-                self._print(),
-                *(
-                    self._read(Input(file, Lines(self._clients), settings.message_bytes_max, complain))
-                    for file in self._inputs
-                ),
-            )
-        }
+        work = (
+            self._stop.wait(),
+            self._links.run(),
+            self._beat(),
+            self._tick(),
+            self._disk.run(),
+            self._disk.compact(),
+            self._catching_up.run(),
+            serve_socket(self._settings, self._clients, self._history, self),
+            self._pipes.run(),
+        )
+        jobs = [asyncio.ensure_future(job) for job in work]
         try:
             done, _ = await asyncio.wait(jobs, return_when=asyncio.FIRST_COMPLETED)
+            if self._journal.is_deleted() and not self._stop.is_set():
+                await self._leave()
+                raise FolderDeleted(self._settings.data, self._pipes.printed())
             for job in done:
                 job.result()
-            self._act(self._member.handle(ev.Stopping(), time.monotonic()))
-            await asyncio.sleep(GOODBYE_S)
+            if self._failure:
+                raise NodeError(self._failure)
+            await self._leave()
         except OSError as error:
-            raise NodeError(f"{settings.name} cannot serve: {error}") from None
+            raise NodeError(f"{self._settings.name} cannot serve: {error}") from None
         finally:
             for job in jobs:
                 job.cancel()
             await asyncio.gather(*jobs, return_exceptions=True)
-            settings.socket.unlink(missing_ok=True)
             self._journal.close()
+
+    async def _leave(self) -> None:
+        self._handle(ev.Stopping())
+        await asyncio.sleep(GOODBYE_S)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(DRAIN_S):
+                await self._pipes.drain()
 
     def stop(self) -> None:
         """Hand the lead over and end."""
         self._stop.set()
 
-    async def _read(self, source: Input) -> None:
-        await source.run()
-        await asyncio.Event().wait()  # the end of the input is not the end of the member
-
-    async def _print(self) -> None:
-        try:
-            if self._output is not None:
-                form, note = FORMS[self._settings.format], self._settings.data / "printed"
-                await Output(self._output, self._history, form, note).run()
-        except OSError as error:
-            event(_log, logging.WARNING, "nobody reads the output any more; the member goes on", reason=str(error))
-        await asyncio.Event().wait()
-
-    async def _beat(self) -> None:
-        while True:
-            await asyncio.sleep(max(0.0, self._member.deadline() - time.monotonic()))
-            self._act(self._member.expire(time.monotonic()))
-
-    # --- the core -----------------------------------------------------------------------------------------------------
-
-    def _handle(self, what: ev.Event) -> None:
-        self._act(self._member.handle(what, time.monotonic()))
-
-    def _received(self, member: str, message: Message) -> None:
-        self._handle(ev.Received(member, message))
-
-    def _link_changed(self, member: str, there: bool) -> None:
-        self._handle(ev.Linked(member) if there else ev.Unlinked(member))
-
-    def _submit(self, messages: tuple[Submission, ...]) -> None:
-        self._handle(ev.Submitted(messages))
-
-    def _act(self, actions: list[ev.Action]) -> None:
-        for action in actions:
-            match action:
-                case ev.Send(member, message, after):
-                    if after <= self._synced:
-                        self._links.send(member, message)
-                    else:
-                        self._held.append(action)
-                case ev.Write():
-                    self._writes.append(action)
-                    self._wake.set()
-                case ev.Deliver():
-                    self._deliver(action)
-                case ev.Agreed() | ev.Busy() | ev.Gap():
-                    self._clients.answer(action)
-                case ev.AnswerRead(query, number):
-                    answer = self._reads.pop(query)
-                    if not answer.done():
-                        answer.set_result(number)
-                case ev.Fetch(member, first, last):
-                    entries = self._journal.entries(first, last, FETCH_BYTES_MAX)
-                    self._links.send(member, Chosen(first, tuple(entries)))
-                case ev.Diverged(member, number):
-                    self._diverged(member, number)
-
-    def _diverged(self, member: str, number: int) -> None:
-        """Better silent than wrong: who differs from a majority stops."""
-        self._differ.add(member)
-        event(_log, logging.ERROR, "another member has handed out something else", member=name_of(member), upto=number)
-        if 2 * len(self._differ) >= len(self._names):
-            event(
-                _log, logging.ERROR, "this member differs from the others: remove its data folder, and start it again"
-            )
-            self._stop.set()
-
-    async def _write(self) -> None:
-        """One sync for everything that waits."""
-        while True:
-            await self._wake.wait()
-            self._wake.clear()
-            writes, self._writes = self._writes, []
-            if writes:
-                await self._write_durably([record for write in writes for record in write.records])
-                self._synced = writes[-1].token
-                held, self._held = self._held, []
-                self._act(list(held))
-                self._handle(ev.Synced(self._synced))
-
-    async def _write_durably(self, records: list[ev.Record]) -> None:
-        while True:
-            try:
-                return await asyncio.to_thread(self._journal.append, records)
-            except OSError as error:
-                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-                    raise NodeError(
-                        f"{self._settings.data}: the disk has failed ({error.strerror}); nobody knows what it holds. "
-                        "Start the member again when the disk is well"
-                    ) from None
-                event(_log, logging.ERROR, "the disk is full; accepts nothing until there is room",
-                      folder=str(self._settings.data))  # fmt: skip
-                await asyncio.sleep(NO_ROOM_S)
-
-    # --- status -------------------------------------------------------------------------------------------------------
+    def reload(self) -> None:
+        """Read certificates and `servers` again; it also happens by itself when one of the files changes."""
+        self._operating.reload()
 
     async def submit(self, data: bytes) -> int:
         """Put a message into the order, once. Returns its number when it is applied here.
@@ -264,33 +184,130 @@ class Node:
         self._handle(ev.Read(self._query))
         return answer
 
-    def change(self, names: list[str]) -> str:
-        """Ask the leader for these voters. Returns what is wrong with that, or nothing."""
-        replica = self._member.replica
-        voters = replica.configuration.voters if replica.configuration else ()
-        ids = {name_of(member): member for member in (*voters, *replica.links, self._member.me)}
-        missing = [name for name in names if name not in ids]
-        if missing or not names:
-            return f"{missing[0]} cannot be reached" if missing else "somebody must vote"
-        self._handle(ev.Change(tuple(ids[name] for name in names)))
-        return ""
-
     def status(self) -> dict[str, Any]:
         """How this member is doing, and what it knows of the others."""
-        replica = self._member.replica
-        others = {name_of(member): replica.acceptor.mark - mark for member, mark in replica.marks.items()}
-        return {
-            "member": self._settings.name,
-            "leader": name_of(replica.election.leader.member) or None,
-            "majority": replica.election.reaches,
-            "number": replica.state.number,
-            "digest": replica.state.digest.hex(),
-            "votes": replica.configuration is not None and self._member.me in replica.configuration.voters,
-            "voters": [name_of(voter) for voter in replica.configuration.voters] if replica.configuration else None,
-            "slots_behind": {name: max(0, behind) for name, behind in others.items()},
-            "not_connected": self._links.why_not,
-            "guests_ms": {name: round(1000 * s, 1) for name, s in self._links.guests.round_trip_s.items()},
-        }
+        return self._operating.status()
+
+    def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
+        """The answer to an operator's question; None if it is none."""
+        return self._operating.answer(question)
+
+    # --- time ---------------------------------------------------------------------------------------------------------
+
+    async def _beat(self) -> None:
+        while True:
+            await asyncio.sleep(max(0.0, self._member.deadline() - time.monotonic()) + 0.001)  # uvloop rounds down
+            self._act(self._member.expire(time.monotonic()))
+
+    async def _tick(self) -> None:
+        while not self._operating.may_leave():
+            if self._journal.is_deleted():
+                return
+            self._links.tick()
+            self._disk.look()
+            self._operating.tick()
+            await asyncio.sleep(TICK_S)
+        await asyncio.sleep(TICK_S)  # until the new voters have it on their disks, too
+
+    # --- the core -----------------------------------------------------------------------------------------------------
+
+    def _handle(self, what: ev.Event) -> None:
+        try:
+            self._act(self._member.handle(what, time.monotonic()))
+        except Exception:  # noqa: BLE001 - in a connection's task it would pass for a broken line
+            _log.exception("an event could not be handled")
+            self._fail("stops, because its state may be incomplete; the log has the reason")
+
+    def _fail(self, reason: str) -> None:
+        self._failure = self._failure or f"{self._settings.name} {reason}"
+        self._stop.set()
+
+    def _heard(self, what: ev.Event) -> None:
+        if type(what) is ev.Received:
+            if type(what.message) is Beaten:
+                self._numbers[what.member] = what.message.number
+            elif self._disk.is_behind() and type(what.message) in (Accept, Chosen, Snapshot):
+                return
+        elif type(what) is ev.Unlinked:
+            self._numbers.pop(what.member, None)
+        self._handle(what)
+
+    def _told_by_disk(self, what: ev.Event) -> None:
+        if type(what) is ev.Synced:
+            self._synced, held, self._held = what.token, self._held, []
+            self._act(held)
+        self._handle(what)
+
+    def _act(self, actions: Iterable[ev.Action]) -> None:
+        for action in actions:
+            if type(action) is ev.Send:
+                if action.after <= self._synced:
+                    self._links.send(action.member, action.message)
+                else:
+                    self._held.append(action)
+            elif type(action) is ev.Write:
+                self._disk.write(action)
+            elif type(action) is ev.Deliver:
+                self._deliver(action)
+            else:
+                self._answer(action)
+
+    def _answer(self, action: ev.Action) -> None:
+        match action:
+            case ev.Agreed() | ev.Busy() | ev.Gap():
+                self._clients.answer(action)
+            case ev.AnswerRead(query, number):
+                answer = self._reads.pop(query)
+                if not answer.done():
+                    answer.set_result(number)
+            case ev.Fetch():
+                self._catching_up.fetch(action)
+            case ev.Load(snapshot):
+                if self._application is not None:
+                    self._application.load(snapshot.application)
+                self._history.skip_to(snapshot.number)
+            case ev.Diverged(member, number):
+                self._diverged(member, number)
+
+    def _deliver(self, deliver: ev.Deliver) -> None:
+        if self._application is not None:
+            messages = (data for submission in deliver.messages for data in submission.data)
+            for number, data in enumerate(messages, deliver.first):
+                self._application.apply(number, data)
+        self._history.add(deliver)
+
+    def _handed_out(self) -> int:
+        return min([self._pipes.printed(), *self._numbers.values()])
+
+    def _applied(self, entry: Entry) -> None:
+        if type(entry) is Configuration:
+            self._note_era()
+
+    def _note_era(self) -> None:
+        eras = self._member.replica.state.eras
+        if eras and not self._journal.identity.cluster:
+            self._join(eras[-1].cluster)
+        self._history.wake()
+
+    def _join(self, cluster: str) -> None:
+        self._journal.identify(self._journal.identity._replace(cluster=cluster))
+        self._links.card.cluster = cluster
+
+    def _diverged(self, member: str, number: int) -> None:
+        """Better silent than wrong: who cannot be with the majority stops."""
+        if member not in self._differ:
+            self._differ.add(member)
+            event(
+                _log, logging.ERROR, "another member has handed out something else", member=name_of(member), upto=number
+            )
+            voters = self._member.replica.voters()
+            if not is_majority(voters, set(voters) - self._differ):
+                self._fail(f"differs from the others up to number {number}: start it again with an empty data folder")
 
 
-__all__ = ["JournalError", "Node", "NodeError"]
+def _without_standard_streams(settings: Settings) -> Settings:
+    inputs = tuple(way for way in settings.inputs if way != "-")
+    return replace(settings, inputs=inputs, output="" if settings.output == "-" else settings.output)
+
+
+__all__ = ["FolderDeleted", "JournalError", "Node", "NodeError"]

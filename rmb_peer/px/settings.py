@@ -1,6 +1,6 @@
 """The configuration file of px: its own keys, which every px knows, and ours under `log`."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
@@ -13,6 +13,13 @@ from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 FILE_BYTES_MAX = 1 << 20
 RETRY_MS_MAX = (1 << 32) - 1
 MESSAGE_BYTES_MAX = 1 << 20
+KEEP_BYTES, KEEP_BYTES_MIN = 1 << 30, 1 << 16
+KEEP_S = 7 * 24 * 3600
+NUMBER_MAX = 1 << 53
+LOG_KEYS = (
+    *("data", "in", "out", "socket", "format", "carrier", "beat_ms", "message_bytes_max"),
+    *("keep_bytes", "keep_s", "reader", "changes_need_majority"),
+)
 CARRIERS = ("quic", "tcp")
 FORMATS = ("lines", "json")
 
@@ -23,11 +30,12 @@ class SettingsError(ValueError):
 
 @dataclass(frozen=True)
 class Peer:
-    """Another member: its name, which its certificate must have, and where it listens."""
+    """Another member: its name, which its certificate must have, where it listens, and roots of its own."""
 
     name: str
     host: str
     port: int
+    roots: Path | None = None
 
 
 @dataclass(frozen=True)
@@ -38,8 +46,11 @@ class Settings:
         socket: for programs on this machine.
         inputs: `-` for standard input, and paths of FIFOs.
         output: `-` for standard output, empty for none, or the path of a file.
+        first: the number at which the output begins; 0: where it ended.
+        until_eof: the member stops when all lines of its inputs are out.
     """
 
+    file: Path
     name: str
     host: str
     port: int
@@ -56,6 +67,16 @@ class Settings:
     carrier: str = "quic"
     beat_s: float = 0.1
     message_bytes_max: int = MESSAGE_BYTES_MAX
+    keep_bytes: int = KEEP_BYTES
+    keep_s: int = KEEP_S
+    reader: bool = False
+    changes_need_majority: bool = field(default=False, compare=False)
+    first: int = field(default=0, compare=False)
+    until_eof: bool = field(default=False, compare=False)
+
+    def founders(self) -> frozenset[str]:
+        """Who founds the cluster, as far as this file tells."""
+        return frozenset(peer.name for peer in self.peers).union(() if self.reader else [self.name])
 
 
 class _Section:
@@ -97,9 +118,12 @@ class _Section:
         except ValueError as error:
             raise self.error(key, f": {error}") from None
 
-    def file(self, key: str, default: str | None = None) -> Path:
+    def __contains__(self, key: str) -> bool:
+        return key in self._values
+
+    def file(self, key: str) -> Path:
         """A relative path counts from the working directory, else from the folder of the file."""
-        path = Path(self.get(key, str, '"a path"', default))
+        path = Path(self.get(key, str, '"a path"'))
         return path if path.is_absolute() or path.exists() else self.path.parent / path
 
     def way(self, key: str, value: Any, scheme: str) -> str:
@@ -118,36 +142,46 @@ class _Section:
             )
 
 
-def read_settings(path: Path) -> Settings:
-    """Read a configuration file.
+def read_json(path: Path) -> Any:
+    """What a configuration file holds.
 
     Raises:
         SettingsError: it cannot be read or used.
     """
     try:
-        content = orjson.loads(read_text_file(path, FILE_BYTES_MAX))
+        return orjson.loads(read_text_file(path, FILE_BYTES_MAX))
     except OSError as error:
         raise SettingsError(f"{path}: {error.strerror}") from None
     except (NotText, TooLarge) as error:
         raise SettingsError(f"{path} {error}") from None
     except orjson.JSONDecodeError as error:
         raise SettingsError(f"{path} is no JSON: {error}") from None
-    top = _Section(path, "", content)
+
+
+def read_settings(path: Path) -> Settings:
+    """Read a configuration file.
+
+    Raises:
+        SettingsError: it cannot be read or used.
+    """
+    top = _Section(path, "", read_json(path))
     me = _Section(path, "me", top.get("me", dict, '{"id": "alpha", …}'))
     tls = _Section(path, "me.tls_config_info", me.get("tls_config_info", dict, '{"cert_path": …}'))
     log = _Section(path, "log", top.get("log", dict, "{…}", {}))
-    log.check_keys(("data", "in", "out", "socket", "format", "carrier", "beat_ms", "message_bytes_max"))
+    log.check_keys(LOG_KEYS)
     name = me.get("id", str, '"alpha"')
     host, port = me.address("addr")
     peers = []
     for index, server in enumerate(top.get("servers", list, "[…]")):
         section = _Section(path, f"servers[{index}]", server)
-        peers.append(Peer(section.get("server_name", str, '"beta"'), *section.address("addr")))
+        roots = section.file("ca_cert_path") if "ca_cert_path" in section else None
+        peers.append(Peer(section.get("server_name", str, '"beta"'), *section.address("addr"), roots))
     names = [name, *(peer.name for peer in peers)]
     if len(set(names)) < len(names):
         raise top.error("servers", f"names a member twice, or this one ({name}): list each of the others once")
-    data = log.file("data", f"{name}.data")
+    data = log.file("data") if "data" in log else path.parent / f"{name}.data"
     return Settings(
+        file=path,
         name=name,
         host=host,
         port=port,
@@ -157,11 +191,15 @@ def read_settings(path: Path) -> Settings:
         peers=tuple(peers),
         retry_s=top.number("retry_delay", 0, RETRY_MS_MAX) / 1000,
         data=data,
-        socket=log.file("socket", str(data / "px.sock")),
+        socket=log.file("socket") if "socket" in log else data / "px.sock",
         inputs=tuple(log.way("in", way, "fifo:") for way in log.get("in", list, '["-", "fifo:PATH"]', ["-"])),
         output="" if (way := log.get("out", str, '"-"', "-")) == "none" else log.way("out", way, "file:"),
         format=log.choice("format", FORMATS),
         carrier=log.choice("carrier", CARRIERS),
         beat_s=log.number("beat_ms", 10, 10_000, 100) / 1000,
         message_bytes_max=log.number("message_bytes_max", 1, MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX),
+        keep_bytes=log.number("keep_bytes", KEEP_BYTES_MIN, NUMBER_MAX, KEEP_BYTES),
+        keep_s=log.number("keep_s", 1, NUMBER_MAX, KEEP_S),
+        reader=log.get("reader", bool, "true or false", False),
+        changes_need_majority=log.get("changes_need_majority", bool, "true or false", False),
     )

@@ -1,19 +1,45 @@
-"""Streams that come to a server."""
+"""Streams between members, and to local programs."""
 
 import asyncio
+import os
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple, ParamSpec
 
-Accept = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Coroutine[None, None, None]]
+ALPN = "px-log/1"
+HELLO_S = 5.0
+UNPROVEN_MAX = 256
+SOCKET_PATH_BYTES_MAX = 100
+
+P = ParamSpec("P")
+
+
+class Stream(NamedTuple):
+    """A connection with TLS 1.3, on any carrier.
+
+    Attributes:
+        write: does nothing when the connection has ended; the reader learns of that.
+        close: ends it, and the reader with it.
+        certificate: the server's, whose name is proven; empty at the server.
+        guest: the other end is a node of the original px; the stream goes one way.
+    """
+
+    reader: asyncio.StreamReader
+    write: Callable[[bytes], None]
+    close: Callable[[], None]
+    carrier: str
+    certificate: bytes = b""
+    guest: bool = False
 
 
 @contextmanager
-def a_task_each(accept: Accept) -> Iterator[Callable[[asyncio.StreamReader, asyncio.StreamWriter], None]]:
-    """Runs `accept` for each stream, until the context ends."""
+def a_task_each(work: Callable[P, Coroutine[None, None, None]]) -> Iterator[Callable[P, None]]:
+    """A function that begins `work` in a task, which ends with the context at the latest."""
     tasks: set[asyncio.Task[None]] = set()
 
-    def begin(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.get_running_loop().create_task(accept(reader, writer))
+    def begin(*args: P.args, **kwargs: P.kwargs) -> None:
+        task = asyncio.get_running_loop().create_task(work(*args, **kwargs))
         tasks.add(task)
         task.add_done_callback(tasks.discard)
 
@@ -22,3 +48,16 @@ def a_task_each(accept: Accept) -> Iterator[Callable[[asyncio.StreamReader, asyn
     finally:
         for task in tasks:
             task.cancel()
+
+
+@contextmanager
+def socket_address(path: Path) -> Iterator[str]:
+    """What to bind or connect to. The kernel takes short paths only; Linux has a short one for every open folder."""
+    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or not Path("/proc/self/fd").is_dir():
+        yield str(path)
+        return
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        yield f"/proc/self/fd/{folder}/{path.name}"
+    finally:
+        os.close(folder)

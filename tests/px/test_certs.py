@@ -70,7 +70,7 @@ def test_one_more_member_and_new_certificates(tmp_path) -> None:
     assert folder / "beta.pem" in renew(folder)
     assert (folder / "beta.pem").read_bytes() != before
     beta = Credentials(folder / "beta.pem", folder / "beta.key", folder / "root.pem")
-    assert beta.days_left() >= certs.MEMBER_DAYS - 1
+    assert certs.days_left(beta.chain[0]) >= certs.MEMBER_DAYS - 1
     with pytest.raises(ValueError, match="is a member already"):
         add_member(folder, "beta=10.0.0.2:7401")
 

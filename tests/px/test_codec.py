@@ -5,11 +5,13 @@ import pytest
 from rmb_peer.px.codec import Malformed, decode_message, encode_message
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import FINAL, Ballot
+from rmb_peer.px.core.clients import Receipt
 from rmb_peer.px.core.entries import Batch, Configuration, Nothing, Submission
+from rmb_peer.px.core.state import Era, Snapshot
 
 BALLOT = Ballot(7, "alpha#1")
-SUBMISSION = Submission(b"c" * 16, 9, b"\x00\xff text", "beta#2")
-ENTRIES = (Batch((SUBMISSION, SUBMISSION), 5), Configuration(("a", "b")), Nothing())
+SUBMISSION = Submission(b"c" * 16, 9, (b"\x00\xff text", b""), "beta#2")
+ENTRIES = (Batch((SUBMISSION, SUBMISSION), 5), Configuration(("a", "b"), ("c",), True), Nothing())
 
 MESSAGES = [
     msg.Prepare(BALLOT),
@@ -20,6 +22,7 @@ MESSAGES = [
     msg.Decided(BALLOT, 6),
     msg.Want(2),
     msg.Chosen(2, ENTRIES),
+    Snapshot(9, ENTRIES[1], (Era("ab", 0),), 100, b"d" * 16, 5, (Receipt(b"c", 1, 2, 99),), b"state"),
     msg.Beat(0),
     msg.Beaten(0, BALLOT, True, 6, 100, b"d" * 16),
     msg.Submit((SUBMISSION,), True),
@@ -36,8 +39,8 @@ MESSAGES = [
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
 def test_every_message_comes_back(message) -> None:
     """Types included."""
-    again = decode_message(encode_message(message))
-    assert (again, type(again)) == (message, type(message))
+    cluster, again = decode_message(encode_message(message, "ab"))
+    assert (cluster, repr(again)) == ("ab", repr(message))
 
 
 def test_every_kind_is_tried() -> None:

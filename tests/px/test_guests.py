@@ -11,8 +11,8 @@ pytest.importorskip("qh3", reason="the original px speaks QUIC only")
 from qh3.asyncio import connect, serve
 from qh3.quic.configuration import QuicConfiguration
 
-from rmb_peer.px.carriers import make_carrier
-from rmb_peer.px.certs import Credentials
+from rmb_peer.protocol.pb import paxos_pb2 as pb
+from rmb_peer.px.core.events import LeftOut
 from rmb_peer.px.core.guest_wire import PAXOS, GuestMessage, Ping, Pong, Splitter, encode
 from rmb_peer.px.dev import _free_ports
 from rmb_peer.px.founding import make_cluster
@@ -58,14 +58,8 @@ async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog) -> Non
     ours, theirs = map(read_settings, configs)
     original = Original(theirs)
     server = await original.listen()
-    links = Links(
-        ours,
-        "new#1",
-        Credentials(ours.certificate, ours.key, ours.roots),
-        make_carrier(ours),
-        received=lambda *_: pytest.fail("a guest is no member"),
-        linked=lambda *_: pytest.fail("a guest is no member"),
-    )
+    told = []
+    links = Links(ours, pb.Card(member="new#1"), told.append, pytest.fail)
     running = asyncio.ensure_future(links.run())
     try:
         assert await original.hear(Ping) == GuestMessage("new", "old", Ping(1, "are you there?"))
@@ -83,6 +77,7 @@ async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog) -> Non
         assert [record.message for record in caplog.records].count(
             "an original px asks for votes in its own Paxos; it gets none"
         ) == 1
+        assert set(told) == {LeftOut("old")}, "a guest is no member, and founding does not wait for it"
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)

@@ -2,20 +2,28 @@
 
 import errno
 import os
+import shutil
+from contextlib import closing
 
 import pytest
 
-from rmb_peer.px import journal as module
+from rmb_peer.px import catching_up
+from rmb_peer.px.archive import Archive
+from rmb_peer.px.catching_up import Cursor
+from rmb_peer.px.checking import check
 from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Batch, Configuration, Nothing, Submission
-from rmb_peer.px.core.events import Marked, Promised, Stored
+from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Stored
+from rmb_peer.px.core.messages import Chosen
+from rmb_peer.px.history import Missing, onlooker, replay
 from rmb_peer.px.journal import Damaged, Journal, JournalError
+from rmb_peer.px.recovery import Recovery
 
 BALLOT = Ballot(3, "a#1")
 
 
 def batch(slot: int) -> Batch:
-    return Batch((Submission(b"client", slot, b"text %d" % slot, "a#1"),), 1_760_000_000_000 + slot)
+    return Batch((Submission(b"client", slot - 2, (b"text %d" % slot,), "a#1"),), 1_760_000_000_000 + slot)
 
 
 def filled(folder, slots: int = 20):
@@ -44,12 +52,115 @@ def reopened(folder):
         journal.close()
 
 
-def test_everything_comes_back(tmp_path, monkeypatch) -> None:
-    """Over several segments too."""
-    monkeypatch.setattr(module, "SEGMENT_BYTES", 500)
+def compacted(folder, done=lambda slot: None) -> None:
+    """Slots 1 to 35 with the messages 1 to 33, a snapshot after every tenth slot, and always one more slot open."""
+    member = onlooker()
+    acceptor = member.replica.acceptor
+    with closing(Journal(folder, "a")) as journal:
+        list(journal.read())
+        for slot in range(1, 37):
+            entry = {1: Configuration(("a#1", "b#1")), 2: Nothing()}.get(slot) or batch(slot)
+            journal.append(records := [Stored(slot, BALLOT, entry), Marked(slot - 1)])
+            done(slot)
+            list(member.restore(records))
+            if acceptor.mark in (10, 20, 30):
+                checkpoint = Checkpoint(member.replica.state.snapshot(acceptor.mark), BALLOT, acceptor.open())
+                journal.write_snapshot(journal.begin_segment(checkpoint), checkpoint)
+
+
+def restarted(folder):
+    member = onlooker()
+    list(member.restore(reopened(folder)))
+    return member.replica
+
+
+def flip(path, offset: int) -> None:
+    data = bytearray(path.read_bytes())
+    data[offset] ^= 1
+    path.write_bytes(data)
+
+
+def numbers(folder, first: int) -> list:
+    return [news if type(news) is Missing else news.first for news in replay(Archive(folder), first)]
+
+
+def test_everything_comes_back(tmp_path) -> None:
+    """In its order."""
     written = filled(tmp_path)
-    assert len(list(tmp_path.glob("*.px"))) > 3
     assert reopened(tmp_path) == flat(written)
+
+
+def test_a_start_reads_from_the_last_snapshot(tmp_path) -> None:
+    """And comes to the same as from an earlier one, when the last is damaged or was never written."""
+    compacted(tmp_path)
+    whole = restarted(tmp_path)
+    assert (reopened(tmp_path)[0].snapshot.slot, whole.state.number) == (30, 33)
+    flip(tmp_path / "00000004.snapshot", -30)
+    with pytest.raises(Damaged, match=r"00000004\.snapshot has changed"):
+        check(tmp_path)
+    (tmp_path / "00000003.snapshot").unlink()
+    again = restarted(tmp_path)
+    assert reopened(tmp_path)[0].snapshot.slot == 10
+    assert (again.state.snapshot(35), again.acceptor.open()) == (whole.state.snapshot(35), whole.acceptor.open())
+
+
+def test_power_loss_before_each_sync(tmp_path, monkeypatch) -> None:
+    """With the end of the file that is being synced lost, or zeroed: every vote that was reported durable is there."""
+    folder, images, durable = tmp_path / "data", [], [0]
+
+    def lose_power(file: int) -> None:
+        stat = os.fstat(file)
+        for lost in (b"", bytes(20)):
+            images.append((shutil.copytree(folder, tmp_path / str(len(images))), durable[-1]))
+            for path in folder.iterdir():
+                if os.path.samestat(path.stat(), stat) and stat.st_size:
+                    (images[-1][0] / path.name).write_bytes(path.read_bytes()[:-20] + lost)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", lose_power)
+        patch.setattr(os, "fdatasync", lose_power)
+        compacted(folder, durable.append)
+    assert len(images) > 90
+    for image, slot in images:
+        acceptor = restarted(image).acceptor
+        assert [report.slot for report in acceptor.open()] == [slot][:slot]
+        assert acceptor.promised == BALLOT or not slot
+
+
+def test_history_that_is_gone_is_a_gap(tmp_path) -> None:
+    """Dropped or damaged; a start needs neither."""
+    compacted(tmp_path)
+    assert numbers(tmp_path, 5) == list(range(5, 34))
+    with closing(Journal(tmp_path)) as journal:
+        journal.truncate(lambda number, *_: number <= 8)
+    assert str(check(tmp_path)).startswith("33 messages (history from 9 on)")
+    flip(tmp_path / "00000003.px", 30)
+    assert numbers(tmp_path, 5) == [Missing(5, 8), *range(9, 19), Missing(19, 28), *range(29, 34)]
+    with pytest.raises(Damaged, match=r"00000003\.px has changed at byte 0"):
+        check(tmp_path)
+    with closing(Journal(tmp_path)) as journal:
+        journal.truncate(lambda *_: True)
+    assert sorted(path.name for path in tmp_path.glob("0*")) == ["00000004.px", "00000004.snapshot"]
+    assert restarted(tmp_path).state.number == 33
+
+
+def test_a_missing_segment_is_damage(tmp_path) -> None:
+    """Else the member would vote as if it had accepted nothing."""
+    filled(tmp_path)
+    (tmp_path / "00000001.px").unlink()
+    with pytest.raises(Damaged, match="is missing"):
+        reopened(tmp_path)
+
+
+def test_a_recovery_keeps_what_was_open(tmp_path) -> None:
+    """Another member may have confirmed it."""
+    compacted(tmp_path)
+    with closing(Journal(tmp_path)) as journal:
+        recovery = Recovery(journal)
+        assert (recovery.agreed, recovery.last, recovery.others) == (33, 34, ["b"])
+        cluster = recovery.carry_out("a", ["b"])
+    replica = restarted(tmp_path)
+    assert (replica.state.number, replica.state.eras[-1], replica.acceptor.open()) == (34, (cluster, 33), ())
 
 
 def test_every_cut_leaves_whole_writes(tmp_path) -> None:
@@ -81,16 +192,15 @@ def test_a_changed_byte_is_no_crash(tmp_path) -> None:
 
 def test_old_entries_are_found_in_the_middle(tmp_path, monkeypatch) -> None:
     """For a member that lags, while the journal is open."""
-    monkeypatch.setattr(module, "REGION_BYTES", 300)
-    monkeypatch.setattr(module, "SEGMENT_BYTES", 4000)
-    filled(tmp_path, 200)
-    journal = Journal(tmp_path, "a")
-    list(journal.read())
-    for first in (3, 99, 190):
-        assert journal.entries(first, 200, 1 << 20) == [batch(slot) for slot in range(first, 201)]
-    assert journal.entries(150, 200, 20) == [batch(150), batch(151), batch(152)]
-    assert len(list(journal._from(190))) < len(list(journal._from(0))) / 2, "reads more than it must"
-    journal.close()
+    monkeypatch.setattr(catching_up, "CHOSEN_BYTES_MAX", 1000)
+    compacted(tmp_path)
+    with closing(Journal(tmp_path)) as journal:
+        cursor = Cursor(journal.archive)
+        for first, last in [(3, 5), (6, 8), (9, 10), (11, 13), (11, 13), (34, 35)]:
+            assert cursor.answer(first) == Chosen(first, tuple(map(batch, range(first, last + 1))))
+        assert cursor.answer(36) is None, "accepted, and not chosen"
+        journal.truncate(lambda number, *_: number <= 18)
+        assert cursor.answer(3).slot == 20
 
 
 def test_a_full_disk_loses_nothing(tmp_path, monkeypatch) -> None:
@@ -121,5 +231,5 @@ def test_a_folder_has_one_owner(tmp_path) -> None:
     with pytest.raises(JournalError, match="belongs to the member 'a'"):
         Journal(tmp_path, "b")
     again = Journal(tmp_path, "a")
-    assert again.storage == first.storage
+    assert again.identity == first.identity
     again.close()

@@ -1,6 +1,7 @@
 """Real members on loopback."""
 
 import json
+import shutil
 import socket
 import subprocess
 import sys
@@ -51,17 +52,12 @@ def test_lines_come_out_once_whoever_is_killed(trial: Trial) -> None:
 def test_a_member_with_an_empty_folder_gets_everything_again(trial: Trial) -> None:
     """Without a command; and then the cluster survives the loss of another one."""
     px("send", trial.config("alpha"), "kept")
-    trial.kill("gamma")
-    for path in sorted((trial.folder / "gamma.data").iterdir()):
-        path.unlink()
-    (trial.folder / "gamma.out").write_text("")
-    trial.start("gamma")
-    _wait(lambda: trial.output("gamma") == ["kept"], "gamma does not catch up")
-    _wait(
-        lambda: json.loads(px("status", trial.config("gamma"), "--json").stdout)["votes"], "gamma does not vote again"
-    )
+    same_everywhere(trial, 1)
+    shutil.rmtree(trial.folder / "gamma.data")
+    _wait(lambda: trial.status("gamma").get("votes"), "gamma does not vote again")
     trial.kill("alpha")
     assert px("send", trial.config("gamma"), "goes on").stdout == "2\n"
+    _wait(lambda: trial.output("gamma") == ["kept", "goes on"], "the output does not go on where it was")
 
 
 def test_a_read_sees_what_was_confirmed_elsewhere(trial: Trial) -> None:
@@ -76,16 +72,17 @@ def test_a_read_sees_what_was_confirmed_elsewhere(trial: Trial) -> None:
 
 
 def test_voters_change_by_command(trial: Trial) -> None:
-    """At any member. Who does not vote any more still prints everything."""
-    for action, names, answer in [
-        ("remove", ["gamma"], "alpha, beta vote\n"),
-        ("replace", ["beta", "gamma"], "alpha, gamma vote\n"),
-        ("add", ["beta"], "alpha, beta, gamma vote\n"),
-        ("remove", ["beta", "gamma"], "alpha vote\n"),
-    ]:
-        assert px("members", trial.config("beta"), action, *names).stdout == answer
+    """At any member. Who is removed ends; started again, it follows and can be let in."""
+    assert px("members", trial.config("beta"), "remove", "gamma").stdout == "alpha, beta vote\n"
+    assert trial.processes["gamma"].wait(60) == 0
+    assert "was removed from the cluster" in (trial.folder / "gamma.log").read_text()
+    trial.kill("gamma")
+    trial.start("gamma")
     assert px("send", trial.config("beta"), "hello").stdout == "1\n"
     assert same_everywhere(trial, 1) == ["hello"]
+    _wait(lambda: "gamma" in trial.status("beta")["carriers"], "gamma is not connected")
+    assert px("members", trial.config("beta"), "replace", "alpha", "gamma").stdout == "beta, gamma vote\n"
+    assert px("send", trial.config("gamma"), "more").stdout == "2\n"
     wrong = px("members", trial.config("beta"), "add", "delta")
     assert (wrong.returncode, wrong.stderr) == (2, "px: delta cannot be reached\n")
 

@@ -22,9 +22,9 @@ class Submission(_message.Message):
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     client: bytes
     seq: int
-    data: bytes
+    data: _containers.RepeatedScalarFieldContainer[bytes]
     origin: str
-    def __init__(self, client: _Optional[bytes] = ..., seq: _Optional[int] = ..., data: _Optional[bytes] = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, client: _Optional[bytes] = ..., seq: _Optional[int] = ..., data: _Optional[_Iterable[bytes]] = ..., origin: _Optional[str] = ...) -> None: ...
 
 class Batch(_message.Message):
     __slots__ = ("messages", "time_ms")
@@ -35,10 +35,14 @@ class Batch(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[_Union[Submission, _Mapping]]] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class Configuration(_message.Message):
-    __slots__ = ("voters",)
+    __slots__ = ("voters", "invited", "recovers")
     VOTERS_FIELD_NUMBER: _ClassVar[int]
+    INVITED_FIELD_NUMBER: _ClassVar[int]
+    RECOVERS_FIELD_NUMBER: _ClassVar[int]
     voters: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, voters: _Optional[_Iterable[str]] = ...) -> None: ...
+    invited: _containers.RepeatedScalarFieldContainer[str]
+    recovers: bool
+    def __init__(self, voters: _Optional[_Iterable[str]] = ..., invited: _Optional[_Iterable[str]] = ..., recovers: _Optional[bool] = ...) -> None: ...
 
 class Nothing(_message.Message):
     __slots__ = ()
@@ -208,8 +212,48 @@ class Reconfigure(_message.Message):
     voters: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, voters: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class Era(_message.Message):
+    __slots__ = ("cluster", "after")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    cluster: str
+    after: int
+    def __init__(self, cluster: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
+
+class Receipt(_message.Message):
+    __slots__ = ("client", "seq", "last", "number")
+    CLIENT_FIELD_NUMBER: _ClassVar[int]
+    SEQ_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    client: bytes
+    seq: int
+    last: int
+    number: int
+    def __init__(self, client: _Optional[bytes] = ..., seq: _Optional[int] = ..., last: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
+
+class Snapshot(_message.Message):
+    __slots__ = ("slot", "configuration", "eras", "number", "digest", "time_ms", "receipts", "application")
+    SLOT_FIELD_NUMBER: _ClassVar[int]
+    CONFIGURATION_FIELD_NUMBER: _ClassVar[int]
+    ERAS_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    RECEIPTS_FIELD_NUMBER: _ClassVar[int]
+    APPLICATION_FIELD_NUMBER: _ClassVar[int]
+    slot: int
+    configuration: Configuration
+    eras: _containers.RepeatedCompositeFieldContainer[Era]
+    number: int
+    digest: bytes
+    time_ms: int
+    receipts: _containers.RepeatedCompositeFieldContainer[Receipt]
+    application: bytes
+    def __init__(self, slot: _Optional[int] = ..., configuration: _Optional[_Union[Configuration, _Mapping]] = ..., eras: _Optional[_Iterable[_Union[Era, _Mapping]]] = ..., number: _Optional[int] = ..., digest: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., receipts: _Optional[_Iterable[_Union[Receipt, _Mapping]]] = ..., application: _Optional[bytes] = ...) -> None: ...
+
 class Message(_message.Message):
-    __slots__ = ("prepare", "promise", "refuse", "accept", "accepted", "decided", "want", "chosen", "beat", "beaten", "submit", "expected", "ask_mark", "mark_is", "confirm", "confirmed", "take_over", "reconfigure")
+    __slots__ = ("prepare", "promise", "refuse", "accept", "accepted", "decided", "want", "chosen", "beat", "beaten", "submit", "expected", "ask_mark", "mark_is", "confirm", "confirmed", "take_over", "reconfigure", "snapshot", "consumed", "cluster")
     PREPARE_FIELD_NUMBER: _ClassVar[int]
     PROMISE_FIELD_NUMBER: _ClassVar[int]
     REFUSE_FIELD_NUMBER: _ClassVar[int]
@@ -228,6 +272,9 @@ class Message(_message.Message):
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     TAKE_OVER_FIELD_NUMBER: _ClassVar[int]
     RECONFIGURE_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    CONSUMED_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
     prepare: Prepare
     promise: Promise
     refuse: Refuse
@@ -246,7 +293,10 @@ class Message(_message.Message):
     confirmed: Confirmed
     take_over: TakeOver
     reconfigure: Reconfigure
-    def __init__(self, prepare: _Optional[_Union[Prepare, _Mapping]] = ..., promise: _Optional[_Union[Promise, _Mapping]] = ..., refuse: _Optional[_Union[Refuse, _Mapping]] = ..., accept: _Optional[_Union[Accept, _Mapping]] = ..., accepted: _Optional[_Union[Accepted, _Mapping]] = ..., decided: _Optional[_Union[Decided, _Mapping]] = ..., want: _Optional[_Union[Want, _Mapping]] = ..., chosen: _Optional[_Union[Chosen, _Mapping]] = ..., beat: _Optional[_Union[Beat, _Mapping]] = ..., beaten: _Optional[_Union[Beaten, _Mapping]] = ..., submit: _Optional[_Union[Submit, _Mapping]] = ..., expected: _Optional[_Union[Expected, _Mapping]] = ..., ask_mark: _Optional[_Union[AskMark, _Mapping]] = ..., mark_is: _Optional[_Union[MarkIs, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., confirmed: _Optional[_Union[Confirmed, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., reconfigure: _Optional[_Union[Reconfigure, _Mapping]] = ...) -> None: ...
+    snapshot: Snapshot
+    consumed: int
+    cluster: str
+    def __init__(self, prepare: _Optional[_Union[Prepare, _Mapping]] = ..., promise: _Optional[_Union[Promise, _Mapping]] = ..., refuse: _Optional[_Union[Refuse, _Mapping]] = ..., accept: _Optional[_Union[Accept, _Mapping]] = ..., accepted: _Optional[_Union[Accepted, _Mapping]] = ..., decided: _Optional[_Union[Decided, _Mapping]] = ..., want: _Optional[_Union[Want, _Mapping]] = ..., chosen: _Optional[_Union[Chosen, _Mapping]] = ..., beat: _Optional[_Union[Beat, _Mapping]] = ..., beaten: _Optional[_Union[Beaten, _Mapping]] = ..., submit: _Optional[_Union[Submit, _Mapping]] = ..., expected: _Optional[_Union[Expected, _Mapping]] = ..., ask_mark: _Optional[_Union[AskMark, _Mapping]] = ..., mark_is: _Optional[_Union[MarkIs, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., confirmed: _Optional[_Union[Confirmed, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., reconfigure: _Optional[_Union[Reconfigure, _Mapping]] = ..., snapshot: _Optional[_Union[Snapshot, _Mapping]] = ..., consumed: _Optional[int] = ..., cluster: _Optional[str] = ...) -> None: ...
 
 class Record(_message.Message):
     __slots__ = ("promised", "stored", "marked")
@@ -264,22 +314,50 @@ class Block(_message.Message):
     records: _containers.RepeatedCompositeFieldContainer[Record]
     def __init__(self, records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ...) -> None: ...
 
-class Hello(_message.Message):
-    __slots__ = ("version", "member", "certificates", "nonce", "signature")
-    VERSION_FIELD_NUMBER: _ClassVar[int]
+class Checkpoint(_message.Message):
+    __slots__ = ("snapshot", "promised", "accepted", "installed")
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    PROMISED_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    INSTALLED_FIELD_NUMBER: _ClassVar[int]
+    snapshot: Snapshot
+    promised: Ballot
+    accepted: _containers.RepeatedCompositeFieldContainer[Report]
+    installed: bool
+    def __init__(self, snapshot: _Optional[_Union[Snapshot, _Mapping]] = ..., promised: _Optional[_Union[Ballot, _Mapping]] = ..., accepted: _Optional[_Iterable[_Union[Report, _Mapping]]] = ..., installed: _Optional[bool] = ...) -> None: ...
+
+class Card(_message.Message):
+    __slots__ = ("member", "cluster", "application", "reader", "life")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    APPLICATION_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
+    LIFE_FIELD_NUMBER: _ClassVar[int]
+    member: str
+    cluster: str
+    application: str
+    reader: bool
+    life: int
+    def __init__(self, member: _Optional[str] = ..., cluster: _Optional[str] = ..., application: _Optional[str] = ..., reader: _Optional[bool] = ..., life: _Optional[int] = ...) -> None: ...
+
+class Hello(_message.Message):
+    __slots__ = ("version", "card", "certificates", "nonce", "signature")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    CARD_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     NONCE_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_FIELD_NUMBER: _ClassVar[int]
     version: int
-    member: str
+    card: Card
     certificates: _containers.RepeatedScalarFieldContainer[bytes]
     nonce: bytes
     signature: bytes
-    def __init__(self, version: _Optional[int] = ..., member: _Optional[str] = ..., certificates: _Optional[_Iterable[bytes]] = ..., nonce: _Optional[bytes] = ..., signature: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., card: _Optional[_Union[Card, _Mapping]] = ..., certificates: _Optional[_Iterable[bytes]] = ..., nonce: _Optional[bytes] = ..., signature: _Optional[bytes] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("member",)
-    MEMBER_FIELD_NUMBER: _ClassVar[int]
-    member: str
-    def __init__(self, member: _Optional[str] = ...) -> None: ...
+    __slots__ = ("card", "refusal")
+    CARD_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    card: Card
+    refusal: str
+    def __init__(self, card: _Optional[_Union[Card, _Mapping]] = ..., refusal: _Optional[str] = ...) -> None: ...

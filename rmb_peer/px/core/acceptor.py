@@ -1,15 +1,17 @@
 """What one member has promised and accepted: the part of the agreement that must survive every crash."""
 
+from collections.abc import Iterator
+
 from rmb_peer.px.core.ballot import FINAL, NO_BALLOT, Ballot
-from rmb_peer.px.core.entries import Entry, data_bytes
-from rmb_peer.px.core.events import Marked, Promised, Record, Stored
+from rmb_peer.px.core.entries import Entry, size_bytes
+from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Record, Stored
 from rmb_peer.px.core.messages import Report
 
 AHEAD_MAX = 64
 """Slots above the mark that are accepted. Who lags by more fetches what is chosen first."""
 
 KEPT_SLOTS = 1024
-KEPT_BYTES = 32 << 20
+KEPT_BYTES = 8 << 20
 """Chosen entries that stay in memory for members that lag; older ones are read from the journal."""
 
 
@@ -57,9 +59,9 @@ class Acceptor:
         """The entry after the mark is the chosen one. Returns it."""
         self.mark += 1
         entry = self._slots[self.mark][1]
-        self._chosen_bytes += data_bytes(entry)
+        self._chosen_bytes += size_bytes(entry)
         while self.mark - self._first >= KEPT_SLOTS or self._chosen_bytes > KEPT_BYTES:
-            self._chosen_bytes -= data_bytes(self._slots.pop(self._first)[1])
+            self._chosen_bytes -= size_bytes(self._slots.pop(self._first)[1])
             self._first += 1
         return entry
 
@@ -72,6 +74,11 @@ class Acceptor:
         self._slots[slot] = (FINAL, entry)
         return [Stored(slot, FINAL, entry)]
 
+    def skip_to(self, mark: int) -> None:
+        """A snapshot stands for everything up to this slot. The promise, and what is accepted above, stay."""
+        self._slots = {slot: held for slot, held in self._slots.items() if slot > mark}
+        self.mark, self._first, self._chosen_bytes = mark, mark + 1, 0
+
     def open(self) -> tuple[Report, ...]:
         """What was accepted above the mark."""
         return tuple(Report(slot, *held) for slot, held in sorted(self._slots.items()) if slot > self.mark)
@@ -82,15 +89,21 @@ class Acceptor:
             return None
         return [self._slots[slot][1] for slot in range(first, self.mark + 1)]
 
-    def restore(self, record: Record) -> int:
-        """Take a record of the journal again. Returns the slot up to which everything is known to be chosen."""
+    def restore(self, record: Record) -> Iterator[int]:
+        """Take a record of the journal again. Yields the slots that it shows to be chosen; `advance` after each."""
+        marked = 0
         match record:
-            case Promised(ballot):
-                self.promised = max(self.promised, ballot)
             case Stored(slot, ballot, entry):
                 self._slots[slot] = (ballot, entry)
                 if ballot != FINAL:
                     self.promised = max(self.promised, ballot)
             case Marked(slot):
-                return slot
-        return self.mark
+                marked = slot
+            case Promised(ballot):
+                self.promised = max(self.promised, ballot)
+            case Checkpoint(snapshot, promised, accepted):
+                self.promised = promised
+                self._slots = {slot: (ballot, entry) for slot, ballot, entry in accepted}
+                self.skip_to(snapshot.slot)
+        while self.mark < marked or self._holds(self.mark + 1, FINAL):
+            yield self.mark + 1

@@ -38,6 +38,12 @@ class Election:
         """A member has answered."""
         self._answers[member] = beaten
 
+    def stands(self, ballot: Ballot) -> None:
+        """A member has begun to lead since its last answer: nobody else needs to stand."""
+        answer = self._answers.get(ballot.member)
+        if answer is not None and answer.candidate < ballot:
+            self._answers[ballot.member] = answer._replace(candidate=ballot)
+
     def end_round(self, voters: Collection[str], willing: bool) -> bool:
         """Judge the answers and begin the next round. Returns whether this member should stand now."""
         answers = {member: beaten for member, beaten in self._answers.items() if beaten.round > self.round - PATIENCE}

@@ -2,21 +2,41 @@
 
 from typing import NamedTuple, TypeAlias
 
+MESSAGE_OVERHEAD_BYTES = 48
+SUBMISSION_OVERHEAD_BYTES = 320
+"""What the objects take in memory, roughly: limits in bytes must hold for empty messages, too."""
+
 
 class Submission(NamedTuple):
-    """One message of a client.
+    """Consecutive messages of one client. They travel and are judged together, so that each costs next to nothing.
 
     Attributes:
         client: random bytes that the client has chosen for itself.
-        seq: the client counts its messages 1, 2, 3 …
-        data: the message.
-        origin: the member that took it from the client.
+        seq: of the first message; the client counts 1, 2, 3 …
+        data: the messages, one at least.
+        origin: the member that took them from the client.
     """
 
     client: bytes
     seq: int
-    data: bytes
+    data: tuple[bytes, ...]
     origin: str
+
+    @property
+    def last(self) -> int:
+        """The `seq` of the last message."""
+        return self.seq + len(self.data) - 1
+
+    @property
+    def size_bytes(self) -> int:
+        """What counts against limits."""
+        return sum(map(len, self.data)) + MESSAGE_OVERHEAD_BYTES * len(self.data) + SUBMISSION_OVERHEAD_BYTES
+
+    def from_seq(self, seq: int) -> "Submission | None":
+        """The messages from this one on; None if it is not among them."""
+        if seq == self.seq:
+            return self
+        return self._replace(seq=seq, data=self.data[seq - self.seq :]) if self.seq < seq <= self.last else None
 
 
 class Batch(NamedTuple):
@@ -27,9 +47,17 @@ class Batch(NamedTuple):
 
 
 class Configuration(NamedTuple):
-    """The voters from the next slot on, in ascending order."""
+    """Who decides from the next slot on.
+
+    Attributes:
+        voters: in ascending order.
+        invited: names of members that become voters as soon as they have caught up.
+        recovers: not chosen, but written by an operator: it founds a new cluster on what an old one has left.
+    """
 
     voters: tuple[str, ...]
+    invited: tuple[str, ...] = ()
+    recovers: bool = False
 
 
 class Nothing(NamedTuple):
@@ -39,9 +67,9 @@ class Nothing(NamedTuple):
 Entry: TypeAlias = Batch | Configuration | Nothing
 
 
-def data_bytes(entry: Entry) -> int:
+def size_bytes(entry: Entry) -> int:
     """How much the messages of an entry hold."""
-    return sum(len(message.data) for message in entry.messages) if type(entry) is Batch else 0
+    return sum(submission.size_bytes for submission in entry.messages) if type(entry) is Batch else 0
 
 
 def member_id(name: str, storage: str) -> str:

@@ -4,7 +4,8 @@ from typing import NamedTuple, TypeAlias
 
 from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Entry, Submission
-from rmb_peer.px.core.messages import Message
+from rmb_peer.px.core.messages import Message, Report
+from rmb_peer.px.core.state import Snapshot
 
 # --- records of the journal -------------------------------------------------------------------------------------------
 
@@ -29,7 +30,24 @@ class Marked(NamedTuple):
     slot: int
 
 
-Record: TypeAlias = Promised | Stored | Marked
+class Checkpoint(NamedTuple):
+    """Everything that a start needs of the records before this one: they may go as soon as it is durable.
+
+    Attributes:
+        snapshot: what is chosen.
+        promised: the highest ballot that was promised.
+        accepted: what was accepted above the snapshot.
+        installed: the snapshot came from elsewhere, and later records make no sense without it. Any other checkpoint
+            only repeats the journal: it may be written at leisure, or never.
+    """
+
+    snapshot: Snapshot
+    promised: Ballot
+    accepted: tuple[Report, ...]
+    installed: bool = False
+
+
+Record: TypeAlias = Promised | Stored | Marked | Checkpoint
 
 # --- in ---------------------------------------------------------------------------------------------------------------
 
@@ -48,9 +66,26 @@ class Synced(NamedTuple):
 
 
 class Linked(NamedTuple):
-    """A member can be reached."""
+    """A member can be reached. A `reader` does not want to vote."""
 
     member: str
+    reader: bool = False
+
+
+class LeftOut(NamedTuple):
+    """The cluster is founded without the member of this name."""
+
+    name: str
+
+
+class Compact(NamedTuple):
+    """The journal has grown enough for a `Checkpoint`."""
+
+
+class DiskFull(NamedTuple):
+    """Whether the disk has room for promises only."""
+
+    full: bool
 
 
 class Unlinked(NamedTuple):
@@ -81,7 +116,9 @@ class Stopping(NamedTuple):
     """This member is about to stop and gives the lead away."""
 
 
-Event: TypeAlias = Received | Synced | Linked | Unlinked | Submitted | Read | Change | Stopping
+Event: TypeAlias = (
+    Received | Synced | Linked | Unlinked | LeftOut | Compact | DiskFull | Submitted | Read | Change | Stopping
+)
 
 # --- out --------------------------------------------------------------------------------------------------------------
 
@@ -102,33 +139,37 @@ class Send(NamedTuple):
 
 
 class Deliver(NamedTuple):
-    """Hand out agreed messages. They have the numbers `first`, `first` + 1 … and the leader's time."""
+    """Hand out agreed messages. They have the numbers `first` to `last`, and the leader's time."""
 
     first: int
+    last: int
     messages: tuple[Submission, ...]
     time_ms: int
 
 
-class Agreed(NamedTuple):
-    """A message has its number. 0: it is in the order, so long ago that its number is forgotten."""
+class Load(NamedTuple):
+    """The state is this one now; the messages up to its number that were not handed out never will be."""
 
-    client: bytes
-    seq: int
-    number: int
+    snapshot: Snapshot
+
+
+class Agreed(NamedTuple):
+    """Each message has its number. 0: it is in the order, so long ago that its number is forgotten."""
+
+    submission: Submission
+    numbers: tuple[int, ...]
 
 
 class Busy(NamedTuple):
-    """Too much waits here; the message was not taken."""
+    """Too much waits here; the messages were not taken."""
 
-    client: bytes
-    seq: int
+    submission: Submission
 
 
 class Gap(NamedTuple):
-    """A message cannot be taken before the client's message `expected`. 1: the client is not known (any more)."""
+    """Messages cannot be taken before the client's message `expected`. 1: the client is not known (any more)."""
 
-    client: bytes
-    seq: int
+    submission: Submission
     expected: int
 
 
@@ -140,11 +181,10 @@ class AnswerRead(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """Send `Chosen` to a member from the journal: the entries from `first` to `last`, or as many as fit."""
+    """Send a member `Chosen` from the journal, from the slot `first` on; if that is gone, the next `Snapshot`."""
 
     member: str
     first: int
-    last: int
 
 
 class Diverged(NamedTuple):
@@ -154,4 +194,4 @@ class Diverged(NamedTuple):
     number: int
 
 
-Action: TypeAlias = Write | Send | Deliver | Agreed | Busy | Gap | AnswerRead | Fetch | Diverged
+Action: TypeAlias = Write | Send | Deliver | Load | Agreed | Busy | Gap | AnswerRead | Fetch | Diverged

@@ -3,11 +3,13 @@
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.acceptor import AHEAD_MAX
 from rmb_peer.px.core.ballot import Ballot
-from rmb_peer.px.core.entries import Configuration, Entry, data_bytes
+from rmb_peer.px.core.entries import Configuration, Entry, size_bytes
 from rmb_peer.px.core.events import Fetch
 from rmb_peer.px.core.leader import Leader
 from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.replica import Replica
+from rmb_peer.px.core.service import Service
+from rmb_peer.px.core.state import Snapshot
 
 CHOSEN_BYTES_MAX = 1 << 20
 
@@ -15,9 +17,10 @@ CHOSEN_BYTES_MAX = 1 << 20
 class Follower:
     """Handles the messages of leaders, our own included."""
 
-    def __init__(self, replica: Replica, leader: Leader, outbox: Outbox) -> None:
+    def __init__(self, replica: Replica, leader: Leader, service: Service, outbox: Outbox) -> None:
         self._replica = replica
         self._leader = leader
+        self._service = service
         self._out = outbox
 
     def on_prepare(self, sender: str, message: msg.Prepare) -> None:
@@ -30,12 +33,17 @@ class Follower:
         self._out.write(records)
         self._leader.resign_below(message.ballot)
         self._out.answer(sender, msg.Promise(message.ballot, acceptor.mark, acceptor.open()))
+        if records:
+            self._replica.election.stands(message.ballot)
+            self._service.turn_to(sender)
 
     def on_accept(self, sender: str, message: msg.Accept) -> None:
         """R2."""
         acceptor = self._replica.acceptor
         ballot, first, entries, mark = message
         self._decided(sender, ballot, mark)
+        if self._replica.disk_is_full:
+            return
         last = first - 1
         for slot, entry in enumerate(entries, first):
             if slot > acceptor.mark + AHEAD_MAX or (type(entry) is Configuration and not self._may_change(slot, entry)):
@@ -74,12 +82,12 @@ class Follower:
         """Another member lacks what is chosen."""
         entries = self._replica.acceptor.chosen(message.first)
         if entries is None:
-            self._out.act(Fetch(sender, message.first, self._replica.acceptor.mark))
+            self._out.act(Fetch(sender, message.first))
             return
         fitting: list[Entry] = []
         room = CHOSEN_BYTES_MAX
         for entry in entries:
-            room -= data_bytes(entry)
+            room -= size_bytes(entry)
             if fitting and room < 0:
                 break
             fitting.append(entry)
@@ -94,4 +102,12 @@ class Follower:
                 self._leader.learned(slot, entry)
                 self._replica.learn(entry)
         if self._replica.acceptor.mark > before:
+            self._replica.want_more(sender)
+
+    def on_snapshot(self, sender: str, message: Snapshot) -> None:
+        """The answer when the entries are gone. Nobody can tell whether they are what we have proposed (R5)."""
+        if message.slot > self._replica.acceptor.mark:
+            self._leader.resign()
+            self._replica.install(message)
+            self._service.answer_all()
             self._replica.want_more(sender)

@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterable
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.acceptor import AHEAD_MAX
 from rmb_peer.px.core.ballot import NO_BALLOT, Ballot
-from rmb_peer.px.core.entries import Batch, Configuration, Entry, name_of
+from rmb_peer.px.core.entries import Batch, Configuration, Entry
+from rmb_peer.px.core.membership import Membership
 from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.proposer import Proposer
 from rmb_peer.px.core.quorum import everyone, is_majority
@@ -31,8 +32,7 @@ class Leader:
         self._out = outbox
         self._clock_ms = clock_ms
         self._highest_seen = NO_BALLOT
-        self._change: Configuration | None = None
-        self._mark_at_beat = 0
+        self._membership = Membership(replica)
         self._told_mark = 0
         replica.applied.append(self._applied)
 
@@ -66,7 +66,7 @@ class Leader:
     def resign(self) -> None:
         """The ballot, if there is one, proposes nothing any more."""
         self.proposer = None
-        self._change = None
+        self._membership.change = None
         self.queue.clear()
 
     def resign_below(self, ballot: Ballot) -> None:
@@ -94,8 +94,8 @@ class Leader:
         """R3: a majority of those who vote on the next slot has promised. For the first slot everybody (R9)."""
         if self.proposer is None:
             return False
-        if self._replica.configuration is None:
-            return everyone(self._replica.names, self.proposer.promised_by.intersection(self._replica.voters()))
+        if self._replica.state.configuration is None:
+            return everyone(self._replica.founders(), self.proposer.promised_by.intersection(self._replica.voters()))
         return is_majority(self._replica.voters(), self.proposer.promised_by)
 
     def is_ready(self) -> bool:
@@ -106,7 +106,7 @@ class Leader:
 
     def propose(self) -> None:
         """Propose as much as the rules and the limits allow, and tell how far everything is chosen."""
-        while self.leads():
+        while self.leads() and not self._replica.disk_is_full:
             proposer, mark = self.proposer, self._replica.acceptor.mark
             assert proposer is not None
             if proposer.barrier() or mark < proposer.catch_up or len(proposer.open) >= AHEAD_MAX:
@@ -126,8 +126,10 @@ class Leader:
             return Configuration(self._replica.voters())
         if already_open >= OPEN_MAX:
             return None
-        if self._change is not None and not already_open and self._have_caught_up(self._change.voters):
-            change, self._change = self._change, None
+        if self._membership.change is not None:
+            if already_open:
+                return None  # else a busy leader would never get to it
+            change, self._membership.change = self._membership.change, None
             return change
         if not self.queue or self._lets_batch_grow():
             return None
@@ -139,8 +141,7 @@ class Leader:
 
     def _audience(self) -> dict[str, None]:
         """Voters, and readers that keep up."""
-        readers = [member for member in self._replica.links if self._have_caught_up([member])]
-        return dict.fromkeys((*self._replica.voters(), *readers))
+        return dict.fromkeys((*self._replica.voters(), *filter(self._membership.keeps_up, self._replica.links)))
 
     def _send(self, proposer: Proposer, slot: int, entry: Entry, members: Iterable[str]) -> None:
         self._told_mark = self._replica.acceptor.mark
@@ -165,7 +166,7 @@ class Leader:
         proposer.accepted(sender, message.ballot, message.first, message.last)
         while self.proposer is proposer and (proposal := proposer.open.get(acceptor.mark + 1)) is not None:
             entry = proposal.entry
-            founds = self._replica.configuration is None and type(entry) is Configuration
+            founds = self._replica.state.configuration is None and type(entry) is Configuration
             voters = entry.voters if founds else self._replica.voters()  # type: ignore[union-attr]
             if not is_majority(voters, proposal.votes.members):
                 return
@@ -190,8 +191,16 @@ class Leader:
             for message in entry.messages:
                 self.queue.applied(message)
         elif type(entry) is Configuration and self.proposer is not None and self._replica.me not in entry.voters:
-            self._tell_mark()
-            self.resign()
+            self.hand_over()
+
+    def hand_over(self) -> None:
+        """Give the lead away, to the voter that knows most."""
+        self._tell_mark()
+        replica = self._replica
+        others = [voter for voter in replica.voters() if voter in replica.marks and voter in replica.election.heard]
+        if self.proposer is not None and others:
+            self._out.tell(max(others, key=replica.marks.__getitem__), msg.TakeOver())
+        self.resign()
 
     # --- every beat ---------------------------------------------------------------------------------------------------
 
@@ -200,8 +209,8 @@ class Leader:
         proposer = self.proposer
         if proposer is None:
             return
-        self._replace_lost_disks()
-        self._mark_at_beat = self._replica.acceptor.mark
+        if not proposer.barrier():
+            self._membership.beat()
         self._prepare(proposer)
         now_s = self._replica.now_s
         for slot, proposal in list(proposer.open.items()):
@@ -216,28 +225,5 @@ class Leader:
 
     def on_reconfigure(self, sender: str, message: msg.Reconfigure) -> None:
         """An operator somewhere wants other voters."""
-        self.change(message.voters)
-
-    def change(self, voters: Iterable[str]) -> bool:
-        """Let these members vote as soon as they have caught up. Returns whether this member can do that."""
-        wanted = Configuration(tuple(sorted(set(voters))))
-        if not self.leads() or not wanted.voters:
-            return False
-        self._change = wanted
-        return True
-
-    def _have_caught_up(self, voters: Iterable[str]) -> bool:
-        """New voters follow first, so that they cannot take the majority away."""
-        enough, marks = self._mark_at_beat - AHEAD_MAX, self._replica.marks
-        return all(voter == self._replica.me or marks.get(voter, -AHEAD_MAX) >= enough for voter in voters)
-
-    def _replace_lost_disks(self) -> None:
-        """A member that came back with an empty disk votes again once it has caught up."""
-        if self._replica.configuration is None or self._change is not None:
-            return
-        voters, links = self._replica.voters(), self._replica.links
-        for member in links:
-            old = next((voter for voter in voters if name_of(voter) == name_of(member)), None)
-            if member not in voters and old is not None and old not in links and self._have_caught_up([member]):
-                self.change({*voters, member} - {old})
-                return
+        if self.leads():
+            self._membership.wish(sender, frozenset(message.voters))

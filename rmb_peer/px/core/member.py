@@ -9,12 +9,13 @@ from typing import Any
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.acceptor import AHEAD_MAX
-from rmb_peer.px.core.ballot import FINAL
+from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.follower import Follower
 from rmb_peer.px.core.leader import Leader
 from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.service import Service
+from rmb_peer.px.core.state import Snapshot
 
 STUCK_BEATS = 10
 """A disk that has not answered for so long keeps a member from leading."""
@@ -50,13 +51,15 @@ class Member:
         self._stopping = False
         self._next_beat_s = 0.0
         self._mark_at_beat = 0
-        follower, leader, service = Follower(self.replica, self._leader, self._out), self._leader, self._service
+        leader, service = self._leader, self._service
+        follower = Follower(self.replica, leader, service, self._out)
         self._handlers: dict[type, Callable[[str, Any], None]] = {
             msg.Prepare: follower.on_prepare,
             msg.Accept: follower.on_accept,
             msg.Decided: follower.on_decided,
             msg.Want: follower.on_want,
             msg.Chosen: follower.on_chosen,
+            Snapshot: follower.on_snapshot,
             msg.Promise: leader.on_promise,
             msg.Refuse: leader.on_refuse,
             msg.Accepted: leader.on_accepted,
@@ -74,12 +77,14 @@ class Member:
 
     # --- what the driver calls ----------------------------------------------------------------------------------------
 
-    def restore(self, records: Iterable[ev.Record]) -> Iterator[ev.Deliver]:
-        """Take the journal again, before anything else. Yields what had been agreed, from the first message on."""
+    def restore(self, records: Iterable[ev.Record]) -> Iterator[ev.Deliver | ev.Load]:
+        """Take the journal again, before anything else. Yields what had been agreed."""
         acceptor = self.replica.acceptor
         for record in records:
-            known = acceptor.restore(record)
-            while acceptor.mark < known or acceptor.is_chosen(acceptor.mark + 1, FINAL):
+            if type(record) is ev.Checkpoint:
+                self.replica.state.load(record.snapshot)
+                yield ev.Load(record.snapshot)
+            for _ in acceptor.restore(record):
                 self.replica.advance()
                 yield from (action for action in self._out.take(0, 0.0) if type(action) is ev.Deliver)
         self._out.restored(acceptor.mark)
@@ -104,16 +109,29 @@ class Member:
                 self._service.submit(messages)
             case ev.Read(query):
                 self._service.read(query)
-            case ev.Linked(member):
+            case _:
+                self._handle_rare(event)
+        return self._actions()
+
+    def _handle_rare(self, event: ev.Event) -> None:
+        match event:
+            case ev.Linked(member, reader):
                 self.replica.links.setdefault(member)
+                (self.replica.left_out.add if reader else self.replica.left_out.discard)(name_of(member))
+            case ev.LeftOut(name):
+                self.replica.left_out.add(name)
+            case ev.Compact():
+                self.replica.compact()
+            case ev.DiskFull(full):
+                self.replica.disk_is_full = full
             case ev.Unlinked(member):
                 self.replica.links.pop(member, None)
                 self.replica.marks.pop(member, None)
             case ev.Change(voters):
                 self._out.tell(self.replica.election.leader.member or self.me, msg.Reconfigure(tuple(voters)))
             case ev.Stopping():
-                self._stop()
-        return self._actions()
+                self._stopping = True
+                self._leader.hand_over()
 
     def deadline(self) -> float:
         """When to call `expire`."""
@@ -147,9 +165,9 @@ class Member:
     def _willing(self) -> bool:
         """Whether this member could lead well: its disk answers, and it knows nearly everything that is chosen."""
         replica = self.replica
-        stuck = self._out.disk_is_stuck(replica.now_s, STUCK_BEATS * self._beat_s)
+        stuck = replica.disk_is_full or self._out.disk_is_stuck(replica.now_s, STUCK_BEATS * self._beat_s)
         behind = max(replica.marks.values(), default=0) - replica.acceptor.mark
-        return not (self._stopping or stuck or behind > (AHEAD_MAX if replica.configuration else 0))
+        return not (self._stopping or stuck or behind > (AHEAD_MAX if replica.state.configuration else 0))
 
     def _beat(self) -> None:
         election = self.replica.election
@@ -184,15 +202,6 @@ class Member:
             replica.want(sender)
         elif message.mark < replica.acceptor.mark and self._leader.proposer is not None:
             self._out.tell(sender, msg.Decided(self._leader.proposer.ballot, replica.acceptor.mark))
-
-    def _stop(self) -> None:
-        """Give the lead away before ending, to who knows most."""
-        self._stopping = True
-        marks = self.replica.marks
-        others = [voter for voter in self.replica.voters() if voter in marks]
-        if self._leader.proposer is not None and others:
-            self._out.tell(max(others, key=lambda voter: marks[voter]), msg.TakeOver())
-        self._leader.resign()
 
     def _on_take_over(self, sender: str, message: msg.TakeOver) -> None:
         if self.me in self.replica.voters() and self._willing():

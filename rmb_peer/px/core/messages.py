@@ -4,6 +4,7 @@ from typing import NamedTuple, TypeAlias
 
 from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Entry, Submission
+from rmb_peer.px.core.state import Snapshot
 
 
 class Prepare(NamedTuple):
@@ -170,6 +171,7 @@ Message: TypeAlias = (
     | Decided
     | Want
     | Chosen
+    | Snapshot
     | Beat
     | Beaten
     | Submit

@@ -1,6 +1,8 @@
 """What a member does for local programs: messages into the order, once, and reads that are current."""
 
 from collections.abc import Iterable
+from functools import partial
+from operator import ge
 
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import NO_BALLOT
@@ -21,6 +23,7 @@ class Service:
         self._leader = leader
         self._out = outbox
         self._waiting = Waiting()
+        self._target = ""
         self._readers = Readers(life)
         self._questions = MarkQuestions(NO_BALLOT)
         replica.applied.append(self._applied)
@@ -30,28 +33,42 @@ class Service:
     def submit(self, messages: Iterable[Submission]) -> None:
         """Take messages of local clients."""
         taken = []
-        for message in messages:
-            number = self._replica.state.clients.number(message.client, message.seq)
-            if number is not None:
-                self._out.act(Agreed(message.client, message.seq, number))
-            elif self._waiting.add(message, self._replica.now_s):
-                taken.append(message)
+        for submission in messages:
+            if submission.last <= self._replica.state.clients.last(submission.client):
+                self._agreed(submission)
+            elif self._waiting.add(submission, self._replica.now_s):
+                taken.append(submission)
             else:
-                self._out.act(Busy(message.client, message.seq))
+                self._out.act(Busy(submission))
         self._pass_on(taken)
 
+    def turn_to(self, leader: str) -> None:
+        """Another member leads, or begins to: it gets everything that waits."""
+        self._target = leader
+        self._pass_on(self._waiting.overdue(float("inf"), self._replica.now_s))
+
     def _pass_on(self, messages: list[Submission]) -> None:
-        leader = self._replica.election.leader.member
-        if leader and messages:
-            self._out.tell(leader, msg.Submit(tuple(messages)))
+        if self._target and messages:
+            self._out.tell(self._target, msg.Submit(tuple(messages)))
 
     def _applied(self, entry: Entry) -> None:
-        if type(entry) is Batch and self._waiting:
-            for client, seq, _, _ in entry.messages:
-                if (client, seq) in self._waiting:
-                    number = self._replica.state.clients.number(client, seq)
-                    if number is not None and self._waiting.remove(client, seq):
-                        self._out.act(Agreed(client, seq, number))
+        waiting = self._waiting.clients()
+        if type(entry) is Batch and waiting:
+            self._answer({submission.client: None for submission in entry.messages if submission.client in waiting})
+
+    def answer_all(self) -> None:
+        """A snapshot was installed: it may hold any of the messages that wait."""
+        self._answer(list(self._waiting.clients()))
+
+    def _answer(self, clients: Iterable[bytes]) -> None:
+        for client in clients:
+            is_agreed = partial(ge, self._replica.state.clients.last(client))
+            for submission in self._waiting.take(client, is_agreed, self._replica.now_s):
+                self._agreed(submission)
+
+    def _agreed(self, submission: Submission) -> None:
+        numbers = self._replica.state.clients.numbers(submission.client, submission.seq, submission.last)
+        self._out.act(Agreed(submission, numbers))
 
     def on_submit(self, sender: str, message: msg.Submit) -> None:
         """Messages for the leader, which may be somebody else by now."""
@@ -63,17 +80,19 @@ class Service:
         queue = self._leader.queue
         for submission in message.messages:
             expected = queue.expected(submission.client)
-            if submission.seq == expected:
-                queue.add(submission)
+            if (rest := submission.from_seq(expected)) is not None:
+                queue.add(rest)
             elif submission.seq > expected and not queue.is_moving(submission.client) and self._leader.is_ready():
                 self._out.tell(submission.origin, msg.Expected(submission.client, expected))
 
     def on_expected(self, sender: str, message: msg.Expected) -> None:
         """The leader lacks an earlier message of a client. If we have it, it is sent again soon."""
         client, expected = message
-        if (client, expected) not in self._waiting and expected > self._replica.state.clients.last(client):
-            for seq in self._waiting.remove_client(client):
-                self._out.act(Gap(client, seq, expected))
+        if self._waiting.holds(client, expected):
+            self._waiting.hurry(client)
+        elif expected > self._replica.state.clients.last(client):
+            for submission in self._waiting.take(client, lambda last: last > expected, self._replica.now_s):
+                self._out.act(Gap(submission, expected))
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
@@ -140,6 +159,8 @@ class Service:
         now_s, leader = replica.now_s, replica.election.leader.member
         patience_s = 0 if leader_is_new else 2 * replica.resend_s  # there and back, and the disks
         overdue = self._waiting.overdue(now_s - patience_s, now_s)
+        if leader_is_new or overdue:
+            self._target = leader
         self._pass_on(overdue)
         if overdue and leader != replica.me and leader not in replica.election.heard:
             for voter in replica.voters():
@@ -147,6 +168,7 @@ class Service:
                     self._out.tell(voter, msg.Submit(tuple(overdue)))
         if leader and self._readers.under_way():
             self._out.tell(leader, msg.AskMark(self._readers.token))
+        self._ask()  # what was asked before anybody led
         proposer = self._leader.proposer
         if self._questions.under_way() and proposer is not None and proposer.ballot == self._questions.ballot:
             self._send_confirm()

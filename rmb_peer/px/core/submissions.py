@@ -1,12 +1,13 @@
 """Messages on their way into the order: at the member that took them, and at the leader."""
 
 from collections import deque
+from collections.abc import Callable, KeysView
 
 from rmb_peer.px.core.clients import Clients
 from rmb_peer.px.core.entries import Submission
 
-WAITING_MAX = 65_536
-WAITING_BYTES_MAX = 64 << 20
+WAITING_BYTES_MAX = 16 << 20
+QUEUE_BYTES_MAX = 64 << 20
 BATCH_MAX = 1024
 BATCH_BYTES_MAX = 1 << 20
 
@@ -15,64 +16,62 @@ class Waiting:
     """Messages of local clients that are not in the order yet. They are sent again until they are."""
 
     def __init__(self) -> None:
-        self._waiting: dict[tuple[bytes, int], tuple[Submission, float]] = {}
+        self._waiting: dict[bytes, dict[tuple[int, int], Submission]] = {}
+        self._moved_s: dict[bytes, float] = {}
         self._bytes = 0
 
-    def __len__(self) -> int:
-        return len(self._waiting)
+    def clients(self) -> KeysView[bytes]:
+        """Who waits."""
+        return self._waiting.keys()
 
-    def __contains__(self, key: tuple[bytes, int]) -> bool:
-        return key in self._waiting
+    def holds(self, client: bytes, seq: int) -> bool:
+        """Whether this message waits here."""
+        return any(first <= seq <= last for first, last in self._waiting.get(client, ()))
 
-    def add(self, message: Submission, now_s: float) -> bool:
+    def add(self, submission: Submission, now_s: float) -> bool:
         """Whether there was room."""
-        key = (message.client, message.seq)
-        if key not in self._waiting:
-            if len(self._waiting) >= WAITING_MAX or self._bytes + len(message.data) > WAITING_BYTES_MAX:
+        key = (submission.seq, submission.last)
+        if key not in self._waiting.get(submission.client, ()):
+            if self._bytes >= WAITING_BYTES_MAX:
                 return False
-            self._bytes += len(message.data)
-            self._waiting[key] = (message, now_s)
+            self._bytes += submission.size_bytes
+            self._waiting.setdefault(submission.client, {})[key] = submission
+            self._moved_s.setdefault(submission.client, now_s)
         return True
 
-    def remove(self, client: bytes, seq: int) -> bool:
-        """Whether a client waits for this message here."""
-        found = self._waiting.pop((client, seq), None)
-        if found is None:
-            return False
-        self._bytes -= len(found[0].data)
-        return True
+    def take(self, client: bytes, is_over: Callable[[int], bool], now_s: float) -> list[Submission]:
+        """Remove the submissions of a client for whose last `seq` the waiting is over."""
+        waiting = self._waiting.get(client, {})
+        taken = [waiting.pop(key) for key in list(waiting) if is_over(key[1])]
+        if taken:
+            self._bytes -= sum(submission.size_bytes for submission in taken)
+            self._moved_s[client] = now_s
+            if not waiting:
+                del self._waiting[client], self._moved_s[client]
+        return taken
 
-    def remove_client(self, client: bytes) -> list[int]:
-        """Give up the messages of a client. Returns their `seq`."""
-        seqs = [seq for owner, seq in self._waiting if owner == client]
-        for seq in seqs:
-            self.remove(client, seq)
-        return seqs
+    def hurry(self, client: bytes) -> None:
+        """A message of this client is known to be lost."""
+        self._moved_s[client] = float("-inf")
 
-    def overdue(self, sent_before_s: float, now_s: float) -> list[Submission]:
-        """A batch of the oldest messages that were sent long ago; they count as sent now."""
-        messages: list[Submission] = []
-        room = BATCH_BYTES_MAX
-        for key, (message, sent_s) in self._waiting.items():
-            if sent_s > sent_before_s or len(messages) == BATCH_MAX or room < 0:
-                break
-            room -= len(message.data)
-            messages.append(message)
-            self._waiting[key] = (message, now_s)
-        return messages
+    def overdue(self, moved_before_s: float, now_s: float) -> list[Submission]:
+        """Everything of the clients for which nothing has moved since then; it counts as sent now."""
+        clients = [client for client, moved_s in self._moved_s.items() if moved_s <= moved_before_s]
+        self._moved_s.update(dict.fromkeys(clients, now_s))
+        return [submission for client in clients for _, submission in sorted(self._waiting[client].items())]
 
 
 class Queue:
-    """What the leader has not proposed yet. Of each client only the next message in turn gets in."""
+    """What the leader has not proposed yet. Of each client only the next messages in turn get in."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
-        self._messages: deque[Submission] = deque()
+        self._submissions: deque[tuple[Submission, int]] = deque()
         self._bytes = 0
         self._last: dict[bytes, int] = {}
 
     def __len__(self) -> int:
-        return len(self._messages)
+        return len(self._submissions)
 
     def expected(self, client: bytes) -> int:
         """The message of this client that can be taken next."""
@@ -82,33 +81,34 @@ class Queue:
         """Whether messages of this client wait here, or are proposed."""
         return client in self._last
 
-    def add(self, message: Submission) -> None:
-        """Take the next message of a client; drop it when too many wait: its member sends it again."""
-        if len(self._messages) < WAITING_MAX and self._bytes < WAITING_BYTES_MAX:
-            self._messages.append(message)
-            self._bytes += len(message.data)
-            self._last[message.client] = message.seq
+    def add(self, submission: Submission) -> None:
+        """Take the next messages of a client; drop them when too many wait: their member sends them again."""
+        if self._bytes < QUEUE_BYTES_MAX:
+            size = submission.size_bytes
+            self._submissions.append((submission, size))
+            self._bytes += size
+            self._last[submission.client] = submission.last
 
-    def applied(self, message: Submission) -> None:
-        """A message is in the log, counted or not."""
-        if self._last.get(message.client) == message.seq:
-            del self._last[message.client]
+    def applied(self, submission: Submission) -> None:
+        """Messages are in the log, counted or not."""
+        if self._last.get(submission.client) == submission.last:
+            del self._last[submission.client]
 
     def batch(self) -> tuple[Submission, ...]:
-        """The next messages to propose together; one at least, if there is any."""
+        """The next submissions to propose together; one at least, if there is any."""
         batch: list[Submission] = []
-        room = BATCH_BYTES_MAX
-        while self._messages and len(batch) < BATCH_MAX:
-            size = len(self._messages[0].data)
-            if batch and size > room:
+        room, room_bytes = BATCH_MAX, BATCH_BYTES_MAX
+        while self._submissions:
+            submission, size = self._submissions[0]
+            room, room_bytes = room - len(submission.data), room_bytes - size
+            if batch and (room < 0 or room_bytes < 0):
                 break
-            room -= size
-            batch.append(self._messages.popleft())
-        self._bytes -= BATCH_BYTES_MAX - room
+            self._bytes -= size
+            batch.append(self._submissions.popleft()[0])
         return tuple(batch)
 
     def clear(self) -> None:
         """This member does not lead any more; whoever took the messages sends them to the next leader."""
-        self._messages.clear()
+        self._submissions.clear()
         self._last.clear()
         self._bytes = 0

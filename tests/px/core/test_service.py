@@ -6,6 +6,10 @@ from rmb_peer.px.core.entries import Submission
 from rmb_peer.px.core.member import Member
 
 
+def of_x(seq: int, *data: bytes) -> Submission:
+    return Submission(b"x", seq, data, "a#1")
+
+
 class Alone:
     """A member without others, whose disk is at once ready."""
 
@@ -23,34 +27,35 @@ class Alone:
                 seen += self.run(self.member.handle(ev.Synced(action.token), self.now_s))
         return seen
 
-    def submit(self, *messages: tuple[bytes, int, bytes]) -> list[ev.Action]:
-        submitted = ev.Submitted(tuple(Submission(*message, "a#1") for message in messages))
+    def submit(self, submission: Submission) -> list[ev.Action]:
+        submitted = ev.Submitted((submission,))
         return [a for a in self.run(self.member.handle(submitted, self.now_s)) if type(a) is not ev.Write]
 
 
 def test_a_message_gets_its_number_and_keeps_it() -> None:
     """Asking again gives the same answer and no second message."""
     alone = Alone()
-    first = Submission(b"x", 1, b"hello", "a#1")
-    assert set(alone.submit((b"x", 1, b"hello"))) == {ev.Deliver(1, (first,), 7), ev.Agreed(b"x", 1, 1)}
-    assert alone.submit((b"x", 1, b"hello")) == [ev.Agreed(b"x", 1, 1)]
+    first, longer = of_x(1, b"hello"), of_x(1, b"hello", b"again")
+    assert alone.submit(first) == [ev.Deliver(1, 1, (first,), 7), ev.Agreed(first, (1,))]
+    assert alone.submit(first) == [ev.Agreed(first, (1,))]
+    assert alone.submit(longer) == [ev.Deliver(2, 2, (of_x(2, b"again"),), 7), ev.Agreed(longer, (1, 2))]
 
 
 def test_a_gap_is_told() -> None:
     """The client hears from where to send again."""
-    assert Alone().submit((b"x", 3, b"too early")) == [ev.Gap(b"x", 3, 1)]
+    assert Alone().submit(of_x(3, b"too early")) == [ev.Gap(of_x(3, b"too early"), 1)]
 
 
 def test_what_does_not_fit_is_not_taken(monkeypatch) -> None:
     """The client hears that it has to wait."""
     member = Member("a#1", {"a", "b"}, lambda: 7)
-    monkeypatch.setattr(submissions, "WAITING_MAX", 1)
-    messages = tuple(Submission(b"x", seq, b"", "a#1") for seq in (1, 2))
-    assert member.handle(ev.Submitted(messages), 0) == [ev.Busy(b"x", 2)]
+    monkeypatch.setattr(submissions, "WAITING_BYTES_MAX", 1)
+    messages = tuple(of_x(seq, b"") for seq in (1, 2))
+    assert member.handle(ev.Submitted(messages), 0) == [ev.Busy(messages[1])]
 
 
 def test_a_read_sees_what_was_confirmed() -> None:
     """In a cluster of one at once."""
     alone = Alone()
-    alone.submit((b"x", 1, b"hello"))
+    alone.submit(of_x(1, b"hello"))
     assert alone.run(alone.member.handle(ev.Read(4), alone.now_s)) == [ev.AnswerRead(4, 1)]

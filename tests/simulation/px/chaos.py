@@ -1,7 +1,10 @@
 """Safety: every fault at random, in any order that a network, a disk and a clock could ever produce."""
 
 import random
+from itertools import count
+from unittest.mock import patch
 
+from rmb_peer.px.core import acceptor
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import Configuration, Submission
 from rmb_peer.px.core.messages import TakeOver
@@ -31,7 +34,11 @@ class Chaos(Cluster):
             self.reader_asks: 1,
             self.operator_changes: 0.5,
             self.disk_is_lost: 0.2,
+            self.member_compacts: r.choice((0, 1, 4)),
+            self.disk_fills: 0.5,
+            self.clock_jumps: 0.2,
         }
+        self.kept_slots = r.choice((1, 3, acceptor.KEPT_SLOTS))
         self.loss = r.choice((0.02, 0.1, 0.3))
         if often:
             self.weights[getattr(self, often)] *= 10
@@ -41,8 +48,9 @@ class Chaos(Cluster):
     def run(self, steps: int) -> Referee:
         """Raises `Broken` at the step that breaks an invariant."""
         actions, weights = list(self.weights), list(self.weights.values())
-        for action in self.random.choices(actions, weights, k=steps):
-            action()
+        with patch.object(acceptor, "KEPT_SLOTS", self.kept_slots):  # so that who lags needs the others' journals
+            for action in self.random.choices(actions, weights, k=steps):
+                action()
         return self.referee
 
     # --- what can happen ----------------------------------------------------------------------------------------------
@@ -73,20 +81,33 @@ class Chaos(Cluster):
         self.random.choice(self.nodes).expire()
 
     def client_writes(self) -> None:
-        """A client writes its next message, or an old one again, at any member."""
+        """A client writes its next messages, or old ones again, at any member."""
         r = self.random
         client = r.choice(list(self.seqs))
-        again = self.seqs[client] and r.random() < 0.4
-        seq = r.randint(max(1, self.seqs[client] - 3), self.seqs[client]) if again else self.seqs[client] + 1
-        self.seqs[client] = max(seq, self.seqs[client])
-        data = client + str(seq).encode()
-        self.referee.submitted[client, seq] = data
+        unanswered = next(seq for seq in count(1) if (client, seq) not in self.referee.told)
+        first = max(1, r.choice((unanswered, unanswered, unanswered - 2, self.seqs[client] + 1)))
+        self.seqs[client] = first + r.randrange(3)
+        data = {(client, seq): client + b"%d" % seq for seq in range(first, self.seqs[client] + 1)}
+        self.referee.submitted |= data
         node = r.choice(self.nodes)
-        node.handle(ev.Submitted((Submission(client, seq, data, "origin"),)))
+        node.handle(ev.Submitted((Submission(client, first, tuple(data.values()), node.id),)))
+
+    def member_compacts(self) -> None:
+        self.random.choice(self.nodes).compact(written=self.random.random() < 0.8)
+        self.random.choice(self.nodes).truncate()
+
+    def disk_fills(self) -> None:
+        for node in self.nodes:
+            node.handle(ev.DiskFull(self.random.random() < 0.1))
+
+    def clock_jumps(self) -> None:
+        """Also a process that was paused for a minute."""
+        self.random.choice(self.nodes).now_s += 60
 
     def member_crashes(self) -> None:
         node = self.random.choice(self.nodes)
         node.crash(self.random.randint(0, node.unsynced()))
+        self.link()
 
     def member_stands(self) -> None:
         """Whoever leads: another may always try."""
@@ -118,6 +139,8 @@ class Chaos(Cluster):
         found = []
         for node in self.nodes:
             replica = node.member.replica
-            found.append(replica.configuration.voters if replica.configuration else tuple(n.id for n in self.nodes))
+            found.append(
+                replica.state.configuration.voters if replica.state.configuration else tuple(n.id for n in self.nodes)
+            )
             found += [r.entry.voters for r in replica.acceptor.open() if type(r.entry) is Configuration]
         return found

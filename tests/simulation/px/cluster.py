@@ -71,7 +71,7 @@ class Cluster:
         """A client that writes once hands in a message at a member."""
         client = data.encode()
         self.referee.submitted[client, 1] = client
-        self[name].handle(ev.Submitted((Submission(client, 1, client, self[name].id),)))
+        self[name].handle(ev.Submitted((Submission(client, 1, (client,), self[name].id),)))
 
     def change(self, name: str, voters: str) -> None:
         """An operator asks a member for these voters."""

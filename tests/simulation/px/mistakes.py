@@ -4,10 +4,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from rmb_peer.px.core import leader, proposer
+from rmb_peer.px.core import leader, proposer, replica
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.acceptor import Acceptor
 from rmb_peer.px.core.ballot import NO_BALLOT
+from rmb_peer.px.core.clients import Clients
+from rmb_peer.px.core.events import Checkpoint
 from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.quorum import Votes, is_majority
 from rmb_peer.px.core.replica import Replica
@@ -42,10 +44,9 @@ def accept_below(accept):
 
 
 def forget_promises(restore):
-    def forgets(self, record) -> int:
-        mark = restore(self, record)
+    def forgets(self, record):
+        yield from restore(self, record)
         self.promised = NO_BALLOT
-        return mark
 
     return forgets
 
@@ -53,15 +54,29 @@ def forget_promises(restore):
 def old_voters(voters):
     def counts(self):
         """Whoever voted when the leader began."""
-        if getattr(self, "began", None) != (self.election.leader, self.configuration is None):
-            self.began = (self.election.leader, self.configuration is None)
+        if getattr(self, "began", None) != (self.election.leader, self.state.configuration is None):
+            self.began = (self.election.leader, self.state.configuration is None)
             self.voted = voters(self)
         return self.voted
 
     return counts
 
 
+def checkpoint_with(**fields):
+    return patch.object(replica, "Checkpoint", lambda *given, **more: Checkpoint(*given, **more)._replace(**fields))
+
+
+def ignore_marks(promise):
+    return lambda self, member, message: promise(self, member, message._replace(mark=0))
+
+
 MISTAKES = {
+    "R8: a leader proposes where a promise says nothing": lambda: patch.object(
+        proposer.Proposer, "promise", ignore_marks(proposer.Proposer.promise)
+    ),
+    "R10: a snapshot forgets the promise": lambda: checkpoint_with(promised=NO_BALLOT),
+    "R10: a snapshot forgets the clients": lambda: patch.object(Clients, "receipts", lambda _: ()),
+    "R10: a snapshot forgets what is accepted above it": lambda: checkpoint_with(accepted=()),
     "R5: a mark is believed without comparing ballots": lambda: patch.object(Acceptor, "is_chosen", any_ballot_is_good),
     "R9: a member whose disk was lost goes on voting": lambda: patch.object(node, "member_id", lambda name, _: name),
     "R9: a majority founds the cluster": lambda: patch.object(leader, "everyone", is_majority_of_names),

@@ -1,6 +1,6 @@
 """One member with a disk that can lose what is not synced, and a clock of its own."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import member_id
@@ -8,6 +8,10 @@ from rmb_peer.px.core.member import Member
 from rmb_peer.px.core.messages import Chosen, Message
 
 Carry = Callable[[str, str, Message], None]
+
+
+def checkpoints(records: list[ev.Record]) -> list[int]:
+    return [index for index, record in enumerate(records) if type(record) is ev.Checkpoint]
 
 
 class Node:
@@ -22,7 +26,6 @@ class Node:
         self.now_s = 0.0
         self.disks = 0
         self.lives = 0
-        self.full = False
         self.queries = 0
         self.blank()
 
@@ -42,9 +45,24 @@ class Node:
         self.member = Member(self.id, self.names, self.clock_ms, self.beat_s, life=self.lives << 32)
         self.member.replica.applied.append(lambda entry: self.referee.applied(self, entry))
         self.referee.restarts(self)
-        for deliver in self.member.restore(record for block in self.blocks for record in block):
-            self.referee.delivered(self, deliver)
+        records = self.records()
+        self.act(self.member.restore(records[max(checkpoints(records), default=0) :]))
         self.referee.restarted(self)
+
+    def records(self) -> list[ev.Record]:
+        return [record for block in self.blocks[: self.synced] for record in block]
+
+    def compact(self, written: bool = True) -> None:
+        """Make a snapshot; it is written at leisure, so perhaps never."""
+        self.handle(ev.Compact())
+        if not written:
+            self.blocks[-1] = tuple(record for record in self.blocks[-1] if type(record) is not ev.Checkpoint)
+
+    def truncate(self) -> None:
+        """Delete everything before the last snapshot that is durable."""
+        records = self.records()
+        if found := checkpoints(records):
+            self.blocks[: self.synced] = [*[()] * (self.synced - 1), tuple(records[found[-1] :])]
 
     def clock_ms(self) -> int:
         return int(self.now_s * 1000)
@@ -85,7 +103,7 @@ class Node:
         self.referee.asked(self, self.queries)
         self.handle(ev.Read(self.queries))
 
-    def act(self, actions: list[ev.Action]) -> None:
+    def act(self, actions: Iterable[ev.Action]) -> None:
         """Carry out what the member wants."""
         for action in actions:
             match action:
@@ -103,14 +121,26 @@ class Node:
                     self.referee.agreed(self, action)
                 case ev.AnswerRead():
                     self.referee.read(self, action)
-                case ev.Fetch(member, first, last):
-                    entries = dict(self._stored())
-                    self._send(ev.Send(member, Chosen(first, tuple(entries[slot] for slot in range(first, last + 1)))))
+                case ev.Load(snapshot):
+                    self.referee.loaded(self, snapshot)
+                case ev.Fetch(member, first):
+                    if (answer := self._fetch(first)) is not None:
+                        self._send(ev.Send(member, answer))
                 case ev.Diverged():
                     raise AssertionError(f"{self.id} and {action.member} differ up to {action.number}")
 
-    def _stored(self) -> Iterator[tuple[int, object]]:
-        return ((r.slot, r.entry) for block in self.blocks for r in block if type(r) is ev.Stored)
+    def _fetch(self, first: int) -> Message | None:
+        stored, entries = {}, []
+        for record in self.records():
+            if type(record) is ev.Checkpoint:
+                if record.snapshot.slot >= first + len(entries):
+                    return Chosen(first, tuple(entries)) if entries else record.snapshot
+                stored = {report.slot: report.entry for report in record.accepted}
+            elif type(record) is ev.Stored:
+                stored[record.slot] = record.entry
+            elif type(record) is ev.Marked:
+                entries += [stored[slot] for slot in range(first + len(entries), record.slot + 1)]
+        return Chosen(first, tuple(entries)) if entries else None
 
     def _send(self, send: ev.Send) -> None:
         self.referee.sent(self, send.message)

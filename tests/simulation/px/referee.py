@@ -36,11 +36,14 @@ class Referee:
         self.confirmed = 0
         self.answered = 0
         self.reads = {}
+        self.states = {}  # slot -> what it has built
+        self.installed = 0  # snapshots that came from other members
 
     # --- I1 agreement -------------------------------------------------------------------------------------------------
 
     def durable(self, node, record) -> None:
         """A record is on a disk."""
+        self.installed += type(record) is ev.Checkpoint and record.installed
         if type(record) is ev.Promised:
             self.durable_promise[node.id] = max(self.durable_promise[node.id], record.ballot)
         if type(record) is ev.Stored and record.ballot != FINAL:
@@ -76,6 +79,7 @@ class Referee:
         slot = node.member.replica.acceptor.mark
         if self.chosen.get(slot) != entry:
             raise Broken(f"I1: {node.id} takes {entry} for slot {slot}, chosen is {self.chosen.get(slot)}")
+        self.same_state(node, slot)
 
     # --- I5 ballots, I6 bounds ----------------------------------------------------------------------------------------
 
@@ -110,6 +114,10 @@ class Referee:
     def restarted(self, node) -> None:
         if node.member.replica.acceptor.promised < self.promised[node.id]:
             raise Broken(f"I5: {node.id} has forgotten its promise")
+        acceptor = node.member.replica.acceptor
+        for (slot, _), members in self.votes.items():
+            if slot > acceptor.mark and node.id in members and slot not in acceptor._slots:
+                raise Broken(f"I4: {node.id} has forgotten its vote on slot {slot}")
 
     # --- I2 validity, I3 same output, I4 durable ----------------------------------------------------------------------
 
@@ -117,22 +125,40 @@ class Referee:
         """A member hands out messages."""
         if deliver.first != self.handed_out[node.id] + 1:
             raise Broken(f"I3: {node.id} jumps from {self.handed_out[node.id]} to {deliver.first}")
-        for number, message in enumerate(deliver.messages, deliver.first):
+        messages = [(one.client, *pair) for one in deliver.messages for pair in enumerate(one.data, one.seq)]
+        for number, message in zip(range(deliver.first, deliver.last + 1), messages, strict=True):
             if self.messages.setdefault(number, message) != message:
                 raise Broken(f"I3: message {number} is {message} and {self.messages[number]}")
-            key = (message.client, message.seq)
-            if self.submitted.get(key) != message.data:
+            client, seq, data = message
+            if self.submitted.get((client, seq)) != data:
                 raise Broken(f"I2: {message} was never submitted")
-            if self.numbers.setdefault(key, number) != number:
-                raise Broken(f"I2: {message} comes out as {number} and {self.numbers[key]}")
-        self.handed_out[node.id] = deliver.first + len(deliver.messages) - 1
+            if self.numbers.setdefault((client, seq), number) != number:
+                raise Broken(f"I2: {message} comes out as {number} and {self.numbers[client, seq]}")
+            if seq > 1 and (client, seq - 1) not in self.numbers:
+                raise Broken(f"I2: {message} comes out before its client's previous one")
+        self.handed_out[node.id] = deliver.last
+
+    def loaded(self, node, snapshot) -> None:
+        """A member announces a gap."""
+        if snapshot.number < self.handed_out[node.id]:
+            raise Broken(f"I3: {node.id} goes back from {self.handed_out[node.id]} to {snapshot.number}")
+        self.same_state(node, snapshot.slot)
+        self.handed_out[node.id] = snapshot.number
+
+    def same_state(self, node, slot: int) -> None:
+        state = node.member.replica.state
+        seen = (state.number, state.digest, state.configuration, state.eras)
+        if self.states.setdefault(slot, seen) != seen:
+            raise Broken(f"I3: after slot {slot} {node.id} has {seen}, another member {self.states[slot]}")
 
     def agreed(self, node, answer: ev.Agreed) -> None:
-        """A client hears its number. `applied` has seen that the slot is on a majority of disks."""
-        if self.numbers.get((answer.client, answer.seq)) != answer.number:
-            raise Broken(f"I4: {answer} is wrong")
-        self.told.add((answer.client, answer.seq))
-        self.confirmed = max(self.confirmed, answer.number)
+        """A client hears its numbers. `applied` has seen that the slot is on a majority of disks."""
+        client, first, data, _ = answer.submission
+        for seq, number in zip(range(first, first + len(data)), answer.numbers, strict=True):
+            if self.numbers.get((client, seq)) != number:
+                raise Broken(f"I4: {answer} is wrong")
+            self.told.add((client, seq))
+            self.confirmed = max(self.confirmed, number)
 
     # --- reads --------------------------------------------------------------------------------------------------------
 

@@ -15,7 +15,10 @@ class Clients:
         self.done: list[Operation] = []
         referee = cluster.referee
         agreed, read, asked = referee.agreed, referee.read, referee.asked
-        referee.agreed = lambda node, answer: (agreed(node, answer), self.answered(answer.client, answer.number))
+        referee.agreed = lambda node, answer: (
+            agreed(node, answer),
+            self.answered(answer.submission.client, *answer.numbers),
+        )
         referee.asked = lambda node, query: (asked(node, query), self.begin((node.name, query), reads=True))
         referee.read = lambda node, answer: (
             read(node, answer),

@@ -104,4 +104,4 @@ def test_a_member_that_stops_hands_the_lead_over() -> None:
     cluster.stop(leader)
     cluster.run(0.02)
     survivor = next(name for name in "abc" if name != leader)
-    assert cluster.seconds_to_agree(survivor, "next", 0.3) < 0.3
+    assert cluster.seconds_to_agree(survivor, "next", 0.05) < 0.05

@@ -1,0 +1,137 @@
+"""A backup is one ZIP file with the files of a journal, as a crash at that moment would have left them."""
+
+import os
+import tempfile
+import time
+import zipfile
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import IO
+
+from rmb_peer.bao.files.progress import progress
+from rmb_peer.px.archive import IDENTITY, NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
+from rmb_peer.px.blocks import sync_path
+from rmb_peer.px.checking import Content, check
+from rmb_peer.px.journal import Journal
+from rmb_peer.px.recovery import Recovery
+from rmb_peer.px.settings import Settings
+
+COPY_BYTES = 1 << 20
+ATTEMPTS, AGAIN_S = 20, 0.5
+
+
+def back_up(folder: Path, target: Path, number_min: int = 0) -> Content:
+    """Copy a journal, also while it is written, and check the copy. The file is there whole, or not at all.
+
+    Args:
+        folder: of the journal.
+        target: a backup that is there is replaced.
+        number_min: a message that the member has, and that its disk has soon.
+
+    Raises:
+        JournalError, OSError, ValueError: there is no new backup.
+    """
+    archive = Archive(folder)
+    archive.identity()
+    if target.exists() and not (zipfile.is_zipfile(target) and _names_identity(target)):
+        raise ValueError(f"{target} exists and is no backup of px; choose another name")
+    if not target.parent.is_dir():
+        raise ValueError(f"there is no folder {target.parent}")
+    with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.") as scratch:
+        new = Path(scratch) / target.name
+        new.touch(0o600)
+        for _ in range(ATTEMPTS):
+            try:
+                _pack(folder, new)
+            except FileNotFoundError:
+                continue  # history was dropped between listing and opening
+            if (content := check_backup(new)).last >= number_min:
+                sync_path(new)
+                new.replace(target)
+                sync_path(target.parent)
+                return content
+            time.sleep(AGAIN_S)
+    raise JournalError(f"{folder} does not hold message {number_min} yet: `px status` says whether its disk is full")
+
+
+def _names_identity(path: Path) -> bool:
+    with _opened(path) as backup:
+        return IDENTITY in backup.namelist()
+
+
+def _pack(folder: Path, target: Path) -> None:
+    # Snapshots are listed first: each is younger than its segment.
+    names = [IDENTITY, *(file_name(n, kind) for kind in (SNAPSHOT, SEGMENT) for n in Archive(folder).numbered(kind))]
+    with ExitStack() as stack:
+        files = {name: stack.enter_context((folder / name).open("rb")) for name in names}
+        sizes = {name: os.fstat(file.fileno()).st_size for name, file in files.items()}
+        advance = stack.enter_context(progress("copying", sum(sizes.values()), True))
+        backup = stack.enter_context(zipfile.ZipFile(target, "w"))
+        for name, file in files.items():
+            with backup.open(name, "w", force_zip64=True) as copy:
+                _copy(file, copy, sizes[name], advance)
+
+
+def check_backup(path: Path) -> Content:
+    """See `check`."""
+    with _opened(path) as backup, progress("checking", path.stat().st_size, True) as advance:
+        return check(zipfile.Path(backup), advance)
+
+
+def check_folder(folder: Path) -> Content:
+    """See `check`. The member must be stopped."""
+    with closing(Journal(folder)):
+        size = sum(path.stat().st_size for path in folder.glob(f"*.{SEGMENT}"))
+        with progress("checking", size, True) as advance:
+            return check(folder, advance)
+
+
+def restore(settings: Settings, source: Path) -> tuple[str, int]:
+    """Found a new cluster with this member on a backup of any member. Returns its id and its last number.
+
+    Raises:
+        JournalError, OSError, ValueError: it was not done.
+    """
+    folder = settings.data
+    if any(folder.glob(f"*.{SEGMENT}")) or (folder / IDENTITY).exists():
+        raise ValueError(f"{folder} holds a journal; stop the member and move that away first, nothing is overwritten")
+    check_backup(source)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=folder, prefix=".restoring.") as scratch:  # the folder may be a mount point
+        _unpack(source, Path(scratch))
+        with closing(Journal(Path(scratch))) as journal:
+            recovery = Recovery(journal)
+            cluster = recovery.carry_out(settings.name, (peer.name for peer in settings.peers))
+        for path in sorted(Path(scratch).iterdir(), key=lambda path: path.name == IDENTITY):
+            sync_path(path)
+            path.replace(folder / path.name)
+            sync_path(folder)
+    sync_path(folder.parent)
+    return cluster, recovery.last
+
+
+def _unpack(source: Path, folder: Path) -> None:
+    with _opened(source) as backup, progress("copying", source.stat().st_size, True) as advance:
+        for info in backup.infolist():
+            if info.filename == IDENTITY or NUMBERED.fullmatch(info.filename):
+                (folder / info.filename).touch(0o600)
+                with backup.open(info) as file, (folder / info.filename).open("wb") as copy:
+                    _copy(file, copy, info.file_size, advance)
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator[zipfile.ZipFile]:
+    try:
+        with zipfile.ZipFile(path) as backup:
+            yield backup
+    except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, UnicodeDecodeError) as error:
+        raise JournalError(f"{path} is no backup of px, or not a whole one ({error})") from None
+
+
+def _copy(source: IO[bytes], target: IO[bytes], size: int, advance: Callable[[int], None]) -> None:
+    while chunk := source.read(min(size, COPY_BYTES)):
+        target.write(chunk)
+        size -= len(chunk)
+        advance(len(chunk))

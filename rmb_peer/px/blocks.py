@@ -1,0 +1,84 @@
+"""The files of a journal are rows of blocks, each block one write.
+
+A block has a mark to find it by, its length, the hash of the block before it, its body and a hash over all that. So
+a write that a crash has cut off is told from a disk that has changed what it held.
+"""
+
+import io
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from struct import Struct
+from typing import IO, NamedTuple
+
+from blake3 import blake3
+
+HASH_BYTES = 16
+NO_HASH = bytes(HASH_BYTES)
+_HEAD = Struct(f"<4sI{HASH_BYTES}s")
+_MARK = b"px1\n"
+
+
+class Block(NamedTuple):
+    """A block whose hash is right."""
+
+    before: bytes
+    body: bytes
+    digest: bytes
+
+
+def pack(before: bytes, body: bytes) -> bytes:
+    """The bytes of a block; they end with its hash."""
+    head = _HEAD.pack(_MARK, len(body), before)
+    return b"".join((head, body, blake3(head).update(body).digest(length=HASH_BYTES)))
+
+
+def read_block(file: IO[bytes]) -> Block | None:
+    """The next block; None at the end, and where there is no whole one."""
+    head = file.read(_HEAD.size)
+    if len(head) < _HEAD.size or not head.startswith(_MARK):
+        return None
+    _, length, before = _HEAD.unpack(head)
+    body, digest = file.read(length), file.read(HASH_BYTES)
+    return Block(before, body, digest) if blake3(head).update(body).digest(length=HASH_BYTES) == digest else None
+
+
+def has_block(data: bytes) -> bool:
+    """Whether a whole block begins anywhere."""
+    file, offset = io.BytesIO(data), -1
+    while (offset := data.find(_MARK, offset + 1)) >= 0:
+        file.seek(offset)
+        if read_block(file) is not None:
+            return True
+    return False
+
+
+def write_all(file: int, data: bytes) -> None:
+    """Write until everything is written."""
+    view = memoryview(data)
+    while view:
+        view = view[os.write(file, view) :]
+
+
+def write_durably(path: Path, parts: Iterable[bytes]) -> None:
+    """Write a file so that after a crash it is there whole, or not at all."""
+    new = path.with_suffix(".new")
+    file = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    try:
+        for part in parts:
+            write_all(file, part)
+        os.fsync(file)
+        new.replace(path)
+    finally:
+        os.close(file)
+        new.unlink(missing_ok=True)
+    sync_path(path.parent)
+
+
+def sync_path(path: Path) -> None:
+    """Make the content of a file durable, or the names in a folder."""
+    file = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(file)
+    finally:
+        os.close(file)

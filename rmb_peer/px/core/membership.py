@@ -1,0 +1,59 @@
+"""Which configuration a leader should propose next. New voters follow first, so that they cannot take the majority."""
+
+from collections.abc import Iterable
+
+from rmb_peer.px.core.acceptor import AHEAD_MAX
+from rmb_peer.px.core.entries import Configuration, name_of
+from rmb_peer.px.core.quorum import is_majority
+from rmb_peer.px.core.replica import Replica
+
+WISH_S = 5.0
+"""So long a wish counts towards a majority; its member repeats it."""
+
+
+class Membership:
+    """Changes of the voters, by an operator's wish or because a member is back with an empty disk.
+
+    Attributes:
+        change: to be proposed as soon as nothing else is open.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self.change: Configuration | None = None
+        self._replica = replica
+        self._marks_at_beats = (0, 0)
+        self._wishes: dict[str, tuple[frozenset[str], float]] = {}
+
+    def keeps_up(self, member: str) -> bool:
+        """Whether a member had nearly everything when it last answered."""
+        mark = self._replica.marks.get(member)
+        return member == self._replica.me or (mark is not None and mark >= self._marks_at_beats[0] - AHEAD_MAX)
+
+    def wish(self, member: str, voters: frozenset[str]) -> None:
+        """The operator of a member wants these voters."""
+        replica = self._replica
+        self._wishes[member] = (voters, replica.now_s + WISH_S)
+        agreeing = {one for one, (wanted, end_s) in self._wishes.items() if wanted == voters and replica.now_s < end_s}
+        if not replica.changes_need_majority or is_majority(replica.voters(), agreeing):
+            self._plan(voters)
+
+    def _plan(self, voters: Iterable[str], invited: Iterable[str] = ()) -> None:
+        """Let these members vote, if the new ones and a majority keep up. Else it has to be wished again."""
+        wanted = Configuration(tuple(sorted(set(voters))), tuple(sorted(invited)))
+        able = set(filter(self.keeps_up, wanted.voters))
+        new = set(wanted.voters).difference(self._replica.voters())
+        if new <= able and is_majority(wanted.voters, able) and wanted != self._replica.state.configuration:
+            self.change = wanted
+
+    def beat(self) -> None:
+        """Admit a member that has lost its disk, or that a recovery has invited."""
+        replica, configuration = self._replica, self._replica.state.configuration
+        self._marks_at_beats = (self._marks_at_beats[1], replica.acceptor.mark)
+        if configuration is None:
+            return
+        for member in replica.links:
+            name = name_of(member)
+            if self.change is None and member not in configuration.voters and name not in replica.left_out:
+                lost = {voter for voter in configuration.voters if name_of(voter) == name}.difference(replica.links)
+                if lost or name in configuration.invited:
+                    self._plan({*configuration.voters, member} - lost, set(configuration.invited) - {name})

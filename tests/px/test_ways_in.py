@@ -1,0 +1,87 @@
+"""The socket, pipes and `px send`, with what people and programs put into them."""
+
+import asyncio
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from rmb_peer.px.cli import main
+from rmb_peer.px.core import clients
+from rmb_peer.px.forms import LineSplitter
+from tests.px.members import Members
+from tests.px.test_processes import px
+
+
+@given(st.lists(st.text("ab\n", min_size=1).map(str.encode)))
+def test_lines_do_not_depend_on_how_they_arrive(chunks: list[bytes]) -> None:
+    """One that is too long stays too long."""
+    splitter = LineSplitter(3)
+    lines = [line for chunk in [*chunks, b""] for line in splitter.feed(chunk)]
+    assert [line[:4] for line in lines] == [line[:4] for line in b"".join(chunks).splitlines()]
+
+
+async def test_every_line_on_the_socket_is_answered(members) -> None:
+    """Wrong ones cost nothing else, and a program may close its side before the answers have come."""
+    members.make("a", message_bytes_max=10)
+    members.start("a")
+    good = {"id": "x", "seq": 1, "data": "one"}
+    wrong = [
+        {"seq": 1 << 63},
+        {"seq": True},
+        {"id": "x" * 200},
+        {"data": 5},
+        {"data": "x" * 11},
+        {"data": None, "base64": "ä"},
+    ]
+    questions = [
+        *(good | change for change in wrong),
+        {"follow": "x"},
+        {"voters": 1},
+        {},
+        good,
+        good | {"seq": 2},
+        good,
+    ]
+    async with members.socket("a") as (reader, writer):
+        writer.write("\n".join([*map(json.dumps, questions), "y" * 100_000, "plain"]).encode())
+        writer.write_eof()
+        answers = (await reader.read()).decode().splitlines()
+    assert sum("error" in answer for answer in answers) == 10
+    numbered = sorted(answer for answer in answers if "error" not in answer)
+    assert numbered == ["ok 3", '{"seq":1,"number":1}', '{"seq":1,"number":1}', '{"seq":2,"number":2}']
+
+
+async def test_a_line_that_is_too_long_holds_up_no_other(members, capsys) -> None:
+    """`px send` names it, and ends with 1."""
+    members.make("a", message_bytes_max=5)
+    members.start("a")
+    await members["a"].read()
+    assert await asyncio.to_thread(main, ["send", str(members.settings("a").file), "one", "too long", "two"]) == 1
+    out, err = capsys.readouterr()
+    assert (out, "line 2 is left out" in err) == ("1\n2\n", True)
+
+
+async def test_a_source_that_the_cluster_has_forgotten_goes_on(members, monkeypatch) -> None:
+    """As a pipe that was silent while very many programs wrote."""
+    monkeypatch.setattr(clients, "CLIENTS_MAX", 1)
+    members.make("a")
+    members.start("a")
+    await members["a"].submit(b"one")
+    await members.ask("a", id="other", seq=1, data="two")
+    assert await members["a"].submit(b"three") == 3
+
+
+@pytest.mark.slow
+def test_a_member_as_a_filter(tmp_path, monkeypatch) -> None:
+    """Started with a relative path; the output goes on where it ended, or where it is told to."""
+    Members(tmp_path / "cluster").make("a")
+    monkeypatch.chdir(tmp_path)
+    for flags, text, out in [
+        ((), "one\n\ntwo", "one\n\ntwo\n"),
+        ((), "more\n", "more\n"),
+        (("--from", 3), "end", "two\nmore\nend\n"),
+    ]:
+        ended = px("cluster/a.json", "--until-eof", *flags, text=text)
+        assert (ended.returncode, ended.stdout) == (0, out), ended.stderr
