@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import BinaryIO
 
 from rmb_peer.bao.core import CombinedStore, Decoder, Proven, Store, VerificationFailed, WrongArgument, extract
-from rmb_peer.bao.files.progress import progress
 from rmb_peer.bao.files.reading import FileBytes, stream_as_it_comes
 from rmb_peer.commands.bao_common import (
     PIECE_BYTES,
@@ -22,6 +21,7 @@ from rmb_peer.commands.bao_common import (
 )
 from rmb_peer.commands.bao_stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
+from rmb_peer.runtime.progress import progress
 
 
 def cut(arguments: argparse.Namespace) -> int:

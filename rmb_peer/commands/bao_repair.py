@@ -11,7 +11,6 @@ from rmb_peer.bao.core import Check, ChunkRanges, Planner, VerificationFailed
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.geometry import HEADER_BYTES
 from rmb_peer.bao.files.checking import findings
-from rmb_peer.bao.files.progress import progress
 from rmb_peer.bao.files.reading import FileBytes, stream_as_it_comes, stream_pieces
 from rmb_peer.bao.files.repairing import Repair
 from rmb_peer.commands.bao_common import (
@@ -27,6 +26,7 @@ from rmb_peer.commands.bao_common import (
 from rmb_peer.commands.bao_stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.progress import progress
 
 
 def repair(arguments: argparse.Namespace) -> int:

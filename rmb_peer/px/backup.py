@@ -10,13 +10,13 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import IO
 
-from rmb_peer.bao.files.progress import progress
 from rmb_peer.px.archive import IDENTITY, NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
 from rmb_peer.px.blocks import sync_path
 from rmb_peer.px.checking import Content, check
 from rmb_peer.px.journal import Journal
 from rmb_peer.px.recovery import Recovery
 from rmb_peer.px.settings import Settings
+from rmb_peer.runtime.progress import progress
 
 COPY_BYTES = 1 << 20
 ATTEMPTS, AGAIN_S = 20, 0.5

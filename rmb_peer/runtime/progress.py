@@ -1,14 +1,12 @@
 """A progress bar on standard error, when that is a terminal."""
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-
-from rmb_peer.bao.files.encoding import Advance
 
 
 @contextmanager
-def progress(label: str, total_bytes: int | None, wanted: bool) -> Iterator[Advance]:
+def progress(label: str, total_bytes: int | None, wanted: bool) -> Iterator[Callable[[int], None]]:
     """Show how far the work is, how fast it goes, and how long it will take.
 
     Args:
