@@ -7,6 +7,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
+from io import BytesIO
 from ipaddress import IPv6Address, ip_address
 from typing import Any
 
@@ -14,13 +15,14 @@ from rmb_peer.direct import fast_copy
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.frames import ALPN, HEAD_BYTES, QUESTION_BYTES_MAX, Reply
 from rmb_peer.direct.errors import CannotListen, NoDirectLink
+from rmb_peer.direct.side_loop import aside
 from rmb_peer.runtime.address import address_text, parse_address
 
 QUESTIONS_MAX = 512
 """Questions that one peer may have under way. More wait at the peer."""
 
 PIECE_BYTES = 256 * 1024
-"""How much of an answer is copied at a time; nothing else runs meanwhile."""
+"""How much of an answer is copied at a time. Longer ones are copied in another thread."""
 
 STALLED_S = 60.0
 """The other side may take this long for a question, and for each piece of an answer."""
@@ -67,13 +69,28 @@ class Stream:
             NoDirectLink: nobody waits for it any more, or takes it.
         """
         send = self._stream.send()
-        payload = memoryview(reply.payload)
         with told():
-            await send.write_all(reply.head)
-            for start in range(0, len(payload), PIECE_BYTES):
-                async with asyncio.timeout(STALLED_S):
-                    await send.write_all(payload[start : start + PIECE_BYTES])
-            await send.finish()
+            if len(reply.payload) > PIECE_BYTES:
+                await send.set_priority(-1)  # small answers go past it
+                await aside(_write(send, reply))
+            else:
+                await _write(send, reply)
+
+
+async def _write(send: Any, reply: Reply) -> None:
+    payload = memoryview(reply.payload)
+    await send.write_all(reply.head)
+    for start in range(0, len(payload), PIECE_BYTES):
+        async with asyncio.timeout(STALLED_S):
+            await send.write_all(payload[start : start + PIECE_BYTES])
+    await send.finish()
+
+
+async def _read(receive: Any, size_bytes: int) -> bytes:
+    payload = BytesIO(bytes(size_bytes))  # filled in place, and handed out without a copy
+    while left := size_bytes - payload.tell():
+        payload.write(await receive.read_exact(min(PIECE_BYTES, left)))
+    return payload.getvalue()
 
 
 class Connection:
@@ -107,8 +124,8 @@ class Connection:
                 if self._listening is None:
                     self._listen()
                 code, size_bytes = Reply.read_head(await receive.read_exact(HEAD_BYTES))
-                sizes = (min(PIECE_BYTES, size_bytes - start) for start in range(0, size_bytes, PIECE_BYTES))
-                return Reply(b"".join([await receive.read_exact(size) for size in sizes]), code)
+                reading = _read(receive, size_bytes)
+                return Reply(await (aside(reading) if size_bytes > PIECE_BYTES else reading), code)
             finally:
                 self._waiting -= 1
 

@@ -97,6 +97,7 @@ class Hashing:
         async for data in content:
             await asyncio.to_thread(add, data)
             self.done_bytes += len(data)
+            del data  # or it stays while the next ones come
         end = await asyncio.to_thread(encoder.finish, is_root)
         for block in end.blocks:
             sink.put(block)
