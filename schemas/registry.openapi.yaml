@@ -43,6 +43,11 @@ paths:
     get:
       summary: List twins by id, or fetch chosen ones
       parameters:
+        - &fresh
+          name: fresh
+          in: query
+          description: where several relays keep the registry, 1 waits for all that any of them has confirmed before
+          schema: {type: integer, minimum: 0, maximum: 1, default: 0}
         - name: ids
           in: query
           description: at most 100 ids, separated by commas; twins that do not exist are left out of the answer
@@ -80,6 +85,8 @@ paths:
         schema: {type: integer, minimum: 1, maximum: 4294967295}
     get:
       summary: The record of a twin
+      parameters:
+        - *fresh
       responses:
         "200": {$ref: "#/components/responses/Record"}
         "400": {$ref: "#/components/responses/Malformed"}
@@ -129,6 +136,8 @@ paths:
         schema: {type: string}
     get:
       summary: The record of the twin with this account
+      parameters:
+        - *fresh
       responses:
         "200": {$ref: "#/components/responses/Record"}
         "400": {$ref: "#/components/responses/Malformed"}
@@ -145,6 +154,7 @@ paths:
         without `after` for the number of now, then again and again with the last `next`. When `feed` changes, the store
         began anew and numbers mean something else: go on from 0.
       parameters:
+        - *fresh
         - name: after
           in: query
           schema: {type: integer, minimum: 0, maximum: 9007199254740991}

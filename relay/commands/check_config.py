@@ -9,7 +9,7 @@ from relay.commands.common import EXIT_OK, EXIT_USAGE, complain
 from relay.entrance.certificates import CertificateBad, Certificates
 from relay.federation.identity import identity_in_file
 from relay.limit_reload import admission_of
-from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, RelayConfig
+from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.settings.flags import build_parser as relay_parser
 from relay.settings.flags import config_of, settings_of
 from relay.settings.parser import SettingsParser
@@ -77,5 +77,9 @@ def check_files(config: RelayConfig) -> None:
     read_token(config.operating.status_token_file)
     if config.inbound.key_file is not None:
         identity_in_file(config.inbound.key_file)
-    if not config.substrate and config.registry not in (REGISTRY_HOSTED, REGISTRY_NONE):
+    if config.registry.startswith(REGISTRY_PX):
+        from relay.registry.agreed.member import member_settings
+
+        member_settings(config.registry)
+    elif not config.substrate and config.registry not in (REGISTRY_HOSTED, REGISTRY_NONE):
         asyncio.run(check_registry(config.registry))

@@ -5,17 +5,20 @@ The command works on the store, so it needs no running relay. A relay on that st
 
 import argparse
 import asyncio
+import os
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import orjson
 
 from relay.commands.common import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
 from relay.commands.store import add_store_flags, no_store, opened_store
-from relay.registry.store import RegistryStore
+from relay.registry.store import RegistryStore, answer_of
 from relay.signin.admission import parse_twin
 from relay.signin.suspended import Suspensions
-from relay.store.client import STORE_ERRORS
+from relay.store import keys
+from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
@@ -38,6 +41,7 @@ _HELP = {
     "suspend": "shut twins out: they may not sign in, and nothing is kept for them",
     "resume": "let them in again",
     "delete": "delete the records of twins, and shut their ids out",
+    "detach": "make the copy of a shared registry this relay's own; for that, run the relay with --registry none",
 }
 
 
@@ -69,7 +73,7 @@ def build_parser() -> argparse.ArgumentParser:
         if name == "add":
             kind = flag_type(decode_account)
             command.add_argument("account", nargs="+", type=kind, help="public key, as SS58 or in hex")
-        elif name != "list":
+        elif name not in ("list", "detach"):
             command.add_argument("twin", nargs="+", type=flag_type(parse_twin), help="ids of twins")
         add_store_flags(command)
         command.add_argument("--json", action="store_true", help="machine-readable, nothing else on standard output")
@@ -81,13 +85,34 @@ async def _run(flags: argparse.Namespace) -> int:
         registry, suspensions = RegistryStore(store), Suspensions(store)
         if flags.command == "list":
             return await _list(flags, registry, suspensions)
+        if flags.command == "detach":
+            return await _detach(flags, store)
+        if await answer_of(store.exists(keys.AGREED_POSITION)):
+            from relay.registry.agreed.registry import NO_DELETING, AgreedRegistry
+
+            if flags.command == "delete":
+                raise RegistryRefused(NO_DELETING)
+            socket = await answer_of(store.hget(keys.AGREED_POSITION, "socket"))
+            registry = AgreedRegistry(store, Path(os.fsdecode(socket or b"")))
         if flags.command == "add":
             return await _add(flags, registry)
         return await _order(flags, registry, suspensions)
 
 
+async def _detach(flags: argparse.Namespace, store: Store) -> int:
+    if await answer_of(store.hget(keys.AGREED_POSITION, "whole")) != b"1":
+        raise RegistryRefused("this store holds no whole copy of a shared registry; nothing was changed")
+    await answer_of(store.delete(keys.AGREED_POSITION, keys.REGISTRY_FEED))
+    print('{"command":"detach"}' if flags.json else "the registry is this relay's own: start it with --registry hosted")
+    return EXIT_OK
+
+
 async def _add(flags: argparse.Namespace, registry: RegistryStore) -> int:
-    ids = {encode_account(account): (await registry.claim(account)).id for account in flags.account}
+    try:
+        ids = {encode_account(account): (await registry.claim(account)).id for account in flags.account}
+    except RegistryUnavailable as error:
+        complain("twins", error.detail)
+        return EXIT_FAILED
     if flags.json:
         print(orjson.dumps(ids).decode())
         return EXIT_OK

@@ -65,6 +65,7 @@ class Metrics:
         sessions: returns the number of connected ones.
         links: returns the number of links that other relays have to this one.
         federation: returns the metrics of other relays, see `federation.outbound.metrics`.
+        agreed_registry: returns whether its px member reaches a majority, and how many entries the copy lacks.
         written: how long envelopes took from here to being written to their receiver, mailbox included.
         confirmed: the same until the receiver confirmed them.
     """
@@ -104,6 +105,7 @@ class Metrics:
     sessions: Callable[[], int] = _none
     links: Callable[[], int] = _none
     federation: Callable[[], Iterator[Family]] = _no_families
+    agreed_registry: Callable[[], tuple[bool, int]] | None = None
     written: Histogram = field(default_factory=Histogram)
     confirmed: Histogram = field(default_factory=Histogram)
 
@@ -147,6 +149,12 @@ class Metrics:
         yield _counter("relay_direct_total", "Envelopes handed to a session without the store.", self.direct)
         yield _counter("relay_backed_up_total", "Those of them that were stored after all.", self.backed_up)
         yield from self.federation()
+        if self.agreed_registry is not None:
+            majority, behind = self.agreed_registry()
+            yield _gauge(
+                "relay_registry_majority", "1 while the registry's px member reaches a majority.", int(majority)
+            )
+            yield _gauge("relay_registry_behind", "Agreed entries that the copy of the registry lacks.", behind)
 
     def _chain_families(self) -> Iterator[Family]:
         name = "events_listener_"

@@ -9,6 +9,8 @@
 | `GET /twins?after=ID&limit=N` | `{"twins": […], "next": id or null}`, by id |
 | `GET /changes?after=N&limit=M&wait=S` | `{"feed": …, "next": n, "twins": […]}`, each twin at its latest change |
 
+With `fresh=1` a GET sees everything that any relay of an agreed registry has confirmed before.
+
 Every error is a JSON object `{"error": text}` whose text says what to do. A 404 for a twin that does not exist also has
 `"absent": true`, so that it cannot be mistaken for the 404 of a server that is no registry. What is written carries
 its own proof. A relay that is closed to strangers answers them 401, see `access`.
@@ -308,6 +310,8 @@ class _RegistryApi:
         self._limits.read(request, records_max)
         if self._access is not None:
             await self._access.check_reader(request, about)
+        if _number(request, "fresh", 0, 0, 1):
+            await self._store.catch_up()
 
     async def _by_ticket(self, request: web.Request, twin_id: int | None) -> bool:
         """Admit by the ticket of a request, or raise `Stranger`; false where tickets do not decide."""

@@ -12,11 +12,12 @@ from relay.monitoring.metrics import Metrics
 from relay.registry.access import RegistryAccess
 from relay.registry.api import add_registry_routes
 from relay.registry.none import NoTwins
-from relay.registry.store import RegistryStore
-from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, RelayConfig
+from relay.registry.store import RegistryStore, answer_of
+from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.signin.membership import Membership
 from relay.store.client import STORE_ERRORS, Store
-from relay.store.keys import twin_key
+from relay.store.keys import AGREED_POSITION, twin_key
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.kept import KeptTwins
@@ -35,7 +36,7 @@ def offered_registry(config: RelayConfig) -> str | None:
     """
     if _chain_nodes(config):
         return None
-    if config.registry == REGISTRY_HOSTED:
+    if config.registry == REGISTRY_HOSTED or config.registry.startswith(REGISTRY_PX):
         return REGISTRY_PATH
     return config.registry if config.registry.startswith(("http://", "https://")) else None
 
@@ -73,8 +74,8 @@ async def open_lookup(
         return NoTwins()
     registry: Registry
     kept = None
-    if config.registry == REGISTRY_HOSTED:
-        registry = store = RegistryStore(connect(), twins_max=config.twins_max)
+    if hosts_registry(config):
+        registry = store = await _open_store(stack, tasks, config, connect(), metrics)
         _serve(app, store, config, domains, membership)
     else:
         from rmb_peer.registry.opening import open_registry
@@ -90,6 +91,29 @@ async def open_lookup(
 def hosts_registry(config: RelayConfig) -> bool:
     """Whether this relay gives the ids."""
     return offered_registry(config) == REGISTRY_PATH
+
+
+async def _open_store(
+    stack: AsyncExitStack, tasks: asyncio.TaskGroup, config: RelayConfig, redis: Store, metrics: Metrics
+) -> RegistryStore:
+    """The registry of this relay alone, or its copy of one that several keep."""
+    if config.registry == REGISTRY_HOSTED:
+        if await answer_of(redis.exists(AGREED_POSITION)):
+            raise BadRequest(
+                "this store holds a registry that several relays keep, whose ids this one alone would give a second "
+                "time: start with --registry px:CONFIG.json. To leave them: `rmb-relay twins detach --help`"
+            )
+        return RegistryStore(redis, twins_max=config.twins_max)
+    from relay.registry.agreed.member import RelayMember, member_settings
+    from relay.registry.agreed.registry import AgreedRegistry
+
+    settings = member_settings(config.registry)
+    registry = AgreedRegistry(redis, settings.socket, twins_max=config.twins_max)
+    member = RelayMember(settings, redis, registry.stir)
+    await stack.enter_async_context(member.running(tasks))
+    stack.push_async_callback(registry.close)
+    metrics.agreed_registry = member.state
+    return registry
 
 
 def _serve(

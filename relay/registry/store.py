@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 import orjson
-from redis.commands.core import AsyncScript
 
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
@@ -33,6 +32,9 @@ CLAIM_KEEP_S = 24 * 3600.0
 
 WATCH_POLL_S = 1.0
 """How often `watch` asks for changes of other processes: one small read. Those of this process are seen at once."""
+
+StoreScript = Callable[..., Awaitable[Any]]
+"""Runs a script with `keys` and `args`."""
 
 _WATCH_BATCH = 500
 _CLAIMS_FORGOTTEN_AT_ONCE = 100
@@ -123,9 +125,14 @@ class RegistryStore(Registry):
         self._clock = clock
         self._watch_poll_s = watch_poll_s
         self.next_change = asyncio.Event()
-        self._claim_script: AsyncScript = self._redis.register_script(read_lua("relay.registry", "claim"))
-        self._delete_script: AsyncScript = self._redis.register_script(read_lua("relay.registry", "delete"))
-        self._store_script: AsyncScript = self._redis.register_script(read_lua("relay.registry", "store_record"))
+        self._claim_script = self._script(read_lua("relay.registry", "claim"))
+        self._delete_script = self._script(read_lua("relay.registry", "delete"))
+        self._store_script = self._script(read_lua("relay.registry", "store_record"))
+
+    def _script(self, source: str) -> StoreScript:
+        """Every write is one script that depends on its arguments alone: `agreed` runs the same on several stores."""
+        script: StoreScript = self._redis.register_script(source)
+        return script
 
     # --- the contract of `Registry` -----------------------------------------------------------------------------------
 
@@ -196,7 +203,7 @@ class RegistryStore(Registry):
             RegistryFull: no further id can be allocated.
         """
         now = self._clock()
-        number, new = await _answer(
+        number, new = await answer_of(
             self._claim_script(
                 keys=[keys.REGISTRY_ACCOUNTS, keys.REGISTRY_CLAIMS, keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS],
                 args=[
@@ -238,7 +245,7 @@ class RegistryStore(Registry):
         """
         record.verify()
         twin = record.twin
-        outcome, current = await _answer(
+        outcome, current = await answer_of(
             self._store_script(
                 keys=[
                     keys.REGISTRY_ACCOUNTS,
@@ -265,6 +272,9 @@ class RegistryStore(Registry):
         self.stir()
         return outcome in (b"created", "created")
 
+    async def catch_up(self) -> None:
+        """Wait until reads see everything that was confirmed before, anywhere. With one store they always do."""
+
     def stir(self) -> None:
         """Wake those who wait for `next_change`."""
         happened, self.next_change = self.next_change, asyncio.Event()
@@ -281,12 +291,12 @@ class RegistryStore(Registry):
 
     async def id_of(self, account: bytes) -> int | None:
         """The id of an account, with a record or without."""
-        twin_id = await _answer(self._redis.hget(keys.REGISTRY_ACCOUNTS, account.hex()))
+        twin_id = await answer_of(self._redis.hget(keys.REGISTRY_ACCOUNTS, account.hex()))
         return None if twin_id is None else int(twin_id)
 
     async def record(self, twin_id: int) -> bytes | None:
         """The record of a twin with its signature, as JSON. What only passes records on need not read them."""
-        stored: bytes | None = await _answer(self._redis.hget(keys.REGISTRY_RECORDS, str(twin_id)))
+        stored: bytes | None = await answer_of(self._redis.hget(keys.REGISTRY_RECORDS, str(twin_id)))
         return stored
 
     async def many(self, twin_ids: Sequence[int]) -> list[SignedTwin]:
@@ -305,20 +315,20 @@ class RegistryStore(Registry):
         """The records of those twins that have one, as JSON, in the order asked for."""
         if not twin_ids:
             return []
-        stored = await _answer(self._redis.hmget(keys.REGISTRY_RECORDS, [str(twin_id) for twin_id in twin_ids]))
+        stored = await answer_of(self._redis.hmget(keys.REGISTRY_RECORDS, [str(twin_id) for twin_id in twin_ids]))
         return [record for record in stored if record is not None]
 
     async def record_page(self, after: int, limit: int) -> tuple[list[bytes], int | None]:
         """Up to `limit` records of twins with an id greater than `after`, as JSON, by id; and after which id more may
         follow."""
-        ids = await _answer(self._redis.zrangebyscore(keys.REGISTRY_IDS, f"({after}", "+inf", start=0, num=limit))
+        ids = await answer_of(self._redis.zrangebyscore(keys.REGISTRY_IDS, f"({after}", "+inf", start=0, num=limit))
         return await self.records([int(twin_id) for twin_id in ids]), int(ids[-1]) if len(ids) == limit else None
 
     # --- for the operator ---------------------------------------------------------------------------------------------
 
     async def delete(self, twin_id: int) -> bool:
         """Delete the record of a twin and free its account; whether there was one. The id is not given again."""
-        deleted = await _answer(
+        deleted = await answer_of(
             self._delete_script(
                 keys=[
                     keys.REGISTRY_ACCOUNTS,
@@ -344,7 +354,7 @@ class RegistryStore(Registry):
         pipe.get(keys.REGISTRY_LAST_CHANGE)
         if after is not None:
             pipe.zrangebyscore(keys.REGISTRY_CHANGES, f"({after}", "+inf", start=0, num=limit, withscores=True)
-        _, feed, last, *found = await _answer(pipe.execute())
+        _, feed, last, *found = await answer_of(pipe.execute())
         name, last_change = feed.decode() if isinstance(feed, bytes) else str(feed), int(last or 0)
         if after is None:
             return Changes(name, last_change, [])
@@ -364,7 +374,7 @@ async def until_happened(timeout_s: float, happened: asyncio.Event) -> None:
         return
 
 
-async def _answer(call: object) -> Any:
+async def answer_of(call: object) -> Any:
     """Wait for a command; failures of the store become the contract's.
 
     redis-py types its commands for the synchronous client, too (`Awaitable[X] | X`); here they are always awaitable.

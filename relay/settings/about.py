@@ -1,6 +1,6 @@
 """What a relay is called by those who come from outside, as far as its settings tell."""
 
-from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, RelayConfig
+from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.signin.invitations import About
 from rmb_peer.protocol.names import normalize_relay
 
@@ -24,7 +24,7 @@ def about_relay(config: RelayConfig, port: int, public_key: bytes) -> About:
     return About(
         url=f"{'ws' if plain else 'wss'}://{name}",
         key=public_key.hex(),
-        registry=tuple(url for url in registry if not url.startswith("file:")),
+        registry=tuple(url for url in registry if not url.startswith(("file:", REGISTRY_PX))),
         admission=config.limits.admission,
         at_home=not config.domains,
     )

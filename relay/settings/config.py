@@ -27,6 +27,7 @@ LISTEN_HOST = "::"
 LISTEN_PORT = 8080
 """All addresses, IPv4 included, port 8080 (spec rmb 8.2)."""
 
+REGISTRY_PX = "px:"
 REGISTRY_HOSTED = "hosted"
 """The relay keeps the registry of twins itself, in its store."""
 
@@ -54,7 +55,7 @@ class RelayConfig:
         listen_host, listen_port: where to listen; port 0 picks a free one.
         rate_limit: `None` means none, as in other relays.
         limits: every other limit that concerns strangers, admission, TLS and proxies.
-        registry: "hosted", "none", or the URL of a registry.
+        registry: "hosted", "none", `px:` and the configuration file of a px member, or the URL of a registry.
         twins_max: ids that a hosted registry gives.
         substrate: nodes of tfchain, preferred first; when there are any, they are the registry.
         catchup_blocks_max: missed blocks of the chain that are asked for one by one (spec rmb 7.5).

@@ -13,6 +13,7 @@ from relay.settings.config import (
     LISTEN_PORT,
     REGISTRY_HOSTED,
     REGISTRY_NONE,
+    REGISTRY_PX,
     TWINS_MAX,
     USERS_PER_WORKER,
     WORKERS,
@@ -26,7 +27,7 @@ from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.registry.tfchain.following import CATCHUP_BLOCKS_MAX
 from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.relay_values import relay_name
-from rmb_peer.runtime.setting_values import keyword, listen_address, whole_number
+from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, whole_number
 from rmb_peer.runtime.settings import Settings, Several, flag_type, list_type, path_type, read_positive
 from rmb_peer.store.url import normal_url
 
@@ -175,8 +176,8 @@ def build_parser(more_help: str = "") -> SettingsParser:
         "--registry",
         type=_registry,
         metavar="WHERE",
-        help=f"who knows the twins: '{REGISTRY_HOSTED}' (this relay), '{REGISTRY_NONE}' (nobody can sign in), or the "
-        f"URL of a registry (default: {REGISTRY_HOSTED})",
+        help=f"who knows the twins: '{REGISTRY_HOSTED}' (this relay), '{REGISTRY_NONE}' (nobody can sign in), "
+        f"px:CONFIG.json (several relays together), or the URL of a registry (default: {REGISTRY_HOSTED})",
     )
     add(
         "--twins-max",
@@ -266,6 +267,10 @@ def _read_catchup(text: str) -> int:
 def _read_registry(text: str) -> str:
     if text.lower() in (REGISTRY_HOSTED, REGISTRY_NONE):
         return text.lower()
+    if text.lower().startswith(REGISTRY_PX):
+        if not (path := text[len(REGISTRY_PX) :].strip()):
+            raise ValueError("name the configuration file of this relay's px member, as in px:cluster/alpha.json")
+        return f"{REGISTRY_PX}{file_path(path)}"
     if ":" in text:
         return text
     raise ValueError(f"{text!r} is neither '{REGISTRY_HOSTED}', '{REGISTRY_NONE}' nor a URL")

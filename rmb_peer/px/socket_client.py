@@ -9,6 +9,8 @@ from typing import Any, NamedTuple
 import orjson
 import pybase64
 
+from rmb_peer.px.streams import socket_address
+
 AGAIN_S = 0.1
 """Pause before what a busy member did not take is handed in again."""
 
@@ -58,7 +60,7 @@ class MemberSocket:
     async def status(self) -> dict[str, Any]:
         """What `px status --json` prints."""
         self._send({"status": True})
-        return {"cluster": "unnamed", "message_bytes_max": 1000} | (await self._answers())[0]
+        return (await self._answers())[0]
 
     async def read(self) -> int:
         """A number that no message exceeds which was confirmed anywhere before this call. Waits for a majority."""
@@ -151,7 +153,8 @@ async def connected(path: Path) -> AsyncIterator[MemberSocket]:
         MemberUnavailable: none does.
     """
     try:
-        reader, writer = await asyncio.open_unix_connection(str(path), limit=_READ_BYTES)
+        with socket_address(path) as address:
+            reader, writer = await asyncio.open_unix_connection(address, limit=_READ_BYTES)
     except OSError as error:
         raise MemberUnavailable(f"no px member answers at {path} ({error.strerror or error})") from None
     try:

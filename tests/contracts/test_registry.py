@@ -21,7 +21,9 @@ from rmb_peer.registry.discovered import DiscoveredRegistry
 from rmb_peer.registry.file import FileRegistry
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
+from tests.support.agreed_registry import agreed
 from tests.support.hosted_registry import PATIENCE_S, Listener, hosted, serve, signer
+from tests.support.px_members import cluster_files
 from tests.support.services import valkey
 
 POLL_S = 0.01
@@ -72,6 +74,9 @@ async def _open(kind: str, folder: Path, stack: AsyncExitStack) -> Subject:
     _, redis = await stack.enter_async_context(valkey(folder))
     if kind == "store":
         return Subject(RegistryStore(redis, watch_poll_s=POLL_S))
+    if kind == "agreed":
+        [config] = stack.enter_context(cluster_files())
+        return Subject(await stack.enter_async_context(agreed(redis, config)))
     url = await stack.enter_async_context(hosted(redis))
     if kind == "hosted":
         return Subject(RelayHostedRegistry(url, poll_s=POLL_S))
@@ -93,7 +98,7 @@ async def _discovered(url: str, stack: AsyncExitStack) -> Registry:
     )
 
 
-WRITABLE = ["memory", "store", "hosted", "discovered", "cached memory", "cached store", "cached hosted"]
+WRITABLE = ["memory", "store", "agreed", "hosted", "discovered", "cached memory", "cached store", "cached hosted"]
 EVERY = [*WRITABLE, "file", "cached file"]
 
 
@@ -210,7 +215,7 @@ steps = st.lists(
 )
 
 
-@pytest.mark.parametrize("subject", ["store", "cached hosted"], indirect=True)
+@pytest.mark.parametrize("subject", ["store", "agreed", "cached hosted"], indirect=True)
 @given(steps)
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 async def test_all_agree_with_the_memory(

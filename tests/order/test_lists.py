@@ -4,10 +4,12 @@ import asyncio
 import base64
 import json
 import os
+import shutil
 from contextlib import asynccontextmanager
 
 import pytest
 
+from rmb_peer.commands.order import main
 from rmb_peer.order import handing_over, lists, store, submitting
 from rmb_peer.order.lists import OrderedLists
 from rmb_peer.px.core import clients
@@ -16,9 +18,10 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.opening import connect
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.tasks import end_tasks
-from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken
+from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken, OrderGap
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
+from tests.support.processes import run_here
 from tests.support.px_members import PATIENCE_S, cluster_files, eventually, member
 from tests.support.schemas import faults
 from tests.support.services import emptied
@@ -189,6 +192,23 @@ async def test_what_nobody_knows_any_more_is_said(place: Place) -> None:
     async with member(place.config), place.gateway(), place.order() as order:
         assert (await place.pop())["err"]["code"] == 504
         assert await order.send(b"next") == 1
+
+
+async def test_a_list_says_that_the_cluster_is_another(place: Place) -> None:
+    """Readers stop there until they decide to go on."""
+    async with place.gateway(), place.order() as order:
+        async with member(place.config):
+            await order.send(b"old")
+            assert await place.data(1) == [b"old"]
+        shutil.rmtree(read_settings(place.config).data)
+        async with member(place.config):
+            assert await order.send(b"new") == 1
+            with pytest.raises(OrderGap, match="was replaced"):
+                async with place.order() as reader:
+                    await anext(aiter(reader))
+            listen = ("listen", "g", "--count", "1", "-r", place.url)
+            stopped, skipped = await run_here(main, *listen), await run_here(main, *listen, "--skip-gaps")
+    assert (stopped.code, stopped.out, skipped.code, skipped.out) == (1, b"", 0, b"1\t7\tnew\n")
 
 
 async def test_sends_that_overlap_keep_their_sequence(place: Place) -> None:

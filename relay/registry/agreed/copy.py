@@ -1,0 +1,198 @@
+"""A relay's copy of the agreed registry: the keys of a hosted one, written by its scripts in the order of the log."""
+
+import asyncio
+import secrets
+import zlib
+from collections.abc import AsyncIterator, Sequence
+from itertools import chain
+from typing import Any, NamedTuple
+
+import orjson
+
+from relay.registry.agreed import entries
+from relay.registry.store import RegistryStore, StoreScript, answer_of
+from relay.store import keys
+from relay.store.client import Store
+from relay.store.lua import read_lua
+from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.registry.base import RegistryUnavailable
+
+OUTCOME_S = 60
+"""How long the outcome of an entry waits for the process that handed it in."""
+
+LOADING_S = 3600
+PIECE = 500
+"""Elements of a key in one piece of a checkpoint."""
+
+FEED_PREFIX = "px:"
+"""With the id of the cluster, the name of the feed of changes: all its relays number them alike."""
+
+DATA_KEYS = sorted(
+    (key for name, key in vars(keys).items() if name.startswith("REGISTRY_") and key != keys.REGISTRY_FEED),
+    key=lambda key: key != keys.REGISTRY_ACCOUNTS,
+)
+"""All that entries build, the accounts first."""
+
+_PIECE_BYTES_MAX = 32 << 20
+_HERE = "relay.registry.agreed"
+
+
+class Position(NamedTuple):
+    """How far a copy is.
+
+    Attributes:
+        cluster: whose log it follows; empty if it is no copy, or came from a backup, whose keys differ in age.
+        number: of the last entry applied.
+        whole: whether it has caught up since it began. Until then it may hold records that were replaced long ago.
+    """
+
+    cluster: str
+    number: int
+    whole: bool
+
+
+async def position_of(redis: Any) -> Position:
+    """That of the copy in a store."""
+    pipe = redis.pipeline(transaction=False)
+    pipe.get(keys.REGISTRY_FEED)
+    pipe.hmget(keys.AGREED_POSITION, ["number", "whole"])
+    feed, (number, whole) = await answer_of(pipe.execute())
+    name = (feed or b"").decode()
+    if number is None or not name.startswith(FEED_PREFIX):
+        return Position("", 0, whole=False)
+    return Position(name.removeprefix(FEED_PREFIX), int(number), whole == b"1")
+
+
+class Copy(RegistryStore):
+    """Writes the copy, for one caller at a time.
+
+    Every write names the position that it expects, and raises `RegistryUnavailable` at another one. So no entry is
+    applied twice or left out, whoever is killed, and however many members share the store.
+    """
+
+    def __init__(self, redis: Store, cluster: str) -> None:
+        super().__init__(redis, clock=lambda: self._now_s)
+        self._feed = FEED_PREFIX + cluster
+        self._now_s = 0.0
+        self._at = self._next = 0
+        self._begin = self._redis.register_script(read_lua(_HERE, "begin"))
+        self._piece = self._redis.register_script(read_lua(_HERE, "piece"))
+        self._adopt = self._script(read_lua(_HERE, "adopt"))
+        self._install = self._script(read_lua(_HERE, "install"))
+        self._pass = self._script("")
+        self._mark_whole = self._script("redis.call('HSET', KEYS[1], 'whole', 1)")
+
+    def _script(self, source: str) -> StoreScript:
+        step = super()._script(f"local function rule(KEYS, ARGV)\n{source}\nend\n{read_lua(_HERE, 'step')}")
+        guards = (keys.AGREED_POSITION, keys.REGISTRY_FEED)
+
+        async def run(keys: Sequence[str] = (), args: Sequence[Any] = ()) -> Any:
+            result = await step(keys=[*guards, *keys], args=[self._feed, self._at, self._next, *args])
+            self._at = self._next
+            return result
+
+        return run
+
+    async def begin(self) -> None:
+        """Begin empty; the keys that were here get `keys.AGREED_EARLIER` behind their names."""
+        names = [keys.AGREED_POSITION, keys.REGISTRY_FEED, *_beside(keys.AGREED_EARLIER)]
+        await answer_of(self._begin(keys=names, args=[self._feed]))
+
+    async def mark_whole(self, number: int) -> None:
+        """Let it be read."""
+        self._at = self._next = number
+        await answer_of(self._mark_whole(keys=[keys.AGREED_POSITION]))
+
+    async def apply(self, number: int, data: bytes) -> None:
+        """Apply the next entry, and leave its outcome in the store."""
+        self._at, self._next = number - 1, number
+        try:
+            outcome = await self._outcome_of(entries.decode(data))
+        except RegistryUnavailable:
+            raise
+        except RmbError as refusal:
+            outcome = refusal
+        if self._at != number:
+            await answer_of(self._pass())
+        name = keys.agreed_outcome(self._feed, number)
+        await answer_of(self._redis.set(name, entries.write_outcome(outcome), ex=OUTCOME_S))
+
+    async def _outcome_of(self, entry: entries.Entry | None) -> object:
+        if entry is None:
+            return None
+        if isinstance(entry, entries.Adopt):
+            names = [keys.REGISTRY_ACCOUNTS, keys.REGISTRY_CLAIMS, keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS]
+            arguments = [entry.twin_id, (entry.account or b"").hex(), entry.now_s]
+            return await answer_of(self._adopt(keys=names, args=arguments))
+        self._now_s, self._twins_max = entry.now_s, entry.twins_max
+        if isinstance(entry, entries.Claim):
+            return await self.claim(entry.account, may_be_new=entry.may_be_new)
+        return await self.store(entry.record, returning=entry.returning)
+
+    async def dump(self, number: int) -> list[bytes]:
+        """A checkpoint of the copy at this number: commands that build it, each as compressed JSON."""
+        checkpoint = []
+        for key in DATA_KEYS:
+            async for command, words in self._commands(key):
+                piece = orjson.dumps([key, command, [word.decode("latin-1") for word in words]])
+                checkpoint.append(zlib.compress(piece, 1))
+        self._at = self._next = number
+        await answer_of(self._pass())
+        return checkpoint
+
+    async def _commands(self, key: str) -> AsyncIterator[tuple[str, list[bytes]]]:
+        kind = await answer_of(self._redis.type(key))
+        if kind == b"string":
+            yield "SET", [await answer_of(self._redis.get(key)) or b""]
+        elif kind == b"hash":
+            async for fields in pages(self._redis.hscan, key):
+                yield "HSET", list(chain.from_iterable(fields))
+        elif kind != b"none":
+            async for scored in pages(self._redis.zscan, key):
+                yield "ZADD", [word for member, score in scored for word in (b"%r" % score, member)]
+
+    async def load(self, at: int, number: int, checkpoint: Sequence[bytes]) -> None:
+        """Replace the copy, which is at one number, by the checkpoint of a later one."""
+        suffix = f":loading:{secrets.token_hex(8)}"
+        count = keys.AGREED_POSITION + suffix
+        for place, piece in enumerate(checkpoint):
+            key, command, words = await asyncio.to_thread(_read_piece, piece)
+            await answer_of(self._piece(keys=[count, key + suffix], args=[LOADING_S, place, command, *words]))
+        self._at, self._next = at, number
+        await answer_of(self._install(keys=[count, *_beside(suffix)], args=[len(checkpoint)]))
+
+
+class BadCheckpoint(Exception):
+    """A checkpoint holds what no honest member would have written."""
+
+
+async def pages(scan: Any, key: str) -> AsyncIterator[list[tuple[bytes, Any]]]:
+    """The pairs of a hash or sorted set, up to `PIECE` at a time; `scan` is a client's `hscan` or `zscan`."""
+    cursor = None
+    while cursor != 0:
+        cursor, found = await answer_of(scan(key, cursor or 0, count=PIECE))
+        pairs = list(dict(found).items())
+        for at in range(0, len(pairs), PIECE):
+            yield pairs[at : at + PIECE]
+
+
+def _beside(suffix: str) -> list[str]:
+    return [name for key in DATA_KEYS for name in (key, key + suffix)]
+
+
+def _read_piece(piece: bytes) -> tuple[str, str, list[bytes]]:
+    """It may come from another owner's member, so it may write only the registry, and only what twins have signed."""
+    try:
+        key, command, texts = orjson.loads(zlib.decompressobj().decompress(piece, _PIECE_BYTES_MAX))
+        words = [str(text).encode("latin-1") for text in texts]
+        if key not in DATA_KEYS or command not in ("SET", "HSET", "ZADD"):
+            raise BadCheckpoint("it writes something else than the registry")
+        for twin_id, stored in zip(words[::2], words[1::2], strict=True) if key == keys.REGISTRY_RECORDS else ():
+            record = SignedTwin.from_json(orjson.loads(stored))
+            record.verify()
+            if record.twin.id != int(twin_id):
+                raise BadCheckpoint(f"it has the record of twin {record.twin.id} under another id")
+    except (zlib.error, ValueError, TypeError, RmbError) as error:
+        raise BadCheckpoint(str(error)) from None
+    return key, command, words

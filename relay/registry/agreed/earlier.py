@@ -1,0 +1,80 @@
+"""Brings the twins that a store had before its copy began into the log, under the ids by which others know them.
+
+They are those of a hosted registry that becomes an agreed one, or those that a recovered cluster has lost.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
+
+import orjson
+
+from relay.registry.agreed import entries
+from relay.registry.agreed.copy import DATA_KEYS, PIECE, pages
+from relay.registry.store import RegistryStore, answer_of
+from relay.store import keys
+from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.ss58 import encode_account
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.runtime.logs import event, get_logger
+
+_LOG = get_logger("relay.registry")
+
+
+async def bring_in_earlier(
+    redis: Any, submit: Callable[[bytes], Awaitable[int]], apply_all: Callable[[], Awaitable[None]]
+) -> None:
+    """Hand in what a current copy lacks, and forget what was put aside. It may be interrupted and begun again.
+
+    Args:
+        redis: the store.
+        submit: gets an entry agreed; calls keep their order.
+        apply_all: applies what is agreed to the copy.
+    """
+
+    async def agree(some: Iterable[entries.Entry]) -> None:
+        await asyncio.gather(*(submit(entries.encode(entry)) for entry in some))
+
+    now_s, lacking = time.time(), await _lacking_accounts(redis)
+    adopted = [entries.Adopt(twin_id, account, now_s) for twin_id, account in lacking]
+    last_id = int(await answer_of(redis.get(keys.REGISTRY_LAST_ID + keys.AGREED_EARLIER)) or 0)
+    if last_id > int(await answer_of(redis.get(keys.REGISTRY_LAST_ID)) or 0):
+        adopted.append(entries.Adopt(last_id, None, now_s))
+    if lacking:
+        event(_LOG, logging.INFO, "twins of this store are brought into the agreed registry", twins=len(lacking))
+    for at in range(0, len(adopted), PIECE):
+        await agree(adopted[at : at + PIECE])
+    async for page in pages(redis.hscan, keys.REGISTRY_RECORDS + keys.AGREED_EARLIER):
+        records = [record for twin_id, stored in page if (record := _readable(twin_id, stored))]
+        copied = await RegistryStore(redis).many([record.twin.id for record in records])
+        versions = {record.twin.id: record.twin.version for record in copied}
+        newer = [record for record in records if record.twin.version > versions.get(record.twin.id, 0)]
+        await agree(entries.Update(record, True, now_s, TWIN_ID_MAX) for record in newer)
+        await apply_all()
+    await apply_all()
+    for twin_id, account in await _lacking_accounts(redis):
+        text = "an account has not kept its id in the agreed registry"
+        event(_LOG, logging.WARNING, text, twin=twin_id, account=encode_account(account))
+    await answer_of(redis.unlink(*(key + keys.AGREED_EARLIER for key in DATA_KEYS)))
+
+
+async def _lacking_accounts(redis: Any) -> list[tuple[int, bytes]]:
+    """Earlier ids with their accounts, where the copy says something else; by id."""
+    lacking = []
+    async for page in pages(redis.hscan, keys.REGISTRY_ACCOUNTS + keys.AGREED_EARLIER):
+        copied = await answer_of(redis.hmget(keys.REGISTRY_ACCOUNTS, [account for account, _ in page]))
+        for (account, twin_id), now in zip(page, copied, strict=True):
+            if twin_id != now:
+                lacking.append((int(twin_id), bytes.fromhex(account.decode())))
+    return sorted(lacking)
+
+
+def _readable(twin_id: bytes, stored: bytes) -> SignedTwin | None:
+    try:
+        return SignedTwin.from_json(orjson.loads(stored))
+    except (orjson.JSONDecodeError, BadRequest) as error:
+        event(_LOG, logging.WARNING, "a damaged record is left behind", twin=twin_id.decode(), reason=str(error))
+        return None

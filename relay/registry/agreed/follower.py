@@ -1,0 +1,114 @@
+"""Keeps the copy in the store at the end of the log, wherever it finds it."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from relay.registry.agreed.copy import BadCheckpoint, Copy, position_of
+from relay.registry.agreed.earlier import bring_in_earlier
+from relay.registry.agreed.log import RegistryLog
+from relay.registry.store import answer_of, until_happened
+from relay.store import keys
+from rmb_peer.px.node import Node
+from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.runtime.logs import event, get_logger
+
+LOOK_S = 1.0
+"""So often the store is looked at while nothing is agreed: it may have lost its data."""
+
+RETRY_S = 0.1
+
+_LOG = get_logger("relay.registry")
+
+
+class CannotFollow(Exception):
+    """The operator has to decide; the text says what."""
+
+
+class Follower:
+    """Applies what one member hears.
+
+    Attributes:
+        number: of the last entry that the copy was seen to have.
+    """
+
+    def __init__(self, redis: Any, node: Node, log: RegistryLog, socket: Path, changed: Callable[[], None]) -> None:
+        """`socket` is noted in the store for commands; `changed` is called when entries were applied."""
+        self._redis = redis
+        self._node = node
+        self._log = log
+        self._socket = socket
+        self._changed = changed
+        self.number = 0
+
+    async def run(self) -> None:
+        """Work until cancelled; a store that is away is waited for.
+
+        Raises:
+            CannotFollow: the copy is left as it is.
+        """
+        if not self._node.status()["cluster"]:
+            event(_LOG, logging.INFO, "the registry waits for the other relays; `px status` says who is missing")
+            await self._node.read()
+        cluster = self._node.status()["cluster"]
+        copy, trouble = Copy(self._redis, cluster), ""
+        while True:
+            self._log.grown.clear()
+            try:
+                await self._follow(copy, cluster)
+            except RegistryUnavailable as error:
+                if error.detail != trouble and "ELSEWHERE" not in error.detail:
+                    event(_LOG, logging.WARNING, "the copy of the registry waits", reason=error.detail)
+                trouble = error.detail
+                await asyncio.sleep(RETRY_S)
+            except BadCheckpoint as error:
+                raise CannotFollow(f"a snapshot of the registry is refused ({error}): ask who sent it") from None
+            else:
+                trouble = ""
+                await until_happened(LOOK_S, self._log.grown)
+
+    async def _follow(self, copy: Copy, cluster: str) -> None:
+        position = await position_of(self._redis)
+        if position.cluster != cluster or not position.whole:
+            await self._node.read()
+            await self._check_no_clash()
+            await copy.begin()
+            self.number = (await position_of(self._redis)).number
+            await self._apply_all(copy)
+            await bring_in_earlier(self._redis, self._node.submit, lambda: self._apply_all(copy))
+            await self._note_socket()
+            await copy.mark_whole(self.number)
+            event(_LOG, logging.INFO, "the copy of the registry is whole", cluster=cluster, number=self.number)
+            return
+        if not self.number:
+            await self._note_socket()
+        self.number = position.number
+        await self._apply_all(copy)
+
+    async def _note_socket(self) -> None:
+        await answer_of(self._redis.hset(keys.AGREED_POSITION, "socket", bytes(self._socket.absolute())))
+
+    async def _check_no_clash(self) -> None:
+        """Two registries cannot be joined: mail and admission of one twin 7 would go to the other."""
+        is_copy = await answer_of(self._redis.exists(keys.AGREED_POSITION))
+        if self._log.last and not is_copy and await answer_of(self._redis.exists(keys.REGISTRY_ACCOUNTS)):
+            raise CannotFollow(
+                "this store has a registry of its own, and the agreed one is in use already: join with an empty store, "
+                "or go on with --registry hosted. Nothing was changed"
+            )
+
+    async def _apply_all(self, copy: Copy) -> None:
+        log, before = self._log, self.number
+        while self.number < log.last:
+            if self.number < (base := log.base):
+                await copy.load(self.number, base, log.checkpoint)
+                self.number = base
+            else:
+                await copy.apply(self.number + 1, log.entry(self.number + 1))
+                self.number += 1
+        if self.number != before:
+            self._changed()
+        if log.wants_checkpoint and self.number == log.last:
+            log.compact(self.number, await copy.dump(self.number))

@@ -1,0 +1,145 @@
+"""The px member of a relay. Of several processes one runs it, and another takes over when that one ends."""
+
+import asyncio
+import fcntl
+import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import IO
+
+from relay.registry.agreed.follower import CannotFollow, Follower
+from relay.registry.agreed.log import RegistryLog
+from relay.settings.config import REGISTRY_PX
+from relay.store.client import Store
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.px.certs import Credentials
+from rmb_peer.px.node import FolderDeleted, JournalError, Node, NodeError
+from rmb_peer.px.settings import Settings, read_settings
+from rmb_peer.px.socket_client import MemberUnavailable, connected
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import end_tasks
+
+ENTRY_BYTES_MIN = 32 * 1024
+"""A member must take twice the largest record that the REST interface does."""
+
+TAKE_OVER_S = 0.2
+
+_START_POLL_S = 0.05
+_LOG = get_logger("relay.registry")
+
+
+def member_settings(registry: str) -> Settings:
+    """Read the configuration file that `--registry` names.
+
+    Raises:
+        BadRequest: it cannot be used.
+    """
+    config = Path(registry.removeprefix(REGISTRY_PX))
+    try:
+        settings = read_settings(config)
+        Credentials(settings.certificate, settings.key, settings.roots)
+    except ValueError as error:
+        raise BadRequest(f"--registry: {error}") from None
+    if settings.message_bytes_max < ENTRY_BYTES_MIN:
+        raise BadRequest(f"--registry: {config}: log.message_bytes_max must be {ENTRY_BYTES_MIN} or more")
+    return replace(settings, changes_need_majority=True)
+
+
+class RelayMember:
+    """Takes part in the cluster, and keeps the copy in the store current."""
+
+    def __init__(self, settings: Settings, redis: Store, changed: Callable[[], None]) -> None:
+        """`changed` is called when this process has applied entries."""
+        self._settings = settings
+        self._redis = redis
+        self._changed = changed
+        self._running: tuple[Node, RegistryLog, Follower] | None = None
+
+    def state(self) -> tuple[bool, int]:
+        """Whether the member runs in this process and reaches a majority, and how many entries the copy lacks."""
+        if self._running is None:
+            return False, 0
+        node, log, follower = self._running
+        return bool(node.status()["majority"]), max(0, log.last - follower.number)
+
+    @asynccontextmanager
+    async def running(self, tasks: asyncio.TaskGroup) -> AsyncIterator[None]:
+        """Start, or stand by. If the member fails later, that is logged, and the relay goes on with its copy.
+
+        Raises:
+            BadRequest: it cannot start.
+        """
+        data = self._settings.data
+        try:
+            data.parent.mkdir(parents=True, exist_ok=True)
+            lock = data.with_name(f"{data.name}.lock").open("ab")
+        except OSError as error:
+            raise BadRequest(f"--registry: {error.filename}: {error.strerror}") from None
+        with lock:
+            first = _take(lock)
+            task = tasks.create_task(self._run(lock))
+            try:
+                while first and not await self._has_started(task):
+                    pass
+                task.add_done_callback(_log_end)
+                yield
+            finally:
+                await end_tasks([task])
+
+    async def _has_started(self, task: asyncio.Task[str]) -> bool:
+        answers = False
+        with suppress(MemberUnavailable):
+            async with connected(self._settings.socket) as line:
+                answers = bool(await line.status())
+        await asyncio.wait([task], timeout=_START_POLL_S)
+        if task.done():
+            raise BadRequest(f"--registry: {task.result()}")
+        return answers
+
+    async def _run(self, lock: IO[bytes]) -> str:
+        """Take part as soon as no other process does. Returns why that has ended."""
+        while not _take(lock):  # noqa: ASYNC110 - another process holds it
+            await asyncio.sleep(TAKE_OVER_S)
+        try:
+            while True:
+                try:
+                    await self._take_part()
+                except FolderDeleted:
+                    event(_LOG, logging.WARNING, "the px member's folder was deleted; it begins again without it")
+                else:
+                    return "its px member has left the cluster"
+        except (ValueError, OSError, JournalError, NodeError, CannotFollow) as error:
+            return str(error)
+
+    async def _take_part(self) -> None:
+        log = RegistryLog()
+        node = Node(self._settings, log)
+        follower = Follower(self._redis, node, log, self._settings.socket, self._changed)
+        voting, following = asyncio.create_task(node.run()), asyncio.create_task(follower.run())
+        self._running = (node, log, follower)
+        try:
+            done, _ = await asyncio.wait([voting, following], return_when=asyncio.FIRST_COMPLETED)
+            for ended in done:
+                ended.result()
+        finally:
+            self._running = None
+            node.stop()  # it must hand the lead over and close its journal, however often we are cancelled
+            while not (voting.done() and following.done()):
+                with suppress(asyncio.CancelledError):
+                    await end_tasks([following])
+                    await asyncio.wait([voting])
+
+
+def _log_end(task: asyncio.Task[str]) -> None:
+    if not task.cancelled() and task.exception() is None:
+        event(_LOG, logging.ERROR, "this relay no longer follows the agreed registry", reason=task.result())
+
+
+def _take(lock: IO[bytes]) -> bool:
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True

@@ -1,0 +1,156 @@
+"""The agreed registry as every process of a relay uses it: reads from the copy, writes through the px member."""
+
+import asyncio
+import secrets
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from relay.registry.agreed import entries
+from relay.registry.agreed.copy import FEED_PREFIX, position_of
+from relay.registry.store import WATCH_POLL_S, Changes, Claimed, RegistryStore, answer_of
+from relay.settings.config import TWINS_MAX
+from relay.store import keys
+from relay.store.client import Store
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.px.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
+from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.runtime.tasks import end_tasks
+
+AGREE_S_MAX = 4.0
+"""Longest wait for the other relays: a new leader stands within a second, and clients wait longer than this."""
+
+NO_DELETING = "no relay can delete from a registry that several keep: `rmb-relay twins suspend` shuts twins out here"
+
+T = TypeVar("T")
+
+_POLL_S_FIRST, _POLL_S_MAX = 0.002, 0.05
+_NO_MAJORITY = "the relays that keep this registry cannot agree now: this one reaches no majority, or catches up"
+
+
+class AgreedRegistry(RegistryStore):
+    """What the copy has is believed. That it lacks something is believed only when it is known to be current."""
+
+    def __init__(
+        self,
+        redis: Store,
+        socket: Path,
+        *,
+        twins_max: int = TWINS_MAX,
+        clock: Callable[[], float] = time.time,
+        watch_poll_s: float = WATCH_POLL_S,
+    ) -> None:
+        """`socket` is that of the relay's member."""
+        super().__init__(redis, twins_max=twins_max, clock=clock, watch_poll_s=watch_poll_s)
+        self._socket = socket
+        self._idle_clients: list[tuple[str, int]] = []
+        self._next_round: asyncio.Task[str | RegistryUnavailable] | None = None
+        self._rounds: set[asyncio.Task[Any]] = set()
+        self._one_round = asyncio.Lock()
+
+    async def claim(self, account: bytes, *, may_be_new: bool = True) -> Claimed:
+        return Claimed(**await self._agree(entries.Claim(account, may_be_new, self._clock(), self._twins_max)))
+
+    async def store(self, record: SignedTwin, *, returning: bool = False) -> bool:
+        record.verify()  # every relay does it again; this keeps forgeries out of the log
+        first = await self._agree(entries.Update(record, returning, self._clock(), self._twins_max))
+        self.stir()
+        return bool(first)
+
+    async def delete(self, twin_id: int) -> bool:
+        raise RegistryRefused(NO_DELETING)
+
+    async def id_of(self, account: bytes) -> int | None:
+        return await self._read(partial(super().id_of, account), lambda found: found is None)
+
+    async def record(self, twin_id: int) -> bytes | None:
+        return await self._read(partial(super().record, twin_id), lambda found: found is None)
+
+    async def records(self, twin_ids: Sequence[int]) -> list[bytes]:
+        return await self._read(partial(super().records, twin_ids), lambda found: len(found) < len(twin_ids))
+
+    async def record_page(self, after: int, limit: int) -> tuple[list[bytes], int | None]:
+        return await self._read(partial(super().record_page, after, limit), lambda _: False)
+
+    async def changes(self, after: int | None, limit: int) -> Changes:
+        return await self._read(partial(super().changes, after, limit), lambda found: found.restored)
+
+    async def catch_up(self) -> None:
+        await self._current_cluster()
+
+    async def close(self) -> None:
+        await end_tasks(self._rounds)
+
+    async def _read(self, read: Callable[[], Awaitable[T]], lacks: Callable[[T], bool]) -> T:
+        if (await position_of(self._redis)).whole and not lacks(found := await read()):
+            return found
+        await self.catch_up()
+        return await read()
+
+    async def _current_cluster(self) -> str:
+        """The id of the cluster, once the copy is current. All who ask during one round share the next."""
+        if self._next_round is None:
+            self._next_round = asyncio.create_task(self._round())
+            self._rounds.add(self._next_round)
+            self._next_round.add_done_callback(self._rounds.discard)
+        async with _in_time():
+            outcome = await asyncio.shield(self._next_round)
+        if isinstance(outcome, RegistryUnavailable):
+            raise RegistryUnavailable(outcome.detail)
+        return outcome
+
+    async def _round(self) -> str | RegistryUnavailable:
+        async with self._one_round:
+            self._next_round = None
+            try:
+                async with _in_time(), connected(self._socket) as line:
+                    await _poll(line.status, lambda status: status["majority"])
+                    number = await line.read()
+                    cluster: str = (await line.status())["cluster"]
+                    position = partial(position_of, self._redis)
+                    await _poll(position, lambda at: at.cluster == cluster and at.whole and at.number >= number)
+                    return cluster
+            except RegistryUnavailable as error:
+                return error
+
+    async def _agree(self, entry: entries.Entry) -> Any:
+        """The outcome of an entry. Nothing is handed in without a majority, where it would pile up."""
+        feed = FEED_PREFIX + await self._current_cluster()
+        async with _in_time(), connected(self._socket) as line:
+            name = keys.agreed_outcome(feed, await self._submit(line, entries.encode(entry)))
+            return entries.read_outcome(await _poll(lambda: answer_of(self._redis.get(name)), bool))
+
+    async def _submit(self, line: MemberSocket, data: bytes) -> int:
+        """Client ids are used again, because every member remembers each; not one whose last message is in doubt."""
+        while True:
+            client, seq = self._idle_clients.pop() if self._idle_clients else (secrets.token_hex(16), 1)
+            try:
+                [number] = await line.submit(client, seq, [data])
+            except Forgotten:
+                continue
+            self._idle_clients.append((client, seq + 1))
+            return number or 0
+
+
+@asynccontextmanager
+async def _in_time() -> AsyncIterator[None]:
+    """The texts reach strangers, so they name no path."""
+    try:
+        async with asyncio.timeout(AGREE_S_MAX):
+            yield
+    except TimeoutError:
+        raise RegistryUnavailable(_NO_MAJORITY) from None
+    except MemberUnavailable as error:
+        raise RegistryUnavailable("the px member of this relay does not answer; the relay's log says why") from error
+
+
+async def _poll(read: Callable[[], Awaitable[T]], is_done: Callable[[T], object]) -> T:
+    """Wait for something that another process may bring about."""
+    pause_s = _POLL_S_FIRST
+    while not is_done(found := await read()):
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, _POLL_S_MAX)
+    return found
