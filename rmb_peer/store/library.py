@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import cache
 from typing import Any, Self, TypeVar
 
 import redis as synchronous
 from redis import exceptions
 from redis.asyncio import BlockingConnectionPool, Redis
+from redis.asyncio.connection import AbstractConnection
 from redis.asyncio.retry import Retry
 from redis.backoff import ExponentialWithJitterBackoff, NoBackoff
 from redis.retry import Retry as SynchronousRetry
@@ -27,6 +29,8 @@ FREE_S_MAX = 30.0
 
 AWAY = (exceptions.RedisError, OSError, TimeoutError)
 """The errors of a store that is away or refuses."""
+
+_CLOSED = "the client was closed"
 
 T = TypeVar("T")
 
@@ -75,11 +79,92 @@ class _Attempts(Retry):
         return await super().call_with_retry(once, *arguments, **options)
 
 
+class _Connection(AbstractConnection):
+    """Stands in front of the library's connections of any kind.
+
+    Attributes:
+        retired: its client was closed. A command that is under way, or repeated, would connect again behind that.
+    """
+
+    retired = False
+
+    async def _connect(self) -> None:
+        if not self.retired:
+            await super()._connect()  # type: ignore[safe-super, no-untyped-call]
+        if self.retired:
+            await self.disconnect(nowait=True)
+            raise exceptions.ConnectionError(_CLOSED)
+
+    async def send_packed_command(self, *arguments: Any, **options: Any) -> None:
+        """With a time limit the library writes through `asyncio.wait_for`, which on Python 3.11 swallows a cancellation
+        that comes as the write ends (CPython issue 86296). The task still counts it."""
+        task = asyncio.current_task()
+        before = task.cancelling() if task else 0
+        try:
+            await super().send_packed_command(*arguments, **options)
+        finally:
+            if task and task.cancelling() > before:
+                await self.disconnect(nowait=True)  # the next command would get this one's answer
+                raise asyncio.CancelledError
+
+
+@cache
+def _guarded(kind: type[AbstractConnection]) -> type[_Connection]:
+    return type(kind.__name__, (_Connection, kind), {})
+
+
+class _Pool(BlockingConnectionPool):
+    """A pool that stays closed."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._made: list[_Connection] = []
+        self._retired = False
+
+    def make_connection(self) -> _Connection:
+        kind: type = self.connection_class
+        connection = _guarded(kind)(**self.connection_kwargs)
+        connection.retired = self._retired
+        self._made.append(connection)
+        return connection
+
+    async def get_connection(self, *arguments: Any, **options: Any) -> Any:
+        connection = await super().get_connection(*arguments, **options)  # type: ignore[no-untyped-call]
+        if self._retired:  # during the handshake
+            await self.release(connection)
+            raise exceptions.ConnectionError(_CLOSED)
+        return connection
+
+    async def release(self, connection: AbstractConnection) -> None:
+        if connection in self._in_use_connections:  # a client's only one comes back from `aclose` and from its command
+            await super().release(connection)
+
+    async def retire(self, closing: Awaitable[None]) -> None:
+        """Leave nothing open, however the library's own `closing` ends: it works in tasks, which can be cancelled."""
+        self._retired = True
+        for connection in self._made:
+            connection.retired = True
+        try:
+            await closing
+        finally:
+            for connection in self._made:
+                await connection.disconnect(nowait=True)
+
+
+class _Client(Redis):
+    """A client that owns its pool."""
+
+    connection_pool: _Pool
+
+    async def aclose(self, close_connection_pool: bool | None = None) -> None:
+        await self.connection_pool.retire(super().aclose(close_connection_pool=True))
+
+
 def open_redis(url: str, *, single_connection_client: bool = False, repeats: int = 0, **options: Any) -> Redis:
     """A client; nothing is connected yet. When all its connections are in use, commands wait for one.
 
-    Answers have no time limit, because blocking commands take their time, and because on Python 3.11 the library's way
-    of limiting a read can lose a cancellation (CPython issue 86296). Put `asyncio.timeout` around calls.
+    Answers have no time limit, because blocking commands take their time: put `asyncio.timeout` around calls.
+    Closing is final, also for commands that are under way.
 
     Args:
         url: any form that `normal_url` knows.
@@ -97,10 +182,9 @@ def open_redis(url: str, *, single_connection_client: bool = False, repeats: int
         "socket_connect_timeout": CONNECT_S_MAX,
         "socket_timeout": None,
     }
-    attempts.pool = BlockingConnectionPool.from_url(normal_url(url), retry=attempts, **defaults | options)
+    attempts.pool = _Pool.from_url(normal_url(url), retry=attempts, **defaults | options)
     _check(attempts.pool)
-    redis = Redis(connection_pool=attempts.pool, single_connection_client=single_connection_client)
-    redis.auto_close_connection_pool = True
+    redis = _Client(connection_pool=attempts.pool, single_connection_client=single_connection_client)
     attempts.server = StoreAddress.of(redis).name
     return redis
 

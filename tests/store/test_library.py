@@ -57,3 +57,26 @@ def test_a_url_that_cannot_be_used_is_not_repeated(url: str, open_client: Any) -
     with pytest.raises(ValueError, match=r"in connection URL|redis://") as refused:
         open_client(url)
     assert "s3cret" not in str(refused.value)
+
+
+@pytest.mark.parametrize("single", [False, True])
+@pytest.mark.parametrize("end", ["cancel", "close", "cancel the closing"])
+async def test_nothing_stays_open_whenever_the_end_comes(store_of_worker: str, end: str, single: bool) -> None:
+    """At each turn of the event loop, from before the connection until the answer. No cancellation is lost."""
+    for turns in range(40):
+        client: Any = open_redis(store_of_worker, single_connection_client=single, repeats=1, socket_timeout=60)
+        task = asyncio.create_task(client.ping())
+        if end == "cancel the closing":
+            await task
+            task = asyncio.create_task(client.aclose())
+            await asyncio.sleep(0)
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        cancelled = end != "close" and task.cancel()
+        if end != "cancel the closing":
+            await client.aclose()
+        await asyncio.gather(task, return_exceptions=True)
+        pool = client.connection_pool
+        assert not any(one.is_connected for one in (*pool._available_connections, *pool._in_use_connections)), turns
+        assert task.cancelled() == cancelled, (turns, task)
+        assert client.connection is None, turns
