@@ -2,8 +2,8 @@
 
 A server that does not know a subprotocol ignores the offer (RFC 6455, 4.2.2). Some refuse the handshake instead, and
 some select the first protocol offered and then do not speak it. The next attempt goes without; if that fails as well,
-it was not the offer. A web server may have refused for another reason, so with a relay that does speak rmb.2 a
-connection without the offer lasts no longer than that while.
+it was not the offer. A web server may have refused for another reason, such as a relay that was away just then. So a
+relay that turns out to speak rmb.2 is offered it again at once, and later each time that it is refused again.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,6 +15,9 @@ from rmb_peer.transport.client_socket import read_response
 
 WITHOUT_S = 600.0
 """How long a relay is spared the offer. Relays are seldom replaced by ours, and rmb.1 works meanwhile."""
+
+DOUBT_S_FIRST, DOUBT_GROWTH = 0.5, 8
+"""How long a connection to a relay of ours goes without it: the fifth in a row for `WITHOUT_S`."""
 
 _MAY_BE_THE_OFFER = frozenset({400, 403, 426, 500, 501})
 """What servers answer that dislike a header, or fail because of it. Other statuses have other reasons: a relay that is
@@ -38,11 +41,22 @@ class Offer:
         self._clock = clock
         self._without_until_s = clock()
         self._offered: tuple[str, ...] = ()
+        self._doubt_s = DOUBT_S_FIRST
 
     def make(self) -> tuple[str, ...]:
         """What to offer in the attempt that begins now."""
         self._offered = self._protocols if self._clock() >= self._without_until_s else ()
         return self._offered
+
+    def accepted(self, by_our_relay: bool) -> None:
+        """The attempt has made a connection."""
+        if by_our_relay and not self._offered:
+            self._without_until_s = min(self._without_until_s, self._clock() + self._doubt_s)
+            self._doubt_s = min(self._doubt_s * DOUBT_GROWTH, WITHOUT_S)
+
+    def due(self) -> None:
+        """The time of `again_s` is over, even if a timer went off a moment early."""
+        self._without_until_s = self._clock()
 
     def again_s(self) -> float | None:
         """When to offer it again, in seconds from now, if it was left out of the last attempt."""
@@ -59,6 +73,8 @@ class Offer:
         Returns:
             whether the next attempt goes without the offer because of this.
         """
+        if understood and self._offered:
+            self._doubt_s = DOUBT_S_FIRST
         if not _may_be_the_offer(error, understood):
             return False
         self._without_until_s = self._clock() + (WITHOUT_S if self._offered else 0.0)

@@ -246,12 +246,14 @@ class RelayLink:
             self._sign_in.accepted(socket.answer)
             self._compare_clocks(socket.answer)
             speaker = Rmb2(socket, self._around) if socket.subprotocol else Rmb1(socket, self._around)
+            self._offer.accepted(socket.answer.by_our_relay)
             offer_again_s = self._offer.again_s() if socket.answer.by_our_relay else None
             try:
                 if offer_again_s is None:
                     await self._speak(speaker)
                 else:
                     await until_one_fails(self._speak(speaker), asyncio.sleep(offer_again_s))
+                    self._offer.due()
             except LinkBroken as error:
                 await socket.close_broken(error)
                 raise

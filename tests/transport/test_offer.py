@@ -140,3 +140,25 @@ def test_a_refusal_of_the_relay_itself_is_not_about_the_offer() -> None:
         offer = Offer(OURS, Clock())
         assert offer.make() == OURS
         assert offer.failed(InvalidStatus(Response(403, "", headers, b"")), understood=False) is gives_up
+
+
+@pytest.mark.parametrize("status", [400, 403, 426, 500, 501])
+def test_a_relay_of_ours_is_offered_it_again_at_once(status: int) -> None:
+    """Ever later while its web server really refuses the offer; anew once it has worked. Others are spared it."""
+    offer = Offer(OURS, Clock())
+
+    def without_s(by_our_relay: bool) -> float | None:
+        offer.due()
+        assert offer.make() == OURS
+        offer.failed(refused(status), understood=False)
+        assert offer.make() == ()
+        offer.accepted(by_our_relay)
+        return offer.again_s()
+
+    assert without_s(False) == WITHOUT_S
+    assert [without_s(True) for _ in range(6)] == [0.5, 4, 32, 256, WITHOUT_S, WITHOUT_S]
+    offer.due()
+    offer.make()
+    offer.accepted(True)
+    offer.failed(closed(1001), understood=True)
+    assert without_s(True) == 0.5

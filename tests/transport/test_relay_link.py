@@ -12,7 +12,7 @@ from websockets.http11 import Request, Response
 
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.link.outcomes import LinkOutcome
-from rmb_peer.transport import offer, retries
+from rmb_peer.transport import retries
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
 from rmb_peer.transport.relay_link import RelayLink
@@ -180,9 +180,8 @@ async def test_only_short_connections_make_the_pauses_grow(
 
 
 async def test_a_relay_of_ours_does_not_stay_without_rmb2(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A web server refused in its place; when the time without the offer is over, the link is made anew with it."""
+    """A web server refused in its place; a moment after the relay is back, the link is made anew with the offer."""
     monkeypatch.setattr(retries, "RETRY_S_FIRST", 0.01)
-    monkeypatch.setattr(offer, "WITHOUT_S", 0.1)
     offered: list[str | None] = []
 
     def refuse_first(connection: ServerConnection, request: Request) -> Response | None:
