@@ -13,6 +13,7 @@ from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import get_logger
 from rmb_peer.sdk.errors import BAD_REQUEST, FAILED, TOOK_TOO_LONG, ServiceError
+from rmb_peer.sdk.exits import TaskExited, containing_exits
 from rmb_peer.sdk.payloads import Payload, decode_json, encode
 from rmb_peer.sdk.tracing import handling
 
@@ -142,7 +143,7 @@ class Command:
             if isinstance(error, TimeoutError) and limit.expired():
                 return HandlerResult(Payload(b""), (TOOK_TOO_LONG, "the service took too long"))
             _LOG.exception("a handler failed", extra=self._about(request))
-            return _broken(type(error).__name__)
+            return _broken("SystemExit" if isinstance(error, TaskExited) else type(error).__name__)
 
     def close(self) -> None:
         """Let threads end; those that still run are not waited for."""
@@ -154,7 +155,7 @@ class Command:
         if inspect.iscoroutinefunction(self.handler) or inspect.iscoroutinefunction(
             getattr(self.handler, "__call__", None)  # noqa: B004 - an object with an async `__call__` is one, too
         ):
-            return await self.handler(request)
+            return await containing_exits(self.handler(request))
         if self._threads is None:
             self._threads = ThreadPoolExecutor(self.concurrency, thread_name_prefix=f"rmb-{self.name[:32]}")
         return await asyncio.get_running_loop().run_in_executor(
