@@ -361,10 +361,8 @@ class RelayApp:
         access = Access(token, at_machine=config.operating.admin_host is not None or not config.domains)
         if not access.opens:
             return
-        federation = self.federation
-        remotes = (lambda: ()) if federation is None else federation.relays.statuses
         guests = invitations if config.limits.admission == "ticket" else None
-        source = relay_source(own_name, self._all_metrics, readiness, remotes, guests, self._now_s)
+        source = relay_source(own_name, self._all_metrics, readiness, self.federation, guests, self._now_s)
         StatusPage(source, access, hidden=config.operating.admin_host is None).add_to(app)
 
     def _read_admission(self) -> Admission:

@@ -2,12 +2,14 @@
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+from relay.federation.outbound.federation import Federation
 from relay.federation.outbound.known_relays import RelayStatus
-from relay.http.status_view import ROWS_MAX, SERIES, numbers_of, view_of
+from relay.federation.outbound.outbox import OutboxFailed
+from relay.http.status_view import ROWS_MAX, SERIES, can_retry, numbers_of, view_of
 from relay.monitoring.readiness import Readiness
 from relay.monitoring.totals import read_totals
 from relay.signin.invitations import Invitations
-from rmb_peer.monitoring.status_page.serving import Source
+from rmb_peer.monitoring.status_page.serving import CannotLook, Source
 from rmb_peer.monitoring.status_page.view import View
 
 
@@ -15,7 +17,7 @@ def relay_source(
     name: str,
     scrape: Callable[[], Awaitable[bytes]],
     readiness: Readiness,
-    remotes: Callable[[], Sequence[RelayStatus]],
+    federation: Federation | None,
     invitations: Invitations | None,
     now_s: Callable[[], float],
 ) -> Source:
@@ -25,10 +27,22 @@ def relay_source(
         name: of the relay.
         scrape: gives the metrics: of this process, or of all of them.
         readiness: knows whether messages travel.
-        remotes: other relays for which something waits.
+        federation: knows other relays for which something waits.
         invitations: know the guests; `None` where everybody may come.
         now_s: Unix seconds.
     """
+
+    def remotes() -> Sequence[RelayStatus]:
+        return () if federation is None else federation.relays.statuses()
+
+    async def retry(relay: str) -> bool:
+        if federation is None or not any(one.name == relay and can_retry(one) for one in remotes()):
+            return False
+        try:
+            await federation.retry(relay)
+        except OutboxFailed as error:
+            raise CannotLook(str(error)) from None
+        return True
 
     async def numbers() -> Mapping[str, float]:
         return numbers_of(read_totals((await scrape()).decode()))
@@ -38,4 +52,4 @@ def relay_source(
         guests = None if invitations is None else await invitations.guests(ROWS_MAX)
         return view_of(name, await readiness.ask(), totals, remotes(), guests, now_s())
 
-    return Source(view, numbers, SERIES)
+    return Source(view, numbers, SERIES, retry=retry)

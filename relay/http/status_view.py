@@ -107,7 +107,7 @@ def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:
     rows = [
         (
             Cell(remote.name),
-            Cell(*_state(remote, now_s)),
+            Cell(*_state(remote, now_s), retry=remote.name if can_retry(remote) else ""),
             Cell(str(remote.count)),
             Cell(span_text(max(0.0, now_s - remote.oldest_at_s)) if remote.count else "-"),
             Cell(
@@ -121,6 +121,11 @@ def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:
     shown, note = shortened(rows, ROWS_MAX)
     heads = ("relay", "state", "waiting", "oldest", "last failure")
     return Table("Other relays", heads, shown, "Nothing was sent to other relays yet.", note)
+
+
+def can_retry(remote: RelayStatus) -> bool:
+    """Whether messages wait for a relay because it has failed. A pause of the operator is not ended from the page."""
+    return bool(remote.count and remote.health.failures and not remote.paused)
 
 
 def _state(remote: RelayStatus, now_s: float) -> tuple[str, Tone]:

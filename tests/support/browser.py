@@ -2,7 +2,9 @@
 
 import asyncio
 import base64
+import os
 import shutil
+import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
@@ -12,16 +14,17 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse
 
-from tests.support.relay import PATIENCE_S
+PATIENCE_S = 120
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 
 needs_chromium = pytest.mark.skipif(CHROMIUM is None, reason="no Chromium here: apt-get install chromium")
 
 _FLAGS = (
-    *("--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--hide-scrollbars"),
+    *("--headless=new", "--disable-gpu", "--disable-dev-shm-usage", "--hide-scrollbars"),
     *("--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"),
     *("--disable-extensions", "--disable-default-apps", "--no-proxy-server", "--remote-debugging-port=0"),
+    *(("--no-sandbox",) if os.geteuid() == 0 else ()),  # it does not start as root otherwise
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
 )
 
@@ -58,7 +61,7 @@ class Tab:
 
     async def open(self, url: str) -> None:
         await self.do("Page.navigate", url=url)
-        await self.until("document.readyState === 'complete' && location.href !== 'about:blank'")
+        await self.until(f"document.readyState === 'complete' && location.href === {url!r}")
 
     async def resize(self, width: int, height: int, *, dark: bool = False, scale: float = 1) -> None:
         await self.do(
@@ -102,7 +105,7 @@ async def browser(folder: Path) -> AsyncIterator[Tab]:
     assert CHROMIUM is not None
     process = await asyncio.create_subprocess_exec(
         CHROMIUM, *_FLAGS, f"--user-data-dir={folder}", "about:blank",
-        stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE, process_group=0,
     )  # fmt: skip
     reading = None
     try:
@@ -113,15 +116,15 @@ async def browser(folder: Path) -> AsyncIterator[Tab]:
         reading = asyncio.create_task(process.stderr.read())  # or its pipe is full one day
         address = line.decode().split("ws://")[1].split("/")[0]
         async with ClientSession() as session:
-            async with session.get(f"http://{address}/json") as answer:
-                [page] = [one for one in await answer.json() if one["type"] == "page"]
+            async with session.put(f"http://{address}/json/new") as answer:  # its first tab may not be there yet
+                page = await answer.json()
             async with session.ws_connect(page["webSocketDebuggerUrl"], max_msg_size=0) as socket:
                 tab = Tab(socket)
                 await tab.do("Page.enable")
                 yield tab
     finally:
         if process.returncode is None:
-            process.kill()
+            os.killpg(process.pid, signal.SIGKILL)  # with its helpers, which hold the pipe
         await process.wait()
         if reading is not None:
             await reading

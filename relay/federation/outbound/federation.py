@@ -180,6 +180,14 @@ class Federation:
         """
         await self.put(twin, data, envelope.timestamp + envelope.expiration)
 
+    async def retry(self, name: str) -> None:
+        """Let whichever process sends to this relay try at once.
+
+        Raises:
+            OutboxFailed: the store is away.
+        """
+        await self._outboxes.order(name, retry=True)
+
     def reaches(self, twin: Twin) -> bool:
         """Whether a twin of this relay uses another one, too, that may be spoken to (spec rmb 10.8)."""
         try:

@@ -61,6 +61,15 @@ class Access:
         return "welcome" if _same(_password(headers.get("Authorization", "")), self.token) else "who are you"
 
 
+def is_from_the_page(headers: Mapping[str, str]) -> bool:
+    """Whether a request was not made by a page of another site, to which the operator's browser would lend its rights.
+
+    A form cannot set a header, and a script only with our consent (CORS), which is never given. Newer browsers also say
+    where a request comes from.
+    """
+    return "RMB-Page" in headers and headers.get("Sec-Fetch-Site", "same-origin") == "same-origin"
+
+
 def read_token(path: Path | None) -> str | None:
     """The token in a file; `None` without a file.
 

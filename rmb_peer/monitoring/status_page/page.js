@@ -23,7 +23,9 @@ function draw(id, value, nodes) {
   const text = JSON.stringify(value);
   if (drawn.get(id) === text) return;
   drawn.set(id, text);
+  const focused = document.activeElement.id;
   byId(id).replaceChildren(...nodes(value));
+  if (focused) byId(focused)?.focus({ preventScroll: true });
 }
 
 const amount = (value) =>
@@ -63,6 +65,25 @@ function chart({ title, unit, values, step_s: step }) {
     make("small", {}, make("span", {}, minutes === 60 ? "an hour ago" : `${minutes} min ago`), make("span", {}, `most ${amount(most)}${unit}`)));
 }
 
+async function retry(name) {
+  let note = make("p", { className: "state good" }, `${name} is tried at once.`);
+  try {
+    const answer = await fetch(`page/retry?name=${encodeURIComponent(name)}`,
+      { method: "POST", headers: { "RMB-Page": "1" } });
+    if (!answer.ok) throw new Error(await answer.text());
+  } catch (error) {
+    note = make("p", { className: "state bad" }, `${name} is not tried: ${error.message}`);
+  }
+  byId("done").replaceChildren(note);
+  setTimeout(() => note.remove(), 15000);
+}
+
+function retryButton(name) {
+  const button = make("button", { id: `retry-${name}`, "aria-label": `Retry now: ${visible(name)}` }, "Retry now");
+  button.addEventListener("click", () => retry(name));
+  return button;
+}
+
 function table({ title, heads, rows, empty, note }) {
   const section = make("section", { className: "table" }, make("h2", {}, title));
   if (note) section.append(make("p", { className: "note" }, note));
@@ -70,8 +91,9 @@ function table({ title, heads, rows, empty, note }) {
     section.append(make("p", { className: "note" }, empty));
     return section;
   }
-  const cell = ({ text, tone }, index) =>
-    make("td", { className: tone, "data-head": heads[index] }, make("span", { dir: "auto" }, text));
+  const cell = ({ text, tone, retry: name }, index) =>
+    make("td", { className: tone, "data-head": heads[index] },
+      make("span", { dir: "auto" }, text, ...(name ? [retryButton(name)] : [])));
   section.append(make("div", { className: "wide" }, make("table", {},
     make("thead", {}, make("tr", {}, ...heads.map((head) => make("th", { scope: "col" }, head)))),
     make("tbody", {}, ...rows.map((row) => make("tr", {}, ...row.map(cell)))))));
@@ -92,7 +114,8 @@ function show(view) {
   tell(view.tone, view.state);
   draw("problems", view.problems, (texts) => texts.map((text) => make("li", {}, text)));
   draw("charts", view.charts, (charts) => charts.map(chart));
-  draw("tables", view.tables, (tables) => tables.map(table));
+  // A button that is replaced while it is pressed loses its click.
+  if (!document.querySelector("td button:active")) draw("tables", view.tables, (tables) => tables.map(table));
   byId("search").hidden = !view.can_search;
 }
 
@@ -134,6 +157,7 @@ byId("ask").addEventListener("submit", (event) => {
 });
 
 document.addEventListener("keydown", (event) => {
+  if (byId("search").hidden) return;
   if (event.key === "/" && !event.ctrlKey && !event.metaKey && document.activeElement !== byId("name")) {
     event.preventDefault();
     byId("name").focus();

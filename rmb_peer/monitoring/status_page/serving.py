@@ -1,4 +1,4 @@
-"""Serves a status page from an aiohttp application: the page, its events, and the search for one message.
+"""Serves a status page from an aiohttp application: the page, its events, the search for a message, "retry now".
 
 What is shown is worked out once for all who look, and only while somebody does. Numbers for the charts are taken all
 the time.
@@ -15,7 +15,7 @@ from typing import Any
 import orjson
 from aiohttp import hdrs, web
 
-from rmb_peer.monitoring.status_page.access import Access
+from rmb_peer.monitoring.status_page.access import Access, is_from_the_page
 from rmb_peer.monitoring.status_page.history import STEP_S, History, Series
 from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.runtime.tasks import end_tasks
@@ -47,7 +47,7 @@ _HEADERS = {
 
 
 class CannotLook(Exception):
-    """What is asked for cannot be found out now; the text says why."""
+    """What is asked for cannot be found out or done now; the text says why."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,12 +60,14 @@ class Source:
         series: the charts.
         find: what is known of the messages with a name, as JSON values, or `CannotLook`; `None` if nothing can be found
             here.
+        retry: tries at once what a cell names, and says whether that waits at all, or raises `CannotLook`.
     """
 
     view: Callable[[], Awaitable[View]]
     numbers: Callable[[], Awaitable[Mapping[str, float]]]
     series: tuple[Series, ...]
     find: Callable[[str], Awaitable[list[dict[str, Any]]]] | None = None
+    retry: Callable[[str], Awaitable[bool]] | None = None
 
 
 class StatusPage:
@@ -93,6 +95,7 @@ class StatusPage:
         app.router.add_get("/", self._guarded(self._page))
         app.router.add_get("/page/events", self._guarded(self._events))
         app.router.add_get("/page/where", self._guarded(self._where))
+        app.router.add_post("/page/retry", self._guarded(self._retry))
         app.router.add_get("/page/{file}", self._guarded(self._file))
         app.cleanup_ctx.append(self._remember)
         app.on_shutdown.append(self._stop)
@@ -132,6 +135,16 @@ class StatusPage:
         except CannotLook as error:
             return web.Response(status=503, text=str(error), headers=_HEADERS)
         return web.Response(body=body, content_type="application/json", headers=_HEADERS)
+
+    async def _retry(self, request: web.Request) -> web.StreamResponse:
+        if not is_from_the_page(request.headers):
+            return web.Response(status=403, text="only the status page itself may ask for this", headers=_HEADERS)
+        try:
+            if self._source.retry is None or not await self._source.retry(request.query.get("name", "")):
+                return web.Response(status=409, text="nothing waits for it any more", headers=_HEADERS)
+        except CannotLook as error:
+            return web.Response(status=503, text=str(error), headers=_HEADERS)
+        return web.Response(status=204, headers=_HEADERS)
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
         """Server-sent events: a `View` each, whenever it has changed."""

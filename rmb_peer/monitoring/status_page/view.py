@@ -10,10 +10,11 @@ Tone = Literal["good", "bad", "wait", ""]
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """A text in a table."""
+    """A text in a table; with `retry`, the name of what a button beside it tries again at once."""
 
     text: str
     tone: Tone = ""
+    retry: str = ""
 
 
 @dataclass(frozen=True, slots=True)

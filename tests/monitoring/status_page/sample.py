@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from math import sin
+from pathlib import Path
 from typing import Any
 
 from rmb_peer.gateway.status_view import SERIES, view_of
@@ -14,6 +15,9 @@ from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.monitoring.status_page.history import STEPS, History
 from rmb_peer.monitoring.status_page.serving import Source, StatusPage
 from rmb_peer.monitoring.status_page.view import View
+from tests.support.federation import nodes
+from tests.support.relay import request, send, until
+from tests.support.rmb_rs_relay import Whim, rmb_rs_relay
 
 NOW_S = 1_800_000_000.0
 TRICK = '<img src=x onerror="document.title=1">\u202egnp.exe'
@@ -81,6 +85,20 @@ async def sample_page(view: View, access: Access | None = None) -> AsyncIterator
     page._history = FullHistory()
     async with serve_pages("127.0.0.1", 0, {}, "test/1", page.add_to) as address:
         yield address
+
+
+@asynccontextmanager
+async def relay_that_waits(folder: Path, refusals: int = 1) -> AsyncIterator[tuple[Any, Any]]:
+    """A whole relay with a message for another one, which says so many times to come back in five minutes."""
+    async with nodes(folder, 1) as [node], rmb_rs_relay() as far:
+        node.directory.add(7, relays=(node.name,))
+        node.directory.add(9, relays=(far.name,))
+        far.whims.extend(Whim(503, headers={"Retry-After": "300"}) for _ in range(refusals))
+        async with node.client(7) as sender:
+            await send(sender, request(7, 9, "waits"))
+            await until(lambda: node.fails(far.name))
+            await until(lambda: node.waits_for(far.name) == 1)
+            yield node, far
 
 
 async def _same(view: View) -> View:

@@ -7,18 +7,20 @@ a new picture and fails once, so that somebody looks at it.
 import hashlib
 from collections.abc import AsyncIterator
 from importlib.resources import files
+from pathlib import Path
 
 import orjson
 import pytest
 import pytest_asyncio
 
-from tests.monitoring.status_page.sample import TRICK, FullHistory, sample_page, sample_view
+from tests.monitoring.status_page.sample import TRICK, FullHistory, relay_that_waits, sample_page, sample_view
 from tests.support.browser import Tab, browser, needs_chromium
 from tests.support.processes import ROOT
+from tests.support.relay import until
 
 PICTURE = ROOT / "docs" / "status-page.png"
 
-pytestmark = [needs_chromium, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [needs_chromium, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -43,6 +45,25 @@ async def test_mouse_and_keyboard(tab: Tab) -> None:
         await tab.click("#ask button")
         await tab.until("document.getElementById('found').textContent.startsWith('Nothing is known of nothing')")
     await tab.until("document.getElementById('state').textContent.startsWith('The program does not answer')")
+
+
+async def test_retry_now(tab: Tab, tmp_path: Path) -> None:
+    """On a whole relay, in a narrow window: by keyboard, whose place outlives a new table, and by mouse."""
+    async with relay_that_waits(tmp_path, refusals=2) as (node, far):
+        await tab.resize(320, 1600, dark=True)
+        await tab.open(f"http://127.0.0.1:{node.port}/")
+        await tab.until("document.querySelector('td button') !== null")
+        assert await tab.run("document.documentElement.scrollWidth") <= 320
+        assert await tab.run("getComputedStyle(document.body).backgroundColor") == "rgb(15, 19, 24)"
+        await tab.press("Tab")
+        await tab.run("void (window.first = document.querySelector('td button'))")
+        await tab.until("!first.isConnected")
+        await tab.press("Enter", "\r")
+        await tab.until("document.getElementById('done').textContent.endsWith('is tried at once.')")
+        await until(lambda: node.statuses()[far.name].health.failures == 2)
+        await tab.run("events.close()")  # nothing moves between aiming and pressing
+        await tab.click("td button")
+        await until(lambda: far.uids == ["waits"])
 
 
 @pytest.mark.parametrize("width", [320, 390, 700, 1400])
@@ -78,5 +99,6 @@ async def test_the_picture_in_the_manual(tab: Tab) -> None:
         await tab.open(f"http://{address}/")
         await tab.until("document.querySelector('table') !== null")
         await tab.run("document.fonts.ready.then(() => 1)")
+        await tab.until("document.getAnimations().length === 0")
         PICTURE.write_bytes(await tab.picture() + mark)  # readers of PNG stop at its last chunk
     pytest.fail(f"the page has changed: look at the new {PICTURE.relative_to(ROOT)}, and keep it")

@@ -8,7 +8,8 @@ import pytest
 from aiohttp import ClientSession
 
 from relay.settings.operating import Operating
-from tests.support.relay import Directory, relay
+from tests.monitoring.status_page.sample import relay_that_waits
+from tests.support.relay import Directory, relay, until
 
 TOKEN = "0123456789abcdefg"
 
@@ -55,3 +56,24 @@ async def test_on_a_port_of_its_own(tmp_path: Path, forwarded: bool) -> None:
         headers = {"X-Forwarded-For": "192.0.2.1"} if forwarded else {}
         async with ClientSession(f"http://{bed.app.admin_address}", headers=headers) as http, http.get("/") as answer:
             assert answer.status == (403 if forwarded else 200)
+
+
+async def test_retry_now(tmp_path: Path) -> None:
+    """For those who may see the page, from the page itself, and only of a relay that has failed."""
+    ours = {"RMB-Page": "1"}
+    async with relay_that_waits(tmp_path) as (node, far), ClientSession(f"http://127.0.0.1:{node.port}") as http:
+        for method, name, headers, status in [
+            ("POST", far.name, {}, 403),
+            ("POST", far.name, ours | {"Sec-Fetch-Site": "same-site"}, 403),
+            ("POST", far.name, ours | {"Host": "rebound.test"}, 404),
+            ("POST", far.name, ours | {"X-Forwarded-For": "192.0.2.1"}, 404),
+            ("GET", far.name, ours, 404),
+            ("OPTIONS", far.name, {"Origin": "http://other.test", "Access-Control-Request-Method": "POST"}, 404),
+            ("POST", "unknown.test", ours, 409),
+            ("POST", far.name, ours, 204),
+        ]:
+            assert far.uids == []
+            async with http.request(method, "/page/retry", params={"name": name}, headers=headers) as answer:
+                assert answer.status == status
+                assert "Access-Control-Allow-Origin" not in answer.headers
+        await until(lambda: far.uids == ["waits"])
