@@ -15,7 +15,8 @@ from tests.support.hosted_registry import signer
 from tests.support.programs import Network, Site, network, payload
 
 ED25519 = ("--key-type", "ed25519")
-RATE = ("--rate-messages", "50/s,100", "--stored-bytes", "33554432")
+RATE_PER_S = 50
+RATE = ("--rate-messages", f"{RATE_PER_S}/s,100", "--stored-bytes", "33554432")
 """What each stranger may send here. Together they must not need all processors of a small machine, which no limit of a
 relay can share out."""
 
@@ -99,7 +100,7 @@ async def test_strangers_at_full_rate(tmp_path: Path, strangers: int, seconds: f
         sent = int(out)
         figures = [(p99_ms(still), p99_ms(busy)) for still, busy in zip(quiet, loud, strict=True)]
         print(f"strangers sent {sent} messages; p99 quiet and loud, ms: {figures}; KiB: {before} then {after}")
-        assert sent >= strangers * 100
+        assert sent >= strangers * max(100, RATE_PER_S * seconds), "the strangers did not reach their rate"
         assert all(after[name] - before[name] < RSS_GROWTH_MAX for name in before)
         if seconds >= 60:
             assert all(busy < 3 * still for still, busy in figures), figures

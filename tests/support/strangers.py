@@ -8,6 +8,7 @@ got rid of.
 """
 
 import asyncio
+import socket
 import sys
 import time
 
@@ -35,11 +36,13 @@ async def _send(url: str, twin: int, key: Signer, targets: list[int], until_s: f
         token = make_token(key, Address(twin), int(time.time()))
         try:
             async with connect(f"{url}/?{token}", compression=None, ping_interval=None) as client:
+                # Seconds of backlog keep the relay at its limit; more would only cost processor time here.
+                client.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 64 * 1024)
                 hearing = asyncio.create_task(_hear(client))
                 try:
                     while time.monotonic() < until_s:
-                        target = targets[sent % len(targets)]
-                        session = "" if sent % DIRECT_EVERY == 0 else f":{twin}-{sent % INVENTED}"
+                        target = targets[(twin + sent) % len(targets)]
+                        session = "" if (7 * twin + sent) % DIRECT_EVERY == 0 else f":{twin}-{sent % INVENTED}"
                         envelope = request(twin, f"{target}{session}", f"{twin}-{sent}", payload=bytes(1000))
                         envelope.expiration = 7 * 24 * 3600
                         async with asyncio.timeout(max(until_s - time.monotonic(), 0.01)):
@@ -47,6 +50,7 @@ async def _send(url: str, twin: int, key: Signer, targets: list[int], until_s: f
                         sent += 1
                 finally:
                     hearing.cancel()
+                    client.transport.abort()
         except (ConnectionClosed, OSError):  # TimeoutError is one
             await asyncio.sleep(0.1)
     return sent

@@ -143,7 +143,7 @@ class Federation:
     ) -> "asyncio.Future[int]":
         try:
             name = self._candidates.choose(twin, self._now_s())
-            payers = "" if self.relays.takes(name) else self._payers(data)
+            payers = "" if self.relays.takes(name) and not self._is_crowded() else self._payers(data)
             self._check_room(name, len(data), payers)
         except (PlaceRefused, OutboxFull) as error:
             return _refused(error)
@@ -209,6 +209,13 @@ class Federation:
         is full, as for mailboxes."""
         half = self._settings.entries_max // 2
         return PACE_S_MAX * (depth - half) / (self._settings.entries_max - half) if depth > half else 0.0
+
+    def _is_crowded(self) -> bool:
+        """Whether more waits than a burst for one relay explains. A stranger's own relays may take just enough to seem
+        well, so from here on shares apply to all."""
+        settings, relays = self._settings, self.relays
+        many = relays.count > max(settings.entries_max, settings.all_entries_max // 8)
+        return many or relays.size_bytes > max(settings.bytes_max, settings.all_bytes_max // 8)
 
     def _check_room(self, name: str, size: int, payers: str) -> None:
         settings, relays = self._settings, self.relays

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import orjson
@@ -192,6 +193,27 @@ async def test_a_stranger_cannot_stop_all_traffic(tmp_path: Path) -> None:
             assert max(int(fields[b"x"]) for _, fields in waiting) <= time.time() + 15 * 60
             await send(friend, request(8, 9, "hello"))
             await until(lambda: far.uids == ["hello"])
+
+
+async def test_a_stranger_cannot_fill_the_outboxes_with_slow_relays_of_his_own(tmp_path: Path) -> None:
+    """They have answered and never fail, so they look like any other."""
+    async with AsyncExitStack() as stack:
+        *his, other = [await stack.enter_async_context(rmb_rs_relay()) for _ in range(5)]
+        [node] = await stack.enter_async_context(nodes(tmp_path, 1, entries_max=8, all_entries_max=32))
+        for twin, relay in enumerate([node, node, other, *his], 7):
+            node.directory.add(twin, relays=(relay.name,))
+        async with node.client(7, max_queue=None) as stranger, node.client(8) as friend:
+            for twin, far in enumerate(his, 10):
+                await send(stranger, request(7, twin))
+                await until(lambda far=far: node.app.federation.relays.takes(far.name))
+                far.gate.clear()
+                stack.callback(far.gate.set)
+            for number in range(40):
+                await send(stranger, request(7, 10 + number % 4, str(number)))
+                await (await stranger.ping())
+            assert (await receive_error(stranger)).startswith("too much of yours waits for other relays")
+            await send(friend, request(8, 9, "hello"))
+            await until(lambda: other.uids == ["hello"])
 
 
 async def test_pause_resume_retry_drain(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -54,3 +54,12 @@ def test_any_text_is_an_address(address: str) -> None:
     limit = AddressRates(1)
     assert limit.take(address, 0.0) == 0
     assert limit.take(address, 0.0) > 0
+
+
+def test_many_networks_are_no_way_round_the_limit() -> None:
+    """A /48 counts as eight addresses, and more of them than are remembered have a limit together."""
+    rates = AddressRates(1)
+    assert [rates.take(f"2001:db8:1:{n:x}::1", 0.0) for n in range(100)].count(0) == 8
+    assert rates.take("2001:db8:2::1", 0.0) == 0
+    small = AddressRates(1, addresses_max=10)
+    assert 100 <= [small.take(f"2001:db8:{n:x}::1", 0.0) for n in range(1000)].count(0) <= 110
