@@ -1,7 +1,11 @@
 """docker-compose.yml and Dockerfile refer only to what exists: files, commands, flags, services, variables."""
 
 import ast
+import json
+import os
 import re
+import shutil
+import subprocess
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -164,3 +168,16 @@ def test_configurations_are_right(tmp_path: Path) -> None:
     assert (ROOT / source).is_file()
     (provider,) = yaml.safe_load(configs["grafana-boards"])["providers"]
     assert Path(board).parent == Path(provider["options"]["path"])
+
+
+@pytest.mark.slow
+def test_compose_itself_has_no_complaint() -> None:
+    """With all profiles; it needs no Docker engine for that."""
+    program = shutil.which("docker-compose")
+    if program is None:
+        pytest.skip("docker-compose is not installed")
+    words = [program, "--profile", "*", "config", "--format", "json"]
+    env = os.environ | {"RMB_MNEMONIC_A": "a", "RMB_MNEMONIC_B": "b"}
+    done = subprocess.run(words, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert set(json.loads(done.stdout)["services"]) == set(SERVICES)

@@ -1,15 +1,21 @@
 """The dashboard in `deploy/grafana` asks for metrics, labels and values that relay and gateway have."""
 
+import asyncio
 import json
 import re
+import shutil
 import urllib.error
 import urllib.request
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+from aiohttp import ClientError, ClientSession
 from prometheus_client.parser import text_string_to_metric_families
 
+from rmb_peer.embedded.folder import free_port
+from tests.monitoring.status_page.sample import relay_that_waits
 from tests.support.processes import ROOT
 from tests.support.programs import RelayProgram, running, site
 
@@ -46,6 +52,56 @@ async def test_every_query_finds_its_metric(tmp_path: Path) -> None:
             assert name in labels or name in families, f"{title}: there is no {name}"
             offered = labels.get(name, ONLY_WITH_OTHER_RELAYS) | OF_PROMETHEUS
             assert used <= offered, f"{title}: {name} has no label {used - offered}"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("prometheus") is None, reason="Prometheus is not installed")
+async def test_prometheus_answers_every_query(tmp_path: Path) -> None:
+    """It collects from a gateway, its relay, and a relay that waits for another one; no panel stays empty."""
+    relay = RelayProgram(tmp_path / "relay")
+    async with (
+        running(relay),
+        site(tmp_path / "a", [relay.url], "--http", "127.0.0.1:0") as a,
+        relay_that_waits(tmp_path) as (other, _),
+    ):
+        a.serve("test.echo")
+        await a.push(a.twin)
+        await a.pop()
+        with pytest.raises(urllib.error.HTTPError):
+            urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=10)
+        targets = [(await a.gateway.event("http listening"))["address"], relay.url.removeprefix("ws://"), other.name]
+        job = {"job_name": "rmb", "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
+        (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
+        address = f"127.0.0.1:{free_port()}"
+        process = await asyncio.create_subprocess_exec(
+            "prometheus",
+            "--config.file=prometheus.yml",
+            "--storage.tsdb.path=tsdb",
+            f"--web.listen-address={address}",
+            "--log.level=warn",
+            cwd=tmp_path,
+        )
+        try:
+            assert await _empty_panels(address) == []
+        finally:
+            process.kill()
+            await process.wait()
+
+
+async def _empty_panels(address: str) -> list[str]:
+    """Those that have no data after a minute and a half."""
+    empty = list(QUERIES)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(90), ClientSession(f"http://{address}", raise_for_status=True) as http:
+            while empty:
+                await asyncio.sleep(0.5)
+                for title in tuple(empty):
+                    query = QUERIES[title]["expr"].replace("$__rate_interval", "5m").replace("$instance", ".*")
+                    with suppress(ClientError):  # it is starting
+                        async with http.get("/api/v1/query", params={"query": query}) as answer:
+                            if (await answer.json())["data"]["result"]:
+                                empty.remove(title)
+    return empty
 
 
 def _labels(*urls: str) -> tuple[dict[str, set[str]], set[str]]:

@@ -33,10 +33,13 @@ exit codes:
 SCRIPTS = {
     "bash": """\
 _rmb_peer() {
-  local IFS=$'\\n' words index
-  _get_comp_words_by_ref -n : -w words -i index 2>/dev/null || { words=("${COMP_WORDS[@]}"); index=$COMP_CWORD; }
-  COMPREPLY=($(rmb-peer completion words "$((index - 1))" "${words[@]:1}" 2>/dev/null | cut -f 1))
-  type __ltrim_colon_completions &>/dev/null && __ltrim_colon_completions "${words[index]}"
+  local line=${COMP_LINE:0:COMP_POINT} words
+  read -ra words <<< "$line"  # bash's own words also end at : and =
+  [[ $line == *[[:space:]] ]] && words+=("")
+  local last=$((${#words[@]} - 1)) IFS=$'\\n'
+  local kept=$((${#words[last]} - ${#2}))  # what stands before such a sign is not replaced
+  COMPREPLY=($(rmb-peer completion words $((last - 1)) "${words[@]:1}" 2>/dev/null |
+    cut -f 1 | cut -c $((kept > 0 ? kept + 1 : 1))-))
 }
 complete -o default -F _rmb_peer rmb-peer
 """,
@@ -148,7 +151,8 @@ def _asked(before: Sequence[str], given: Sequence[str], current: str) -> Iterato
     from rmb_peer.queues.redis_url import default_redis
     from rmb_peer.store.library import AWAY, open_synchronous_redis
 
-    named = [after for flag, after in pairwise(before) if flag in ("-r", "--redis")]
+    words = [part for word in before for part in word.split("=", 1 if word.startswith("--") else 0)]
+    named = [after for flag, after in pairwise(words) if flag in ("-r", "--redis")]
     asked = Asked()
     url = named[-1] if named else default_redis()
     with suppress(ValueError, *AWAY), open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:

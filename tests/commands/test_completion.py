@@ -1,8 +1,10 @@
 """The tab key: every shell offers commands, flags, twins and what they were asked."""
 
+import asyncio
 import os
+import re
+import select
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
@@ -34,7 +36,7 @@ def test_words_that_fit(before: list[str], current: str, names: set[str]) -> Non
     assert {name for name, _ in candidates(before, current)} == names
 
 
-async def test_call_completes_twins_and_commands(store_of_worker: str) -> None:
+async def test_call_completes_twins_and_commands(store_of_worker: str, tmp_path: Path) -> None:
     """The twins asked last come first, with what they were asked; ours with what our services answer. No store, no
     names, and no error."""
     async with emptied(store_of_worker) as redis:
@@ -55,27 +57,61 @@ async def test_call_completes_twins_and_commands(store_of_worker: str) -> None:
         assert await offered("call", "3,7") == ["3,71\tcalc.add, echo", "3,7\techo"]
         assert await offered("call", "--json", "71", "") == ["calc.add", "echo", "rmb.version"]
         assert await offered("call", "3", "our") == ["our.service"]
-        assert await offered("call", "--redis", "redis://127.0.0.1:1", "7", "") == ["rmb.version"]
+        assert await offered("call", "--redis", f"unix://{tmp_path}/none", "7", "") == ["rmb.version"]
+        assert await offered("call", f"--redis=unix://{tmp_path}/none", "7", "") == ["rmb.version"]
 
 
-ASK = {
-    "bash": 'source <(rmb-peer completion bash); COMP_WORDS=(rmb-peer dead ""); COMP_CWORD=2; _rmb_peer; '
-    'printf "%s\\n" "${COMPREPLY[@]}"',
-    "zsh": "compdef() { : }; compadd() { print -l -- ${(P)@[-1]} }; source <(rmb-peer completion zsh); "
-    'words=(rmb-peer dead ""); CURRENT=3; _rmb_peer',
-    "fish": 'rmb-peer completion fish | source; complete -C "rmb-peer dead "',
+SHELLS = {
+    "bash": ("--norc", "source <(rmb-peer completion bash)"),
+    "zsh": ("-f", "autoload compinit; compinit -u -D; source <(rmb-peer completion zsh)"),
+    "fish": ("--no-config", "rmb-peer completion fish | source"),
+}
+TYPED = {
+    "call 7\tca\t": "call 71 calc.add",
+    "call --redis STORE 7\t": "call --redis STORE 71",
+    "call --redis=STORE 71:eu ca\t": "call --redis=STORE 71:eu calc.add",
+    "bridge --config gate\t": "bridge --config gateway.toml",
 }
 
 
-@pytest.mark.parametrize("shell", ASK)
-def test_shells_understand_their_script(shell: str, tmp_path: Path) -> None:
-    """The function that the script defines offers the actions of a command."""
-    program = shutil.which(shell)
-    if program is None:
-        pytest.skip(f"{shell} is not installed")
+def read_until(terminal: int, pattern: bytes) -> re.Match[bytes]:
+    shown = b""
+    while not (found := re.search(pattern, shown)):
+        assert select.select([terminal], [], [], 120)[0], shown
+        shown += os.read(terminal, 4096)
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shell", SHELLS)
+async def test_the_tab_key_on_a_terminal(shell: str, tmp_path: Path, store_of_worker: str) -> None:
+    """Twins, their commands and files, also behind words with `:` or `=`: the line that runs is the completed one."""
+    if shutil.which(shell) is None or shutil.which("setsid") is None:
+        pytest.skip(f"{shell} or setsid is not installed")
     command = tmp_path / "rmb-peer"
-    command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m rmb_peer "$@"\n')
+    command.write_text(
+        f'#!/bin/sh\n[ "$1" = completion ] && exec "{sys.executable}" -m rmb_peer "$@"\necho "RAN $*;"\n'
+    )
     command.chmod(0o755)
-    env = environment(PATH=f"{tmp_path}:{os.environ['PATH']}", HOME=str(tmp_path))
-    shown = subprocess.run([program, "-c", ASK[shell]], env=env, capture_output=True, text=True, check=False)
-    assert sorted(shown.stdout.split()) == ["list", "purge", "retry", "show"], shown.stderr
+    (tmp_path / "gateway.toml").touch()
+    env = environment(
+        PATH=f"{tmp_path}:{os.environ['PATH']}", HOME=str(tmp_path), TERM="dumb", RMB_REDIS=store_of_worker
+    )
+    flag, setup = SHELLS[shell]
+    ours, its = os.openpty()
+    async with emptied(store_of_worker) as redis:
+        await redis.xadd(keys.JOURNAL, {"c": pack([(3, "c", "taken", {"cmd": "calc.add", "dst": [71]})])})
+        process = await asyncio.create_subprocess_exec(
+            "setsid", "--ctty", shell, flag, "-i", env=env, cwd=tmp_path, stdin=its, stdout=its, stderr=its
+        )
+        try:
+            os.write(ours, f"{setup}; rmb-peer ready\n".encode())
+            read_until(ours, b"RAN ready;")
+            for typed, line in TYPED.items():
+                os.write(ours, f"rmb-peer {typed}\n".replace("STORE", store_of_worker).encode())
+                assert read_until(ours, b"RAN (.*);")[1].decode() == line.replace("STORE", store_of_worker)
+        finally:
+            process.kill()
+            await process.wait()
+            os.close(ours)
+            os.close(its)
