@@ -133,6 +133,13 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--sealed-only", action="store_true", help="neither send nor take payloads in clear")
     parser.add_argument(
+        "--least-format",
+        type=int,
+        metavar="N",
+        help="2: neither send nor take the old sealed format, which other makes and older gateways speak (default 1)",
+    )
+    parser.add_argument("--most-format", type=int, metavar="N", help="1: speak only the old sealed format (default 2)")
+    parser.add_argument(
         "--any-schema",
         action="store_true",
         help="take requests whose `shm` is no content type such as application/json",

@@ -14,6 +14,8 @@ from rmb_peer.protocol.ids import ONCE_BYTES
 from rmb_peer.protocol.large_envelope import CIPHER_FIELD
 from rmb_peer.protocol.large_fields import Cut
 from rmb_peer.protocol.lifetime import ttl_s
+from rmb_peer.protocol.sealed.epochs import ReceivingEpoch
+from rmb_peer.protocol.sealed.messages import NONCE
 from rmb_peer.protocol.twin import Twin
 
 CLOCK_SKEW_S_MAX = 600
@@ -50,6 +52,9 @@ class Arrival:
         large: where the payload is in the frame, when it is large.
         done: tells the relay that the message is safe.
         counted: tells the receiver that it may read more; `None` when it does not count.
+        epoch: under which it was sealed; `None` for format 1.
+        proof: the sender's checked signature of this request, if it gave one (spec sealed 7).
+        rechecked: whether its sender has been looked up a second time.
     """
 
     envelope: Envelope
@@ -63,10 +68,15 @@ class Arrival:
     large: Cut | None = None
     done: Callable[[], None] = _nothing
     counted: "Callable[[Arrival], None] | None" = None
+    epoch: ReceivingEpoch | None = None
+    proof: dict[str, str] | None = None
+    rechecked: bool = False
 
     @property
     def sealed(self) -> bool:
         """Whether its payload was encrypted on the way."""
+        if self.epoch is not None:
+            return True
         if self.large is not None:
             return self.large.number == CIPHER_FIELD
         return bool(self.envelope.WhichOneof("payload") == "cipher")
@@ -132,8 +142,15 @@ def _marks(envelope: Envelope, source: Address, frame: bytes) -> tuple[str, ...]
     """
     if not source.twin:
         return (_digest(frame),)
+    if envelope.epoch:
+        return ()  # see `mark_of_format_2`
     once, signature = envelope.once, _digest(b"%d:%s" % (source.twin, envelope.signature))
     return (signature, f"{source.twin}:{once.hex()}") if len(once) == ONCE_BYTES else (signature,)
+
+
+def mark_of_format_2(arrival: Arrival, once: bytes) -> str:
+    """One is enough, since nobody on the way can change `once` or the nonce. A copy in format 1 has it, too."""
+    return f"{arrival.source.twin}:{(once if len(once) == ONCE_BYTES else arrival.envelope.signature[NONCE]).hex()}"
 
 
 def _digest(data: bytes) -> str:

@@ -1,7 +1,7 @@
 """Sealing and opening of envelopes behind one door: in this process (`InlineCrypto`), or in others (`workers.pool`).
 
 Results come through callbacks, because those of workers come later. For one twin and direction they come in the order
-of the calls.
+of the calls. This is format 1: a message of format 2 costs less than its way to a worker would.
 """
 
 from collections.abc import Callable
@@ -47,6 +47,14 @@ class Crypto(Protocol):
             done: gets the payload in clear, or what `verify_envelope` and `open_payload` raise.
         """
         ...
+
+    def after_sealed(self, lane: int, result: Result, done: Callable[[Result], None]) -> None:
+        """Give what was sealed elsewhere its place among the results of `seal`."""
+        done(result)
+
+    def after_opened(self, twin: int, result: Result, done: Callable[[Result], None]) -> None:
+        """Give what was opened elsewhere its place among the results of `open`."""
+        done(result)
 
     async def sealed(self, lane: int) -> None:
         """Wait for the results of earlier calls of `seal` for this lane."""

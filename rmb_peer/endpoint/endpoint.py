@@ -26,11 +26,13 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.crypto import Crypto, InlineCrypto
 from rmb_peer.endpoint.receiver import Receiver, Receivers
 from rmb_peer.endpoint.repeats import Repeats
+from rmb_peer.endpoint.sealing.keyring import Keyring
+from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
 from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, error_reply, source_of
-from rmb_peer.protocol.errors import Displaced, NoAnswer, NotSealed, PeerError, PeerSideFailure, RmbError
+from rmb_peer.protocol.errors import Displaced, NoAnswer, NotSealed, OldFormat, PeerError, PeerSideFailure, RmbError
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.token import make_token
@@ -64,6 +66,9 @@ by themselves."""
 
 LATE_S = 60.0
 """How long after `ask` has given up its answer is still recognised."""
+
+RENEW_EVERY_S = 5.0
+"""How often the keyring is told the time."""
 
 Handler = Callable[[Arrival], Coroutine[Any, Any, Answer | None] | None]
 """Takes a verified message.
@@ -119,6 +124,7 @@ class Endpoint:
         *,
         crypto: Crypto | None = None,
         journal: Journal | None = None,
+        keyring: Keyring | None = None,
     ) -> None:
         """Set up; `run` connects.
 
@@ -129,6 +135,7 @@ class Endpoint:
             tasks: owner of look-ups and `async` handlers.
             crypto: seals and opens; by default in this process.
             journal: is told what happens to messages.
+            keyring: one that outlives this process (`sealing.keeper`); by default a new one.
         """
         self.who = who
         self.message_bytes_max = relays.message_bytes_max
@@ -150,9 +157,16 @@ class Endpoint:
             offers=relays.offers,
             ticket_of=relays.ticket_of,
         )
-        self._sender = Sender(who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal)
+        self._keyring = keyring or who.new_keyring()
+        self._keyring.renew(int(time.time()))
+        negotiation = None
+        if who.most_format > 1:
+            negotiation = Negotiation(self._keyring, self._exchange, self.pool.anyone_connected, tasks)
+        self._sender = Sender(
+            who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation
+        )
         to = Receivers(self._handle, self.refuse, self._unverified)
-        self._receiver = Receiver(who, registry, self.pool.inbox, self._crypto, tasks, journal, to)
+        self._receiver = Receiver(who, registry, self.pool.inbox, self._crypto, tasks, journal, to, negotiation)
         self._requests: list[tuple[str, _Route]] = []
         self._answers: _Route | None = None
         self._admission: Callable[[Arrival], None] | None = None
@@ -163,6 +177,8 @@ class Endpoint:
         self._renewals: set[int] = set()
         self._keep_unverified: Callable[[Arrival, str], None] | None = None
         self.on_request(BUILTIN_PREFIX, answer_built_in)
+        if negotiation is not None:
+            self.on_request(PREKEY_COMMAND, negotiation.answer)
 
     @property
     def idle(self) -> bool:
@@ -179,6 +195,9 @@ class Endpoint:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.pool.run())
             tasks.create_task(self._receiver.run())
+            while True:
+                await asyncio.sleep(RENEW_EVERY_S)
+                self._keyring.renew(int(time.time()))
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
@@ -220,6 +239,14 @@ class Endpoint:
         request = Envelope(uid=uid, expiration=math.ceil(timeout_s), schema=schema, tags=tags, plain=payload)
         request.request.command = command
         Address(twin, session).write_to(request.destination)
+        answer = await self._exchange(request, timeout_s)
+        if answer.kind == "error":
+            raise ErrorAnswer(answer.envelope.error.code, answer.envelope.error.message)
+        return answer
+
+    async def _exchange(self, request: Envelope, timeout_s: float) -> Arrival:
+        """As `ask`, but an error is an answer like any other."""
+        uid, twin = request.uid, request.destination.twin
         answered: asyncio.Future[Arrival] = asyncio.get_running_loop().create_future()
 
         # Several endings may come before the asker runs again; the first one counts.
@@ -238,15 +265,13 @@ class Endpoint:
                 self.send(Draft(request, failed=failed))
                 answer = await answered
         except TimeoutError:
-            raise NoAnswer(twin, request.expiration) from None
+            raise NoAnswer(twin, math.ceil(timeout_s)) from None
         finally:
             if answered.done() and not answered.cancelled():
                 self.expect_no_more(uid)
             else:  # `came` settles what comes late, so that it counts as nothing else
                 asyncio.get_running_loop().call_later(LATE_S, self.expect_no_more, uid)
             answered.cancel()
-        if answer.kind == "error":
-            raise ErrorAnswer(answer.envelope.error.code, answer.envelope.error.message)
         return answer
 
     # --- who gets what arrives ----------------------------------------------------------------------------------------
@@ -298,15 +323,19 @@ class Endpoint:
 
     def _admit(self, arrival: Arrival) -> None:
         """Refuse a request, or turn an answer into an error, that this twin does not take."""
-        if arrival.kind != "error" and (refusal := self._why_unfit(arrival)) is not None:
+        if arrival.epoch is None and arrival.kind != "error" and (refusal := self._why_unfit(arrival)) is not None:
             if arrival.kind == "request":
                 raise refusal
             self.counts[type(refusal).__name__] += 1
             arrival.become_error(refusal)
-        if self._admission is not None and arrival.kind == "request":
+        # Whom we ask has to get our keys, even if it may ask for nothing else.
+        if self._admission and arrival.kind == "request" and arrival.envelope.request.command != PREKEY_COMMAND:
             self._admission(arrival)
 
     def _why_unfit(self, arrival: Arrival) -> PeerError | None:
+        """What speaks against a message of format 1."""
+        if self.who.least_format > 1:
+            return OldFormat()
         if self.who.sealed_only and not arrival.sealed:
             return NotSealed()
         try:
@@ -375,8 +404,10 @@ class Endpoint:
         if about is None:
             return
         self._journal.note(about.uid, "refused", source=str(source_of(about)), code=error.code, why=str(error))
-        is_request = about.WhichOneof("message") == "request" and about.source.twin
-        if is_request and not self._send_back(error_reply(about, error.code, str(error)), self._errors_left):
+        if about.WhichOneof("message") != "request" or not about.source.twin:
+            return
+        reply = error_reply(about, error.code, str(error))
+        if not self._send_back(reply, self._errors_left, any_format=not about.epoch):
             self.counts["answer dropped"] += 1
 
     def renew_record(self, twin_id: int) -> None:
@@ -416,7 +447,7 @@ class Endpoint:
         else:
             event(_LOG, logging.WARNING, "a message was dropped", uid=arrival.envelope.uid, reason=reason)
 
-    def _send_back(self, envelope: Envelope, left: Allowance) -> bool:
+    def _send_back(self, envelope: Envelope, left: Allowance, *, any_format: bool = False) -> bool:
         """Send an answer, unless too much of its kind is on its way."""
         size_bytes = envelope.ByteSize()
         if not left.enter(size_bytes):
@@ -434,5 +465,5 @@ class Endpoint:
             self.counts["answer not sent"] += 1
             event(_LOG, logging.DEBUG, "an answer could not be sent", uid=envelope.uid, reason=str(error))
 
-        self.send(Draft(envelope, arrived=leave, failed=failed, postponed=leave))
+        self.send(Draft(envelope, arrived=leave, failed=failed, postponed=leave, any_format=any_format))
         return True

@@ -12,16 +12,28 @@ from dataclasses import dataclass
 from functools import partial
 
 from rmb_peer.endpoint.allowance import Allowance
-from rmb_peer.endpoint.checks import Arrival, examine
+from rmb_peer.endpoint.checks import Arrival, examine, mark_of_format_2
 from rmb_peer.endpoint.crypto import Crypto
 from rmb_peer.endpoint.large import LargeQueue, verify_and_open
+from rmb_peer.endpoint.sealing.negotiation import Negotiation
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.jobs import Result
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
-from rmb_peer.protocol.errors import ClockSkew, MessageExpired, PeerError, RmbError, UnknownSender
-from rmb_peer.protocol.large_envelope import LARGE_BYTES, PAYLOAD_FIELDS
+from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.errors import (
+    CannotDecrypt,
+    ClockSkew,
+    InvalidSignature,
+    MessageExpired,
+    PeerError,
+    RmbError,
+    UnknownSender,
+)
+from rmb_peer.protocol.large_envelope import CIPHER_FIELD, LARGE_BYTES, PAYLOAD_FIELDS
 from rmb_peer.protocol.large_fields import cut
 from rmb_peer.protocol.names import TOPIC_COMMAND
+from rmb_peer.protocol.sealed.messages import open_box, payload_of
+from rmb_peer.protocol.sealed.proofs import check_proof
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
@@ -92,6 +104,7 @@ class Receiver:
         tasks: asyncio.TaskGroup,
         journal: Journal,
         to: Receivers,
+        negotiation: Negotiation | None = None,
     ) -> None:
         """Set up.
 
@@ -103,6 +116,7 @@ class Receiver:
             tasks: owner of the look-ups.
             journal: is told what is received.
             to: who gets the messages.
+            negotiation: without it only format 1 is understood.
         """
         self._who = who
         self._registry = registry
@@ -111,6 +125,7 @@ class Receiver:
         self._tasks = tasks
         self._journal = journal
         self._to = to
+        self._negotiation = negotiation
         self._lookups: LookupQueue[Arrival] = LookupQueue(
             registry,
             self._looked_up,
@@ -130,6 +145,8 @@ class Receiver:
     @property
     def idle(self) -> bool:
         """Whether everything that arrived has been settled."""
+        if self._negotiation is not None and self._negotiation.locked:
+            return False
         return not (len(self._inbox) or self._verified or self._lookups.waiting or self._queue.busy or self._unsettled)
 
     async def run(self) -> None:
@@ -186,11 +203,41 @@ class Receiver:
             arrival.settle()
         else:
             arrival.sender = sender
-            self._queue.put(sender.id, arrival, arrival.size_bytes, is_large=arrival.large is not None)
+            if epoch := arrival.envelope.epoch:
+                self._accept(arrival, epoch, sender)
+            else:
+                self._enqueue(arrival)
+
+    def _accept(self, arrival: Arrival, epoch: bytes, sender: Twin) -> None:
+        """Find the key of a message of format 2."""
+        negotiation = self._negotiation
+        if negotiation is None:
+            self._refuse(arrival, InvalidSignature("this twin speaks format 1 only"))
+            return
+        try:
+            arrival.epoch = negotiation.keyring.accept(epoch, arrival.source, sender, int(time.time()))
+        except PeerError as error:
+            self._look_up_again(arrival, error)
+            return
+        if arrival.epoch.cipher is None or negotiation.locked:
+            negotiation.unlock(arrival, self._enqueue)
+        else:
+            self._enqueue(arrival)
+
+    def _enqueue(self, arrival: Arrival) -> None:
+        self._queue.put(arrival.source.twin, arrival, arrival.size_bytes, is_large=arrival.large is not None)
 
     def _open(self, arrival: Arrival) -> None:
         assert arrival.sender is not None
-        self._crypto.open(arrival.envelope, arrival.sender, partial(self._opened, arrival))
+        if arrival.epoch is None:
+            self._crypto.open(arrival.envelope, arrival.sender, partial(self._opened, arrival))
+            return
+        result: Result
+        try:
+            result = _open_format_2(arrival, arrival.envelope.cipher)
+        except PeerError as error:
+            result = error
+        self._crypto.after_opened(arrival.sender.id, result, partial(self._opened, arrival))
 
     def _opened(self, arrival: Arrival, result: Result) -> None:
         if isinstance(result, bytes):
@@ -204,10 +251,14 @@ class Receiver:
         assert arrival.large is not None
         assert arrival.sender is not None
         try:
-            encryption = self._who.identity.encryption
-            arrival.payload = await verify_and_open(arrival.envelope, arrival.large, arrival.sender, encryption)
+            if arrival.epoch is None:
+                encryption = self._who.identity.encryption
+                arrival.payload = await verify_and_open(arrival.envelope, arrival.large, arrival.sender, encryption)
+            elif arrival.large.number == CIPHER_FIELD:
+                arrival.payload = await asyncio.to_thread(_open_format_2, arrival, arrival.large.content)
+            else:
+                raise CannotDecrypt("format 2 has no payload in clear")
         except PeerError as error:
-            arrival.envelope, arrival.large = parse_envelope(arrival.large.whole), None
             self._look_up_again(arrival, error)
             return
         await self._crypto.opened(arrival.sender.id)  # earlier ones of the conversation
@@ -225,7 +276,7 @@ class Receiver:
 
     def _look_up_again(self, arrival: Arrival, error: PeerError) -> None:
         """A twin may be new, or have changed its keys: ask once more before giving up (spec rmb 10.10)."""
-        if self._rechecks.enter(arrival.size_bytes):
+        if arrival.epoch is None and not arrival.rechecked and self._rechecks.enter(arrival.size_bytes):
             self._tasks.create_task(self._try_with_fresh_record(arrival, error))
         else:
             self._refuse(arrival, error)
@@ -238,17 +289,11 @@ class Receiver:
             fresh = None
         finally:
             self._rechecks.leave(arrival.size_bytes)
-        if fresh is None or (known and (fresh.account, fresh.public_key) == (known.account, known.public_key)):
+        if fresh is None or fresh == known:
             self._refuse(arrival, error)
         else:
-            arrival.sender = fresh
-            self._crypto.open(arrival.envelope, fresh, partial(self._opened_at_last, arrival))
-
-    def _opened_at_last(self, arrival: Arrival, result: Result) -> None:
-        if isinstance(result, bytes):
-            self._opened(arrival, result)
-        else:
-            self._refuse(arrival, _of_peer(result))
+            arrival.rechecked = True
+            self._looked_up(arrival, fresh)
 
     def _refuse(self, arrival: Arrival, error: PeerError) -> None:
         self._to.refused(error, arrival.envelope)
@@ -266,6 +311,9 @@ class Receiver:
             self._pass_on(arrival)
 
     def _pass_on(self, arrival: Arrival) -> bool:
+        if arrival.epoch is None and arrival.sender is not None and self._negotiation is not None:
+            keyring = self._negotiation.keyring
+            keyring.heard_format_1(arrival.source, arrival.sender, arrival.envelope.prekey, int(time.time()))
         if arrival.envelope.request.command != TOPIC_COMMAND:
             self._journal.note(arrival.envelope.uid, "received", source=str(arrival.source), kind=arrival.kind)
         arrival.counted = self._settled
@@ -280,6 +328,17 @@ class Receiver:
         self._unsettled_bytes -= arrival.size_bytes
         if self._unsettled < UNSETTLED_MAX and self._unsettled_bytes < UNSETTLED_BYTES_MAX:
             self._room.set()
+
+
+def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:
+    """The payload; the arrival gets what was hidden of its envelope, its mark and its proof."""
+    assert arrival.epoch is not None
+    box = open_box(arrival.envelope, arrival.kind, arrival.epoch)
+    payload = payload_of(box, body)
+    arrival.marks = (mark_of_format_2(arrival, box.once),)
+    if proof := box.proof:
+        arrival.proof = check_proof(arrival.envelope, payload, proof, arrival.epoch.head.sender.signer)
+    return payload
 
 
 def _of_peer(error: RmbError) -> PeerError:

@@ -1,6 +1,7 @@
 """Sends envelopes: look up the receiver, seal, sign, hand to the relays (spec rmb 5.5)."""
 
 import asyncio
+import os
 import random
 import time
 from collections.abc import Callable
@@ -12,8 +13,11 @@ from rmb_peer.endpoint import large
 from rmb_peer.endpoint.crypto import Crypto
 from rmb_peer.endpoint.large import LargePayload, LargeQueue
 from rmb_peer.endpoint.retries import Retries
+from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
+from rmb_peer.endpoint.sealing.negotiation import QUESTION_UID_PREFIX, Negotiation
 from rmb_peer.endpoint.workers.jobs import Result
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.encryption import NONCE_BYTES
 from rmb_peer.protocol.envelope import Envelope, destination_of
 from rmb_peer.protocol.errors import (
     CannotEncrypt,
@@ -25,8 +29,12 @@ from rmb_peer.protocol.errors import (
     UnknownDestination,
 )
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.lifetime import stamp_envelope
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.protocol.names import TOPIC_COMMAND
+from rmb_peer.protocol.sealed.messages import BOXED_BYTES_MAX, Body, seal_body, seal_message
+from rmb_peer.protocol.sealed.prekeys import KEY_BYTES
+from rmb_peer.protocol.sealed.proofs import payload_digest, proof_text
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.lookup import TwinLookup
@@ -59,6 +67,7 @@ class LocalTwin:
             and nothing is sent to twins that want sealed payloads: plain text to them never happens.
         sealed_only: send and take no payload in clear.
         any_schema: take requests whose content type is none.
+        least_format, most_format: the sealed formats that it sends and takes, 1 or 2.
     """
 
     twin_id: int
@@ -67,11 +76,28 @@ class LocalTwin:
     publishes_key: bool = True
     sealed_only: bool = False
     any_schema: bool = False
+    least_format: int = 1
+    most_format: int = 2
 
     @property
     def address(self) -> Address:
         """Twin and session."""
         return Address(self.twin_id, self.session)
+
+    def new_keyring(self) -> Keyring:
+        """An empty one."""
+        return Keyring(self.address, self.identity.signer, self.least_format, os.urandom)
+
+
+@dataclass(slots=True, repr=False)
+class SharedPayload:
+    """Stands in all drafts that have the same payload and the same `signed`, so that it is sealed once.
+
+    Attributes:
+        sealed: its body, and its digest if the drafts are signed.
+    """
+
+    sealed: tuple[Body, bytes] | None = None
 
 
 class SendBarrier:
@@ -111,6 +137,9 @@ class Draft(NamedTuple):
         large: the payload, when it is large: then the envelope has none.
         hold: until its release the message does not leave and nothing is called, though it is made ready.
         postponed: called before the other two, with the reason, when a relay wants an answer later; see `Retries`.
+        shared: see `SharedPayload`.
+        signed: give the receiver a proof of this request for third parties; it needs format 2.
+        any_format: it only refuses a message of format 1, so it may go in that format whatever is pinned.
     """
 
     envelope: Envelope
@@ -119,6 +148,9 @@ class Draft(NamedTuple):
     large: LargePayload | None = None
     hold: SendBarrier | None = None
     postponed: Callable[[RmbError], None] = _ignore
+    shared: SharedPayload | None = None
+    signed: bool = False
+    any_format: bool = False
 
     @property
     def payload_bytes(self) -> int:
@@ -131,6 +163,10 @@ class Draft(NamedTuple):
             what()
         else:
             self.hold.then(what)
+
+
+_Ready = tuple[Draft, Twin | RmbError, Contact | None]
+"""A draft, its receiver or why it cannot go, and for format 2 what is known of that receiver."""
 
 
 class Sender:
@@ -149,6 +185,7 @@ class Sender:
         tasks: asyncio.TaskGroup,
         message_bytes_max: int,
         journal: Journal,
+        negotiation: Negotiation | None = None,
     ) -> None:
         """Set up.
 
@@ -160,6 +197,7 @@ class Sender:
             tasks: owner of the look-ups.
             message_bytes_max: largest serialised envelope.
             journal: is told what is sealed.
+            negotiation: without it everything goes in format 1.
         """
         self._who = who
         self._source = who.address
@@ -167,43 +205,97 @@ class Sender:
         self._crypto = crypto
         self._message_bytes_max = message_bytes_max
         self._journal = journal
+        self._negotiation = negotiation
         self.retries = Retries(pool.send, random.random)
         self._lookups: LookupQueue[Draft] = LookupQueue(
             registry, self._looked_up, tasks.create_task, items_max=LOOKUP_ITEMS_MAX, bytes_max=LOOKUP_BYTES_MAX
         )
-        self._queue: LargeQueue[tuple[Draft, LookupResult]] = LargeQueue(
-            tasks.create_task, self._seal_large, self._seal
-        )
+        self._queue: LargeQueue[_Ready] = LargeQueue(tasks.create_task, self._seal_large, self._seal)
 
     def submit(self, draft: Draft) -> None:
         """Send a draft; for each receiver in the order of the calls."""
         self._lookups.submit(draft.envelope.destination.twin, draft, draft.payload_bytes)
 
     def _looked_up(self, draft: Draft, receiver: LookupResult) -> None:
-        twin = draft.envelope.destination.twin
-        self._queue.put(twin, (draft, receiver), draft.payload_bytes, is_large=draft.large is not None)
-
-    def _seal(self, known: tuple[Draft, LookupResult]) -> None:
-        draft, receiver = known
+        negotiation = self._negotiation
         if not isinstance(receiver, Twin):
-            self._fail(draft, receiver or UnknownDestination(draft.envelope.destination.twin))
+            self._enqueue(draft, receiver or UnknownDestination(draft.envelope.destination.twin), None)
+            return
+        if negotiation is None:
+            self._enqueue(draft, CannotEncrypt("`sign` needs format 2") if draft.signed else receiver, None)
+            return
+        now_s = int(time.time())
+        contact = negotiation.keyring.contact(destination_of(draft.envelope), receiver, now_s)
+        is_held = contact.address in negotiation.held
+        if (now_s < contact.ask_at_s and not is_held) or draft.envelope.uid.startswith(QUESTION_UID_PREFIX):
+            self._enqueue(draft, receiver, contact)
+        elif is_held or contact.prekey is not None or _needs_format_2(draft, contact):
+            negotiation.ask_prekey(contact, partial(self._choose_format, draft, contact))
+        else:
+            self._choose_format(draft, contact, "")
+
+    def _choose_format(self, draft: Draft, contact: Contact, trouble: str) -> None:
+        """With what is known now; `trouble` says why a question has brought no prekey."""
+        assert self._negotiation is not None
+        if contact.prekey is not None:
+            self._enqueue(draft, contact.twin, contact)
+        elif _needs_format_2(draft, contact):
+            reason = f"this message needs sealed format 2, and twin {contact.address} gives no prekey: {trouble}"
+            self._enqueue(draft, CannotEncrypt(reason), None)
+        else:
+            draft.envelope.prekey = self._negotiation.keyring.offer_for(contact, int(time.time()))
+            self._enqueue(draft, contact.twin, None)
+
+    def _enqueue(self, draft: Draft, receiver: Twin | RmbError, contact: Contact | None) -> None:
+        ready = (draft, receiver, contact)
+        if draft.large is None and not self._queue.busy:
+            self._seal(ready)
+        else:
+            twin = draft.envelope.destination.twin
+            self._queue.put(twin, ready, draft.payload_bytes, is_large=draft.large is not None)
+
+    def _seal(self, ready: _Ready) -> None:
+        draft, receiver, contact = ready
+        if not isinstance(receiver, Twin):
+            self._fail(draft, receiver)
+        elif contact is not None:
+            payload, digest = (draft.shared and draft.shared.sealed) or _packed(draft, draft.envelope.plain)
+            result = self._in_format_2(draft, contact, payload, digest)
+            self._crypto.after_sealed(receiver.id, result, partial(self._sealed, draft, receiver, 2))
         elif self._may_be_sent(draft, receiver):
-            sealed = partial(self._sealed, draft, receiver)
+            sealed = partial(self._sealed, draft, receiver, 1)
             self._crypto.seal(receiver.id, draft.envelope, receiver.public_key, int(time.time()), sealed)
 
-    async def _seal_large(self, known: tuple[Draft, LookupResult]) -> None:
-        draft, receiver = known
+    async def _seal_large(self, ready: _Ready) -> None:
+        draft, receiver, contact = ready
         if draft.large is None or not isinstance(receiver, Twin):
-            self._seal(known)
-        elif self._may_be_sent(draft, receiver) and self._fits(draft, draft.large.payload_bytes):
+            self._seal(ready)
+        elif (contact or self._may_be_sent(draft, receiver)) and self._fits(draft, draft.large.payload_bytes):
             result: Result
             try:
-                now_s = int(time.time())
-                result = await large.seal(draft.envelope, draft.large, receiver, self._who.identity, now_s)
+                if contact is None:
+                    now_s = int(time.time())
+                    result = await large.seal(draft.envelope, draft.large, receiver, self._who.identity, now_s)
+                else:
+                    result = self._in_format_2(draft, contact, *await _packed_large(draft, draft.large))
             except RmbError as error:
                 result = error
             await self._crypto.sealed(receiver.id)  # earlier ones of the conversation
-            self._sealed(draft, receiver, result)
+            self._sealed(draft, receiver, 1 if contact is None else 2, result)
+
+    def _in_format_2(self, draft: Draft, contact: Contact, payload: bytes | Body, digest: bytes) -> Result:
+        assert self._negotiation is not None
+        envelope, now_s, proof = draft.envelope, int(time.time()), b""
+        if stamp_envelope(envelope, now_s) is None:
+            return MessageExpired()
+        try:
+            epoch = self._negotiation.keyring.epoch_for(contact, now_s)
+        except CannotEncrypt as error:
+            return error
+        if draft.signed:
+            self._source.write_to(envelope.source)
+            proof = self._who.identity.signer.sign(proof_text(envelope, digest))
+        return seal_message(envelope, payload, epoch, os.urandom(NONCE_BYTES), proof)
 
     def _may_be_sent(self, draft: Draft, receiver: Twin) -> bool:
         """Fill in the source, unless the receiver could not open what we seal, or we would have to send in clear."""
@@ -224,15 +316,22 @@ class Sender:
         self._fail(draft, MessageTooLarge(f"message of {size_bytes} bytes is too large: {limit}"))
         return False
 
-    def _sealed(self, draft: Draft, receiver: Twin, data: Result) -> None:
+    def _sealed(self, draft: Draft, receiver: Twin, sealed_format: int, data: Result) -> None:
         if not isinstance(data, bytes):
             self._fail(draft, OtherError(EXPIRED_TEXT) if isinstance(data, MessageExpired) else data)
             return
         if not self._fits(draft, len(data)):
             return
-        encrypted = receiver.public_key is not None
+        encrypted = sealed_format > 1 or receiver.public_key is not None
         if draft.envelope.request.command != TOPIC_COMMAND:
-            self._journal.note(draft.envelope.uid, "sealed", twin=receiver.id, encrypted=encrypted, bytes=len(data))
+            self._journal.note(
+                draft.envelope.uid,
+                "sealed",
+                twin=receiver.id,
+                encrypted=encrypted,
+                format=sealed_format,
+                bytes=len(data),
+            )
         draft.step(partial(self._pool.send, self._outgoing(draft, receiver, data)))
 
     def _outgoing(self, draft: Draft, receiver: Twin, data: bytes) -> OutgoingEnvelope:
@@ -256,3 +355,26 @@ class Sender:
 
     def _fail(self, draft: Draft, error: RmbError) -> None:
         draft.step(partial(draft.failed, error))
+
+
+def _needs_format_2(draft: Draft, contact: Contact) -> bool:
+    return draft.signed or (contact.needs_format_2 and not draft.any_format)
+
+
+def _packed(draft: Draft, payload: bytes | bytearray) -> tuple[bytes | Body, bytes]:
+    """A payload as `seal_message` takes it, and its digest if the draft is signed."""
+    digest = payload_digest(payload) if draft.signed else b""
+    if len(payload) <= BOXED_BYTES_MAX:
+        return bytes(payload), digest
+    sealed = seal_body(payload, os.urandom(KEY_BYTES), shared=draft.shared is not None), digest
+    if draft.shared is not None:
+        draft.shared.sealed = sealed
+    return sealed
+
+
+async def _packed_large(draft: Draft, payload: LargePayload) -> tuple[bytes | Body, bytes]:
+    if draft.shared is not None and draft.shared.sealed is not None:
+        return draft.shared.sealed
+    plain = bytearray()
+    await large.in_pieces(payload.decoded(plain))
+    return await asyncio.to_thread(_packed, draft, plain)

@@ -15,6 +15,7 @@ from rmb_peer.bao.core.engines import chosen_engine_name
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.sealing.keeper import Keeper
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig
@@ -198,12 +199,17 @@ class Gateway:
             publishes_key=self._publishes_key(twin),
             sealed_only=config.sealed_only,
             any_schema=config.any_schema,
+            least_format=config.least_format,
+            most_format=config.most_format,
         )
+        keyring = who.new_keyring()
+        keeper = Keeper(keyring, queues.call, twin, None if config.no_update or config.most_format < 2 else cache)
+        await self._unless_stopped(keeper.start())
         relays = Relays(self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max)
         writer, remembered = OutboxWriter(queues), Remembered(queues)
         uid_key = await self._unless_stopped(queues.uid_key())
         async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
-            endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal)
+            endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring)
             self._decide_access(config)
             endpoint.admit_by(self._admit)
             known = KnownCommands(queues, lambda name: self._access.names(name)) if config.known_commands_only else None
@@ -234,6 +240,7 @@ class Gateway:
             for work in (
                 inbound.run(),
                 endpoint.run(),
+                keeper.run(),
                 writer.run(),
                 observation.ordered.run(),
                 Deadlines(queues, time.time, journal).run(),

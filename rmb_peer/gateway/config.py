@@ -84,6 +84,7 @@ class GatewayConfig:
         known_commands_only: refuse requests for commands that no service announced and no rule names.
         sealed_only: send and take no payload in clear.
         any_schema: take requests whose content type is none.
+        least_format, most_format: the sealed formats that are sent and taken, 1 or 2.
         topic_peers: twins that are asked for topics, when a program names none.
         order: configuration file or socket of the px member for ordered lists.
         order_groups: whose lists are filled; none means the default group.
@@ -137,6 +138,8 @@ class GatewayConfig:
     workers: int = 0
     debug: int = 0
     log_format: LogFormat = "auto"
+    least_format: int = 1
+    most_format: int = 2
 
     @property
     def relay_names(self) -> frozenset[str]:
@@ -214,6 +217,10 @@ class GatewayConfig:
                 relay_of_url(url)
         if len(set(self.relay)) != len(self.relay):
             raise WrongSetting("relay", "a relay is listed twice")
+        if self.most_format not in (1, 2):
+            raise WrongSetting("most_format", f"most-format must be 1 or 2, not {self.most_format}")
+        if not 1 <= self.least_format <= self.most_format:
+            raise WrongSetting("least_format", "least-format must be 1 or 2, and not above most-format")
         if self.workers > WORKERS_MAX:
             raise WrongSetting("workers", f"workers must be at most {WORKERS_MAX}, not {self.workers}")
         if self.message_bytes_max < MESSAGE_BYTES_MIN:

@@ -182,6 +182,7 @@ class Inbound:
             schema=envelope.schema if envelope.HasField("schema") else None,
             timestamp_s=envelope.timestamp,
             sealed=arrival.sealed,
+            proof=arrival.proof,
             traceparent=traceparent_of(envelope.traceparent),
         )
         return Delivery(command_list(command), value, arrival.marks, arrival.ttl_s, sender=arrival.source.twin)

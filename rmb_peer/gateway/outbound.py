@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.endpoint.sender import Draft, SendBarrier
+from rmb_peer.endpoint.sender import Draft, SendBarrier, SharedPayload
 from rmb_peer.gateway.deadlines import GRACE_S
 from rmb_peer.gateway.envelopes import LargeDat, large_dat, request_envelope, response_envelope
 from rmb_peer.gateway.outbox_writer import OutboxWriter, Ticket
@@ -75,6 +75,8 @@ class _Outgoing:
     """Which of its messages are made: for a request positions in `dst`."""
     large: LargeDat | None = None
     """The payload, when it is large: then the envelope has none."""
+    shared: SharedPayload | None = None
+    """For a request to several twins."""
     postponed: bool = False
     """For an answer: whether a relay wants it later. Until then others have its room."""
 
@@ -279,6 +281,7 @@ class Outbound:
         envelope = plan.envelope
         if plan.request is not None:
             if len(plan.indices) > 1:
+                plan.shared = plan.shared or SharedPayload()
                 envelope = Envelope()
                 envelope.CopyFrom(plan.envelope)
             envelope.destination.twin = plan.request.destinations[index]
@@ -292,6 +295,8 @@ class Outbound:
                 postponed=lambda error: self._postponed(plan, error),
                 large=plan.large,
                 hold=hold,
+                shared=plan.shared,
+                signed=plan.request is not None and plan.request.signed,
             )
         )
 

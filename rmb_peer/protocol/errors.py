@@ -231,6 +231,15 @@ class NotSealed(PeerError):
         super().__init__("the payload came in clear, and this twin takes only sealed ones")
 
 
+class OldFormat(PeerError):
+    """A message of format 1 for a twin that takes only format 2."""
+
+    code = 106
+
+    def __init__(self) -> None:
+        super().__init__("the message came in format 1, and this twin takes only sealed format 2")
+
+
 class UnknownBuiltin(PeerError):
     """A command in the `rmb.` name space that this gateway does not offer."""
 

@@ -1,6 +1,29 @@
 """A twin: who has an id, which keys it uses, where it can be reached (spec rmb 1)."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+
+class WorkingKey(NamedTuple):
+    """A key that signs in the place of a twin's account (spec sealed 8).
+
+    Attributes:
+        key: 32 bytes, like an account.
+        from_s, until_s: when it counts, in Unix seconds.
+        consent: its own signature, so that nobody can list somebody else's key.
+    """
+
+    key: bytes
+    from_s: int
+    until_s: int
+    consent: bytes
+
+
+class FormerRoot(NamedTuple):
+    """An account that a twin has had, and its signature by which the next one took over (spec sealed 8)."""
+
+    account: bytes
+    handover: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,6 +36,9 @@ class Twin:
         relays: names of the relays it is connected to, as `names.normalize_relay` writes them; may be empty.
         public_key: 33 bytes, the public encryption key; `None` when it wants plain payloads.
         version: grows with every change where the registry counts changes; 0 otherwise.
+        keys: that sign beside the account.
+        roots: earlier accounts, the oldest first.
+        prekey: of its gateway, signed by itself and not checked yet; it changes without a new version.
     """
 
     id: int
@@ -20,3 +46,14 @@ class Twin:
     relays: frozenset[str]
     public_key: bytes | None
     version: int = 0
+    keys: tuple[WorkingKey, ...] = ()
+    roots: tuple[FormerRoot, ...] = ()
+    prekey: bytes = field(default=b"", compare=False, repr=False)
+
+    def signers(self, now_s: int) -> list[bytes]:
+        """The keys that speak for it at this time, the account first."""
+        return [self.account, *[key.key for key in self.keys if key.from_s <= now_s < key.until_s]]
+
+    def descends_from(self, account: bytes) -> bool:
+        """Whether this is its account, or has been."""
+        return account == self.account or any(root.account == account for root in self.roots)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
+from rmb_peer.protocol.delimited import delimited
 from rmb_peer.protocol.encryption import PUBLIC_KEY_BYTES
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_set
@@ -95,7 +96,7 @@ def sign_claim(signer: Signer, audience: str) -> bytes:
         signer: key of the account.
         audience: the registry's name, `host` or `host:port`, so that the proof is of no use elsewhere.
     """
-    return signer.sign(_join(_CLAIM_LABEL, signer.account, audience.encode()))
+    return signer.sign(delimited(_CLAIM_LABEL, signer.account, audience.encode()))
 
 
 def verify_claim(signature: bytes, account: bytes, audience: str) -> None:
@@ -104,17 +105,15 @@ def verify_claim(signature: bytes, account: bytes, audience: str) -> None:
     Raises:
         InvalidSignature: it was not made by this account for this audience.
     """
-    verify(signature, _join(_CLAIM_LABEL, account, audience.encode()), account)
+    verify(signature, delimited(_CLAIM_LABEL, account, audience.encode()), account)
 
 
 def _record_bytes(twin: Twin) -> bytes:
     relays = [relay.encode() for relay in sorted(twin.relays)]
     key = [b""] if twin.public_key is None else [b"pk", twin.public_key]
-    return _join(_RECORD_LABEL, b"%d" % twin.id, twin.account, b"%d" % twin.version, *key, b"%d" % len(relays), *relays)
-
-
-def _join(*fields: bytes) -> bytes:
-    return b"".join(len(field).to_bytes(4) + field for field in fields)
+    return delimited(
+        _RECORD_LABEL, b"%d" % twin.id, twin.account, b"%d" % twin.version, *key, b"%d" % len(relays), *relays
+    )
 
 
 def _integer(value: dict[str, Any], name: str, most: int) -> int:

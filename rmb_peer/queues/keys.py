@@ -189,6 +189,13 @@ OWN_RECORD = "rmb:own-record"
 """String. Our record as the registry last had it, for a start while the registry is away."""
 
 
+PREKEYS = "rmb:prekeys"
+"""String. The secret halves of our prekeys: today's and the one before (spec sealed 2)."""
+
+FORMAT_PINS = "rmb:format-pins"
+"""Hash. By twin or session that speaks sealed format 2: a serialised `FormatPin` with its prekey."""
+
+
 def twin_key(twin_id: int) -> str:
     """String. The record of another twin as the registry last had it, for a start while the registry is away."""
     return f"rmb:twin:{twin_id}"

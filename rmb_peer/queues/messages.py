@@ -57,6 +57,7 @@ class OutgoingRequest(NamedTuple):
     schema: str | None
     now_s: int
     traceparent: str | None = None
+    signed: bool = False
 
 
 class OutgoingResponse(NamedTuple):
@@ -131,10 +132,11 @@ def incoming_request(
     schema: str | None,
     timestamp_s: int,
     sealed: bool = False,
+    proof: dict[str, str] | None = None,
     traceparent: str | None = None,
 ) -> bytes:
-    """What a service pops (spec rmb 5.3), whether the payload came encrypted, and the trace that the asker named."""
-    fields = {
+    """What a service pops (spec rmb 5.3), whether the payload came encrypted, and the asker's trace and proof."""
+    fields: dict[str, Any] = {
         "ver": API_VERSION,
         "ref": uid,
         "src": str(source),
@@ -147,6 +149,8 @@ def incoming_request(
         "now": timestamp_s,
         "sealed": sealed,
     }
+    if proof is not None:
+        fields["proof"] = proof
     return orjson.dumps(fields if traceparent is None else fields | {"traceparent": traceparent})
 
 
@@ -214,7 +218,13 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
         schema=json_fields.optional_text(fields, "shm"),
         now_s=json_fields.integer(fields, "now", json_fields.U64_MAX),
         traceparent=traceparent_of(fields.get("traceparent")),
+        signed="sign" in fields and _wants_proof(fields["sign"]),
     )
+
+
+def _wants_proof(value: Any) -> bool:
+    """Earlier releases ignored this key, so a program may keep something of its own there."""
+    return str(value).strip().lower() in ("true", "1")
 
 
 def _response(fields: dict[str, Any]) -> OutgoingResponse:

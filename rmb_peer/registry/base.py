@@ -62,6 +62,15 @@ class Registry(Protocol):
         """
         ...
 
+    async def put_prekey(self, twin_id: int, prekey: bytes) -> Twin | None:
+        """Show a signed prekey in a record; the record then, or `None` where records cannot hold one.
+
+        Raises:
+            RegistryUnavailable: no answer.
+            RegistryRefused: the registry does not accept it.
+        """
+        return None
+
     def watch(self) -> AsyncIterator[Twin]:
         """Records that changed, as far as the backend hears of changes; never ends by itself."""
         ...

@@ -229,6 +229,12 @@ class CachedRegistry(Registry):
         self._remember(twin)
         return twin
 
+    async def put_prekey(self, twin_id: int, prekey: bytes) -> Twin | None:
+        twin = await self._inner.put_prekey(twin_id, prekey)
+        if twin is not None:
+            self._remember(twin)
+        return twin
+
     def watch(self) -> AsyncIterator[Twin]:
         return self._inner.watch()
 

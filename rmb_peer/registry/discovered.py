@@ -125,6 +125,9 @@ class DiscoveredRegistry(Registry):
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
         return await (await self._found()).put(signer, relays, public_key)
 
+    async def put_prekey(self, twin_id: int, prekey: bytes) -> Twin | None:
+        return await (await self._found()).put_prekey(twin_id, prekey)
+
     async def watch(self) -> AsyncIterator[Twin]:
         while True:
             try:

@@ -1,7 +1,7 @@
 """A dictionary of limited size that drops the least recently used entry."""
 
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
 Key = TypeVar("Key")
@@ -43,3 +43,8 @@ class Lru(Generic[Key, Value]):
     def drop(self, key: Key) -> None:
         """Forget `key`, if it is there."""
         self._entries.pop(key, None)
+
+    def drop_where(self, is_over: Callable[[Value], bool]) -> None:
+        """Forget the values of which this is true."""
+        for key in [key for key, value in self._entries.items() if is_over(value)]:
+            del self._entries[key]

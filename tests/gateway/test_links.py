@@ -140,7 +140,8 @@ async def test_a_large_message_on_a_slow_line_is_no_dead_link() -> None:
 
 async def test_the_window_bounds_what_is_under_way() -> None:
     """With a relay that reads nothing, at most one window leaves the outbox's care at a time."""
-    async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
+    # The smallest envelopes, without prekeys beside them: else the socket is full before the window.
+    async with scripted_relay() as relay, two_nodes(relay.url, most_format=1) as (a, b):
         relay.connections[a.twin.id].transport.pause_reading()
         for _ in range(3 * rmb1.WINDOW_PARCELS):
             a.memory.push(keys.LOCAL_REQUESTS, request_json(b.twin.id))

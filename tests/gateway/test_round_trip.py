@@ -18,9 +18,10 @@ def payload(message: dict[str, Any]) -> bytes:
 
 
 @pytest.mark.parametrize("key_types", [("sr25519", "ed25519"), ("ed25519", "sr25519")])
-async def test_encrypted_to_encrypted(key_types: tuple[KeyType, KeyType]) -> None:
+@pytest.mark.parametrize(("most_format", "answer_in"), [(1, "cipher"), (2, None)])
+async def test_encrypted_to_encrypted(key_types: tuple[KeyType, KeyType], most_format, answer_in) -> None:
     """Request and answer between two gateways are sealed, complete, and leave nothing behind (C 17)."""
-    async with scripted_relay() as relay, two_nodes(relay.url, *key_types) as (a, b):
+    async with scripted_relay() as relay, two_nodes(relay.url, *key_types, most_format=most_format) as (a, b):
         a.request(b.twin.id, tag="t", dat=base64.b64encode(b"ping").decode())
         request = await b.popped("msgbus.test.echo")
         assert list(request) == ["ver", "ref", "src", "cmd", "exp", "dat", "tag", "ret", "shm", "now", "sealed"]
@@ -35,7 +36,8 @@ async def test_encrypted_to_encrypted(key_types: tuple[KeyType, KeyType]) -> Non
         await b.until_idle()
         assert not a.memory.outbox
         assert not b.memory.outbox
-        assert [envelope.WhichOneof("payload") for envelope in relay.received] == ["cipher", "cipher"]
+        assert [envelope.WhichOneof("payload") for envelope in relay.received] == ["cipher", answer_in]
+        assert b"pong" not in relay.received[1].SerializeToString()
 
 
 async def test_encrypted_to_plain() -> None:
@@ -135,7 +137,7 @@ async def test_the_time_of_an_answer(offset_s: Any) -> None:
 
 async def test_an_error_of_a_service_reaches_the_client() -> None:
     """Code and text as the service gave them, without its payload (C 14)."""
-    async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
+    async with scripted_relay() as relay, two_nodes(relay.url, most_format=1) as (a, b):
         a.request(b.twin.id)
         b.respond(await b.popped("msgbus.test.echo"), dat="!", err={"code": 255, "message": "no such file"})
         answer = await a.popped("my-ret")

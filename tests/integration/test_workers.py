@@ -47,7 +47,7 @@ async def status_of(site: Site) -> dict[str, int]:
 
 async def test_round_trips_while_a_worker_dies_and_a_killed_gateway_leaves_none(tmp_path: Path) -> None:
     """Round trips through `--workers 2`; one is killed in the middle; then the gateway is, and no worker stays."""
-    async with network(tmp_path, ("--workers", "2", "--http", "127.0.0.1:0"), ()) as net:
+    async with network(tmp_path, ("--workers", "2", "--http", "127.0.0.1:0"), ("--most-format", "1")) as net:
         near, far = net.sites
         workers = workers_of(near.gateway.pid)
         assert len(workers) == 2

@@ -34,7 +34,10 @@ TABLES: dict[type[Message], str] = {
         16 pong Pong message
         17 relays string repeated
         18 once bytes explicit
-        19 traceparent string explicit""",  # 18 and 19 are ours
+        19 traceparent string explicit
+        20 epoch bytes implicit
+        21 box bytes implicit
+        22 prekey bytes implicit""",  # 18 and above are ours
     envelope_pb2.Address: "1 twin uint32 implicit\n2 connection string explicit",
     envelope_pb2.Request: "1 command string implicit",
     envelope_pb2.Response: "",

@@ -72,8 +72,9 @@ async def test_two_direct_clients_ask_each_other() -> None:
         assert not isinstance(raw, Exception)
         assert (raw.payload, raw.schema) == (b"\x01\x00", "application/octet-stream")
         assert (seen[0].source, seen[0].tag) == (f"{twin_of(a)}:{a.session}", "t")
-        assert {e.WhichOneof("payload") for e in relay.received} == {"cipher"}
-        assert all(len(e.once) == 16 for e in relay.received)
+        first, *later = relay.received
+        assert (first.WhichOneof("payload"), len(first.once)) == ("cipher", 16)
+        assert [bool(e.box) and not e.plain for e in later] == [True] * 3
 
 
 async def test_a_gateway_is_asked_and_asks() -> None:

@@ -156,6 +156,7 @@ async def running_node(
     access: Access | None = None,
     known_commands_only: bool = False,
     sealed_only: bool = False,
+    **formats: int,
 ) -> AsyncIterator[Node]:
     """A gateway that registers itself and runs until the block ends."""
     identity = identity or new_identity()
@@ -166,7 +167,7 @@ async def running_node(
     writer, remembered = OutboxWriter(queues), Remembered(queues)
     journal = Journal(JournalLimits(10**6, 3600))
     who, relays = (
-        LocalTwin(twin.id, identity, sealed_only=sealed_only),
+        LocalTwin(twin.id, identity, sealed_only=sealed_only, **formats),
         Relays(relay_urls, message_bytes_max=message_bytes_max),
     )
     async with asyncio.TaskGroup() as tasks:
@@ -187,12 +188,12 @@ async def running_node(
 
 
 @asynccontextmanager
-async def two_nodes(relay_url: str, *key_types: KeyType) -> AsyncIterator[tuple[Node, Node]]:
+async def two_nodes(relay_url: str, *key_types: KeyType, **formats: int) -> AsyncIterator[tuple[Node, Node]]:
     """Two gateways with one registry and one relay."""
     registry = MemoryRegistry()
     first, second = key_types or ("ed25519", "ed25519")
     async with (
-        running_node(registry, [relay_url], identity=new_identity(first)) as a,
-        running_node(registry, [relay_url], identity=new_identity(second)) as b,
+        running_node(registry, [relay_url], identity=new_identity(first), **formats) as a,
+        running_node(registry, [relay_url], identity=new_identity(second), **formats) as b,
     ):
         yield a, b

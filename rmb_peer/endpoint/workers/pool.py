@@ -185,6 +185,12 @@ class Workers(Crypto):
         else:
             self._submit(-lane, seal_job(envelope, receiver_public_key, now_s), done)
 
+    def after_sealed(self, lane: int, result: Result, done: Callable[[Result], None]) -> None:
+        self._stage.put_result(-lane, SEAL, result, done)
+
+    def after_opened(self, twin: int, result: Result, done: Callable[[Result], None]) -> None:
+        self._stage.put_result(twin, OPEN, result, done)
+
     async def sealed(self, lane: int) -> None:
         await self._come_out(-lane, SEAL)
 

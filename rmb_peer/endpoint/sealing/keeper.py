@@ -1,0 +1,153 @@
+"""Keeps a gateway's prekeys and pins in its store, and its newest prekey in its record.
+
+No message waits for either: what is missing there is asked for (`negotiation`).
+"""
+
+import asyncio
+import logging
+import time
+from contextlib import suppress
+from itertools import chain, islice
+
+from redis.exceptions import RedisError, ResponseError
+
+from rmb_peer.endpoint.sealing.keyring import Keyring
+from rmb_peer.protocol.errors import InvalidSignature, OtherError
+from rmb_peer.protocol.pb.sealed_pb2 import Prekey
+from rmb_peer.protocol.sealed.prekeys import read_prekey
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.kept import Call
+from rmb_peer.runtime.logs import event, get_logger
+
+LOOK_S = 5.0
+"""How often our prekeys are compared with what was written."""
+
+WRITE_AGAIN_S = 60.0
+"""After this time they are written although they have not changed: the store may have lost them."""
+
+PUBLISH_S_MAX = 2.0
+"""Longest wait for the registry at the start."""
+
+PUBLISH_AGAIN_S = 3600.0
+"""Pause when the registry holds no prekeys: its host may be upgraded."""
+
+_RETRY_S = 1.0
+_PINS_AT_ONCE = 1000
+_FAILURES = (RedisError, OSError, TimeoutError)
+_LOG = get_logger("gateway")
+
+
+class Keeper:
+    """Looks after one keyring."""
+
+    def __init__(self, keyring: Keyring, call: Call, twin: Twin, registry: Registry | None) -> None:
+        """Set up.
+
+        Args:
+            keyring: not yet in use.
+            call: sends one command to the store.
+            twin: our record.
+            registry: where it is; `None` when we may not write there.
+        """
+        self._keyring = keyring
+        self._call = call
+        self._twin = twin
+        self._registry = registry
+        self._written = b""
+        self._write_at_s = self._publish_at_s = 0.0
+        self._failing = False
+        self._unwritten: dict[bytes, bytes] = {}
+        self._changed = asyncio.Event()
+        keyring.pins.on_change = self._note
+
+    async def start(self) -> None:
+        """Fill the keyring from the store, however long that is away; then make, store and publish what is due."""
+        while not await self._read():  # noqa: ASYNC110 - the store tells nobody that it is back
+            await asyncio.sleep(_RETRY_S)
+        self._keyring.renew(int(time.time()), _prekey_of(self._twin))
+        await self._write()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PUBLISH_S_MAX):
+                await self._publish()
+
+    async def run(self) -> None:
+        """Write what changes, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_written())
+            while True:
+                await asyncio.sleep(LOOK_S)
+                self._changed.set()
+                await self._publish()
+
+    async def _keep_written(self) -> None:
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            await self._write()
+
+    def _note(self, name: bytes, value: bytes) -> None:
+        if self._failing and not value:
+            self._unwritten.pop(name, None)  # so that this stays bounded; the next start deletes what is too much
+        else:
+            self._unwritten[name] = value
+        self._changed.set()
+
+    async def _read(self) -> bool:
+        try:
+            self._keyring.own.restore(await self._call("GET", PREKEYS) or b"")
+            pins = await self._call("HGETALL", FORMAT_PINS)
+        except _FAILURES as error:
+            self._warn(error)
+            return isinstance(error, ResponseError)  # a refusal, which waiting does not mend
+        for name, value in zip(pins[::2], pins[1::2], strict=True):
+            self._keyring.pins.restore(name, value)
+        return True
+
+    async def _write(self) -> None:
+        try:
+            stored = self._keyring.own.stored()
+            if stored != self._written or time.monotonic() >= self._write_at_s:
+                await self._call("SET", PREKEYS, stored)
+                self._written, self._write_at_s = stored, time.monotonic() + WRITE_AGAIN_S
+            while self._unwritten:
+                await self._write_pins(list(islice(self._unwritten.items(), _PINS_AT_ONCE)))
+        except _FAILURES as error:
+            self._warn(error)
+        else:
+            self._failing = False
+
+    async def _write_pins(self, pins: list[tuple[bytes, bytes]]) -> None:
+        if changed := [pin for pin in pins if pin[1]]:
+            await self._call("HSET", FORMAT_PINS, *chain.from_iterable(changed))
+        if gone := [name for name, value in pins if not value]:
+            await self._call("HDEL", FORMAT_PINS, *gone)
+        for name, value in pins:
+            if self._unwritten.get(name) == value:
+                del self._unwritten[name]
+
+    def _warn(self, error: Exception) -> None:
+        if not self._failing:
+            event(_LOG, logging.WARNING, "the store does not keep prekeys now", reason=str(error))
+        self._failing = True
+
+    async def _publish(self) -> None:
+        """A newer prekey than ours is left there: two gateways with one key must not take turns for ever."""
+        if self._registry is None or time.monotonic() < self._publish_at_s:
+            return
+        own = self._keyring.own
+        try:
+            shown = _prekey_of(await self._registry.get(self._twin.id))
+            is_due = shown is None or shown.from_s < own.current.from_s
+            if is_due and await self._registry.put_prekey(self._twin.id, own.signed) is None:
+                self._publish_at_s = time.monotonic() + PUBLISH_AGAIN_S
+        except OtherError as error:
+            event(_LOG, logging.DEBUG, "our prekey is not in our record yet", reason=error.detail)
+
+
+def _prekey_of(twin: Twin | None) -> Prekey | None:
+    try:
+        return None if twin is None else read_prekey(twin.prekey, twin, None, int(time.time()))
+    except InvalidSignature:
+        return None

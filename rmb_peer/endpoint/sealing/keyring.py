@@ -1,0 +1,243 @@
+"""Which format and which key is used with whom (spec sealed 3, 5). Pure: time and randomness are arguments."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from rmb_peer.endpoint.sealing.format_pins import FormatPins
+from rmb_peer.endpoint.sealing.own_prekeys import OwnPrekeys
+from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.errors import InvalidSignature
+from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
+from rmb_peer.protocol.pb.sealed_pb2 import FormatPin, Prekey
+from rmb_peer.protocol.sealed.epochs import EPOCH_S, ReceivingEpoch, SendingEpoch, begin_epoch, verify_epoch
+from rmb_peer.protocol.sealed.prekeys import KEY_BYTES, check_prekey, read_prekey
+from rmb_peer.protocol.signatures import Signer
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.runtime.lru import Lru
+
+CONTACTS_MAX = 16_384
+"""Addresses, and epochs of others, that are at hand: more than one request may name; about 2 kB each."""
+
+SESSION_CHARS_MAX = 256
+"""Nothing is remembered of sessions with longer names, which strangers choose: they are served in format 1."""
+
+KEYS_KEPT_S = EPOCH_S + LIFETIME_S_MAX
+"""How long the key of an epoch stays in memory: until the last message of a gateway under it has expired."""
+
+OLD_FORMAT_S = 3600
+"""How long our prekey is not offered again to somebody who has ignored it."""
+
+ASK_AGAIN_S = 60
+"""Pause after a question for a newer prekey that brought none."""
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Contact:
+    """What is known of one session of another twin.
+
+    Attributes:
+        address: which one.
+        twin: the record that the rest was checked with.
+        pin: what it has shown of format 2.
+        prekey: to seal to; `None` when there is none whose signer counts.
+        needs_format_2: whether format 1 is out of the question.
+        ask_at_s: from when on it is asked for a newer prekey before anything is sent.
+        pause_until_s: before this time `ask_at_s` is not brought forward.
+        epoch: ours for it.
+        offered: whether our prekey went to it beside a message of format 1.
+        offer_at_s: from when on that is done again.
+        offer: its own, as it last came in that way.
+    """
+
+    address: Address
+    twin: Twin
+    pin: FormatPin | None
+    prekey: Prekey | None = None
+    needs_format_2: bool = False
+    ask_at_s: int = 0
+    pause_until_s: int = 0
+    epoch: SendingEpoch | None = None
+    offered: bool = False
+    offer_at_s: int = 0
+    offer: bytes = b""
+
+
+class _SentKey(NamedTuple):
+    key: bytes
+    destination: Address
+    account: bytes
+    from_s: int
+
+
+class Keyring:
+    """The short-lived keys of one endpoint. Call `renew` before the first use, and then every few seconds.
+
+    Attributes:
+        own: our prekeys.
+        pins: those of others.
+    """
+
+    def __init__(self, owner: Address, signer: Signer, least_format: int, random_bytes: Callable[[int], bytes]) -> None:
+        """Begin with nothing."""
+        self.own = OwnPrekeys(owner, signer, least_format, random_bytes)
+        self.pins = FormatPins()
+        self._owner = owner
+        self._signer = signer
+        self._least_format = least_format
+        self._random_bytes = random_bytes
+        self._contacts: Lru[Address, Contact] = Lru(CONTACTS_MAX)
+        self._received: Lru[bytes, ReceivingEpoch] = Lru(CONTACTS_MAX)
+        self._sent: Lru[bytes, _SentKey] = Lru(CONTACTS_MAX * KEYS_KEPT_S // EPOCH_S)
+        self._swept_at_s = 0
+
+    def renew(self, now_s: int, published: Prekey | None = None) -> None:
+        """Make the prekey that is due, and forget keys whose time is over; see `OwnPrekeys.renew`."""
+        self.own.renew(now_s, published)
+        if abs(now_s - self._swept_at_s) >= EPOCH_S:
+            self._swept_at_s = now_s
+            self._sent.drop_where(lambda sent: abs(now_s - sent.from_s) >= KEYS_KEPT_S)
+            self._received.drop_where(lambda epoch: abs(now_s - epoch.from_s) >= KEYS_KEPT_S)
+            self._contacts.drop_where(lambda known: bool(known.epoch and now_s - known.epoch.from_s >= KEYS_KEPT_S))
+
+    # --- sending ------------------------------------------------------------------------------------------------------
+
+    def contact(self, address: Address, twin: Twin, now_s: int) -> Contact:
+        """What is known of an address, in the light of its twin's record."""
+        contact = self._contacts.get(address)
+        if contact is None:
+            contact = Contact(address, twin, self.pins.get(address))
+            if _is_remembered(address):
+                self._contacts.put(address, contact)
+        elif contact.twin is twin and not (twin.keys and _signer_has_ended(contact, now_s)):
+            return contact
+        contact.twin = twin
+        if contact.pin is not None and not twin.descends_from(contact.pin.account):
+            contact.pin = None  # the id is somebody else's now, and the operator has accepted that
+        self._apply_pin(contact, now_s)
+        if twin.prekey and address.session is None:
+            with suppress(InvalidSignature):
+                self._learn_from_record(contact, read_prekey(twin.prekey, twin, None, now_s), now_s)
+        return contact
+
+    def epoch_for(self, contact: Contact, now_s: int) -> SendingEpoch:
+        """The epoch for a message of this second.
+
+        Raises:
+            CannotEncrypt: its prekey is no key.
+        """
+        epoch = contact.epoch
+        if epoch is None or not 0 <= now_s - epoch.from_s < EPOCH_S or epoch.messages_left <= 0:
+            key, to = self._random_bytes(KEY_BYTES), contact.address
+            epoch = begin_epoch(key, self._signer, self._owner, self.own.current, to, contact.prekey, now_s)
+            contact.epoch = epoch
+            if _is_remembered(to):
+                self._sent.put(epoch.id, _SentKey(key, to, contact.twin.account, now_s))
+        return epoch
+
+    def offer_for(self, contact: Contact, now_s: int) -> bytes:
+        """What goes beside a message of format 1: our signed prekey, or nothing."""
+        if now_s < contact.offer_at_s:
+            return b""
+        contact.offered = True
+        return self.own.signed
+
+    def sent_key(self, epoch_id: bytes, asker: Address, twin: Twin) -> bytes | None:
+        """The key of an epoch of ours, for nobody but its receiver."""
+        sent = self._sent.get(epoch_id)
+        return sent.key if sent and sent.destination == asker and twin.descends_from(sent.account) else None
+
+    # --- receiving ----------------------------------------------------------------------------------------------------
+
+    def accept(self, data: bytes, source: Address, sender: Twin, now_s: int) -> ReceivingEpoch:
+        """The epoch that a message names; without its key if we do not have the prekey.
+
+        Raises:
+            InvalidSignature: it is not of this source, or its signer counts no longer.
+            CannotDecrypt: its key does not open.
+        """
+        epoch = self._received.get(data)
+        if epoch is not None and epoch.source == source:
+            if epoch.sender is not sender or sender.keys:
+                check_prekey(epoch.head.sender, sender, now_s)
+                epoch.sender = sender
+            return epoch
+        epoch = verify_epoch(data, source, sender, self._owner, now_s)
+        if (secret := self.own.secret_of(epoch.head.prekey_id)) is not None:
+            epoch.unlock(secret, self._owner)
+        if _is_remembered(source):
+            self._received.put(data, epoch)
+        self._learn_unless_older(self.contact(source, sender, now_s), epoch.head.sender, now_s)
+        return epoch
+
+    def heard_format_1(self, source: Address, sender: Twin, offer: bytes, now_s: int) -> None:
+        """A genuine message of format 1 has come, with a signed prekey beside it or without."""
+        contact = self.contact(source, sender, now_s)
+        if offer:
+            if offer != contact.offer:
+                with suppress(InvalidSignature):
+                    self._learn_unless_older(contact, read_prekey(offer, sender, source.session, now_s), now_s)
+                    contact.offer = offer
+        elif contact.prekey is not None:  # it may have gone back to an older program
+            contact.ask_at_s = contact.pause_until_s
+        elif contact.offered:
+            contact.offered, contact.offer_at_s = False, now_s + OLD_FORMAT_S
+
+    # --- pins ---------------------------------------------------------------------------------------------------------
+
+    def learn(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
+        """Use this prekey from now on."""
+        if prekey != contact.prekey and _is_remembered(contact.address):
+            self._pin(contact, FormatPin(account=contact.twin.account, prekey=prekey), now_s)
+
+    def asked(self, contact: Contact, now_s: int, *, answered: bool) -> None:
+        """A question for its prekey has ended."""
+        if contact.prekey is None:
+            return
+        is_over = now_s >= contact.prekey.until_s
+        if is_over or not answered:
+            contact.pause_until_s = now_s + ASK_AGAIN_S
+        contact.ask_at_s = max(contact.prekey.until_s, contact.pause_until_s)
+
+    def lift_pin(self, contact: Contact, now_s: int) -> bool:
+        """It has proven that it speaks format 1 only; whether that counts. A valid prekey may forbid it."""
+        pin = contact.pin
+        if pin is None or pin.lifted or (pin.prekey.least_format > 1 and now_s < pin.prekey.until_s):
+            return False
+        contact.offer = b""
+        self._pin(contact, FormatPin(account=pin.account, prekey=pin.prekey, lifted=True), now_s)
+        return True
+
+    def _learn_unless_older(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
+        if contact.prekey is None or prekey.from_s >= contact.prekey.from_s:
+            self.learn(contact, prekey, now_s)
+
+    def _learn_from_record(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
+        """Only what is newer counts: a record goes on showing the prekey of a program that has been replaced."""
+        known = contact.pin.prekey if contact.pin is not None and contact.pin.lifted else contact.prekey
+        if known is None or prekey.from_s > known.from_s:
+            self.learn(contact, prekey, now_s)
+
+    def _pin(self, contact: Contact, pin: FormatPin, now_s: int) -> None:
+        contact.pin = pin
+        self.pins.put(contact.address, pin)
+        self._apply_pin(contact, now_s)
+
+    def _apply_pin(self, contact: Contact, now_s: int) -> None:
+        pin, twin = contact.pin, contact.twin
+        prekey = None if pin is None or pin.lifted else pin.prekey
+        contact.needs_format_2 = prekey is not None or bool(twin.keys) or self._least_format > 1
+        if prekey is not None and prekey.signer not in twin.signers(now_s):
+            prekey = None
+        if prekey != contact.prekey:
+            contact.prekey, contact.epoch = prekey, None
+            contact.ask_at_s = 0 if prekey is None else prekey.until_s
+
+
+def _is_remembered(address: Address) -> bool:
+    return address.session is None or len(address.session) <= SESSION_CHARS_MAX
+
+
+def _signer_has_ended(contact: Contact, now_s: int) -> bool:
+    return contact.prekey is not None and contact.prekey.signer not in contact.twin.signers(now_s)

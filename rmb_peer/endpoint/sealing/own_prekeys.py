@@ -1,0 +1,94 @@
+"""The prekeys of one endpoint: a new one each day, the one before for another day (spec sealed 2). Pure."""
+
+import struct
+from collections.abc import Callable, Iterable
+from itertools import pairwise
+from typing import NamedTuple
+
+from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.pb.sealed_pb2 import Prekey
+from rmb_peer.protocol.sealed.prekeys import KEY_BYTES, SUITE_X25519, prekey_id, public_key_of, sign_prekey
+from rmb_peer.protocol.signatures import Signer
+
+RENEW_S = 24 * 3600
+"""Age at which a prekey gets a successor."""
+
+VALID_S = 36 * 3600
+"""Age from which senders ask for that successor."""
+
+KEPT_S = 23 * 3600
+"""How long a prekey outlives the making of its successor. Counted from then, so that a gateway that was away opens what
+has waited for it; together with `RENEW_S` less than two days."""
+
+_STORED = struct.Struct(">Q32s32sB")
+
+
+class _Secret(NamedTuple):
+    from_s: int
+    key: bytes
+    signer: bytes
+    least_format: int
+
+
+class OwnPrekeys:
+    """Makes and deletes them.
+
+    Attributes:
+        current: the newest, after the first `renew`.
+        signed: the same with its signature.
+    """
+
+    def __init__(self, owner: Address, signer: Signer, least_format: int, random_bytes: Callable[[int], bytes]) -> None:
+        """Begin with none."""
+        self._owner = owner
+        self._signer = signer
+        self._terms = (signer.account, least_format)
+        self._random_bytes = random_bytes
+        self._secrets: dict[bytes, _Secret] = {}
+        self.current = Prekey()
+        self.signed = b""
+
+    def secret_of(self, wanted_id: bytes) -> bytes | None:
+        """The secret half of a prekey, if it is still here."""
+        secret = self._secrets.get(wanted_id)
+        return None if secret is None else secret.key
+
+    def stored(self) -> bytes:
+        """All secrets, for `restore`."""
+        return b"".join(_STORED.pack(*secret) for secret in self._secrets.values())
+
+    def restore(self, stored: bytes) -> None:
+        """Take those of an earlier run. What is damaged counts as lost."""
+        if len(stored) % _STORED.size == 0:
+            self._keep(_Secret(*fields) for fields in _STORED.iter_unpack(stored))
+
+    def renew(self, now_s: int, published: Prekey | None = None) -> None:
+        """Make what is due, and delete what is over.
+
+        Args:
+            now_s: Unix seconds.
+            published: what our record shows. If we have lost it, ours has to be newer, whatever the clock says.
+        """
+        secrets = sorted(self._secrets.values())
+        least_s = 0 if published is None or prekey_id(published.key) in self._secrets else published.from_s + 1
+        last = secrets[-1] if secrets else _Secret(0, b"", b"", 0)
+        if now_s >= last.from_s + RENEW_S or last.from_s < least_s or (last.signer, last.least_format) != self._terms:
+            last = _Secret(max(now_s, least_s, last.from_s + 1), self._random_bytes(KEY_BYTES), *self._terms)
+            secrets.append(last)
+        kept = [*(old for old, successor in pairwise(secrets) if now_s < successor.from_s + KEPT_S), last]
+        if kept != list(self._secrets.values()):
+            self._keep(kept)
+        if self.current.from_s == last.from_s:
+            return
+        self.current = Prekey(
+            suite=SUITE_X25519,
+            key=public_key_of(last.key),
+            from_s=last.from_s,
+            until_s=last.from_s + VALID_S,
+            least_format=last.least_format,
+            signer=last.signer,
+        )
+        self.signed = sign_prekey(self.current, self._owner, self._signer)
+
+    def _keep(self, secrets: Iterable[_Secret]) -> None:
+        self._secrets = {prekey_id(public_key_of(secret.key)): secret for secret in secrets}

@@ -1,0 +1,148 @@
+"""One message under an epoch key: a box, and for all but small payloads a body beside it (spec sealed 4).
+
+The functions for bodies spend their time in ciphers and hashes, so they may run in a thread.
+"""
+
+import hashlib
+from typing import NamedTuple
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from google.protobuf.message import DecodeError
+
+from rmb_peer.protocol.encryption import NONCE_BYTES
+from rmb_peer.protocol.envelope import FAIL_FAST, Envelope, is_fail_fast
+from rmb_peer.protocol.errors import CannotDecrypt
+from rmb_peer.protocol.large_envelope import CIPHER_FIELD
+from rmb_peer.protocol.large_fields import head_of
+from rmb_peer.protocol.pb.sealed_pb2 import Box
+from rmb_peer.protocol.sealed.epochs import EPOCH_S, ReceivingEpoch, SendingEpoch
+from rmb_peer.protocol.signatures import SIGNATURE_BYTES
+
+BOXED_BYTES_MAX = 2048
+"""Largest payload that is put into the box. A body costs a key of its own, and saves several copies."""
+
+NONCE = slice(1, 1 + NONCE_BYTES)
+"""Where it stands in field `signature`."""
+
+_SIGNATURE = b"2%b" + bytes(SIGNATURE_BYTES - 1 - NONCE_BYTES)
+_BODY_NONCE = bytes(NONCE_BYTES)  # its key seals nothing else
+_INVALID = "invalid cipher data"
+
+
+class Body(NamedTuple):
+    """A payload under a key of its own.
+
+    Attributes:
+        key: opens it.
+        sealed: ciphertext and tag.
+        digest: of `sealed` when it has several receivers, who could else forge it for each other; or empty.
+    """
+
+    key: bytes
+    sealed: bytes
+    digest: bytes
+
+
+def seal_body(payload: bytes | bytearray, key: bytes, *, shared: bool) -> Body:
+    """Encrypt a payload under a new random key, for one receiver or for several."""
+    sealed = AESGCM(key).encrypt(_BODY_NONCE, payload, None)
+    return Body(key, sealed, hashlib.sha256(sealed).digest() if shared else b"")
+
+
+def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch, nonce: bytes, proof: bytes) -> bytes:
+    """The serialised envelope that travels. A body comes last in it.
+
+    Args:
+        envelope: in clear and stamped; it stays as it is, and its own payload is not looked at.
+        payload: small, or sealed already.
+        epoch: for its destination.
+        nonce: 12 random bytes.
+        proof: see `proofs`; mostly empty.
+    """
+    outer, box = Envelope.FromString(epoch.outer), Box()
+    outer.uid = envelope.uid
+    outer.timestamp = envelope.timestamp
+    outer.expiration = envelope.expiration
+    outer.signature = _SIGNATURE % nonce
+    kind = envelope.WhichOneof("message")
+    if kind == "request":
+        outer.request.SetInParent()
+        box.text = envelope.request.command
+    elif kind == "response":
+        outer.response.SetInParent()
+    elif kind == "error":
+        outer.error.SetInParent()
+        box.code, box.text = envelope.error.code, envelope.error.message
+    if envelope.HasField("schema"):
+        box.schema = envelope.schema
+    if envelope.HasField("tags"):
+        box.tags = envelope.tags
+        if is_fail_fast(envelope):
+            outer.tags = FAIL_FAST
+    box.once = envelope.once
+    if traceparent := envelope.traceparent:
+        box.traceparent = traceparent
+    if proof:
+        box.proof = proof
+    if isinstance(payload, bytes):
+        box.payload = payload
+    else:
+        box.body_key, box.body_digest = payload.key, payload.digest
+    epoch.messages_left -= 1
+    outer.box = epoch.cipher.encrypt(nonce, box.SerializeToString(), outer.SerializeToString())
+    if isinstance(payload, bytes):
+        return outer.SerializeToString()
+    return b"".join((outer.SerializeToString(), head_of(CIPHER_FIELD, len(payload.sealed)), payload.sealed))
+
+
+def open_box(envelope: Envelope, kind: str, epoch: ReceivingEpoch) -> Box:
+    """Check all outer fields, and put command, error, content type, tags and trace back into the envelope.
+
+    Args:
+        envelope: as it came; it loses `box` and `cipher`.
+        kind: of the envelope.
+        epoch: which it names.
+
+    Raises:
+        CannotDecrypt: something was changed, or the key is missing.
+    """
+    if epoch.cipher is None:
+        raise CannotDecrypt("it was sealed for a prekey that this twin has lost, and was not delivered: send it again")
+    if not 0 <= envelope.timestamp - epoch.from_s < EPOCH_S:
+        raise CannotDecrypt("the message is not of the time of its epoch")
+    sealed = envelope.box
+    envelope.ClearField("box")
+    envelope.ClearField("cipher")
+    try:
+        box = Box.FromString(epoch.cipher.decrypt(envelope.signature[NONCE], sealed, envelope.SerializeToString()))
+    except (InvalidTag, ValueError, DecodeError):
+        raise CannotDecrypt(_INVALID) from None
+    if kind == "request":
+        envelope.request.command = box.text
+    elif kind == "error":
+        envelope.error.code, envelope.error.message = box.code, box.text
+    if box.HasField("schema"):
+        envelope.schema = box.schema
+    if box.HasField("tags"):
+        envelope.tags = box.tags
+    if traceparent := box.traceparent:
+        envelope.traceparent = traceparent
+    return box
+
+
+def payload_of(box: Box, body: bytes | memoryview) -> bytes:
+    """The payload in clear; `body` is field `cipher` of the envelope.
+
+    Raises:
+        CannotDecrypt: the body is not the one that belongs to this box.
+    """
+    key = box.body_key
+    if not key and not body:
+        return box.payload
+    if box.body_digest and hashlib.sha256(body).digest() != box.body_digest:
+        raise CannotDecrypt(_INVALID)
+    try:
+        return AESGCM(key).decrypt(_BODY_NONCE, body, None)
+    except (InvalidTag, ValueError):
+        raise CannotDecrypt(_INVALID) from None

@@ -1,0 +1,103 @@
+"""Prekeys: key pairs for a day, to which others seal their epoch keys (spec sealed 2)."""
+
+import hashlib
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+from cryptography.hazmat.primitives.hpke import AEAD, KDF, KEM, Suite
+from google.protobuf.message import DecodeError
+
+from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.delimited import delimited
+from rmb_peer.protocol.errors import CannotDecrypt, CannotEncrypt, InvalidSignature
+from rmb_peer.protocol.pb.sealed_pb2 import Prekey
+from rmb_peer.protocol.signatures import Signer, verify
+from rmb_peer.protocol.twin import Twin
+
+SUITE_X25519 = 1
+KEY_BYTES = 32
+PREKEY_ID_BYTES = 8
+
+PREKEY_BYTES_MAX = 256
+"""Of a signed prekey of that suite, which takes about 150."""
+
+_HPKE = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.AES_256_GCM)
+
+
+def public_key_of(secret: bytes) -> bytes:
+    """The public half of 32 random bytes."""
+    return X25519PrivateKey.from_private_bytes(secret).public_key().public_bytes_raw()
+
+
+def prekey_id(public_key: bytes) -> bytes:
+    """By which an epoch names a prekey."""
+    return hashlib.sha256(public_key).digest()[:PREKEY_ID_BYTES]
+
+
+def prekey_text(prekey: Prekey, owner: Address) -> bytes:
+    """What a signature covers of a prekey."""
+    key = (prekey.suite, prekey_id(prekey.key), prekey.key)
+    terms = (prekey.from_s, prekey.until_s, prekey.least_format)
+    return delimited("rmb-prekey-1", str(owner), prekey.signer, *key, *terms)
+
+
+def sign_prekey(prekey: Prekey, owner: Address, signer: Signer) -> bytes:
+    """The form in which a prekey stands in a record, or travels beside a message of format 1."""
+    signed = Prekey(signature=signer.sign(prekey_text(prekey, owner)))
+    signed.MergeFrom(prekey)
+    return signed.SerializeToString()
+
+
+def read_prekey(signed: bytes, twin: Twin, session: str | None, now_s: int) -> Prekey:
+    """Check what `sign_prekey` made. Its time may be over.
+
+    Raises:
+        InvalidSignature: it is no prekey of this session of this twin.
+    """
+    if len(signed) > PREKEY_BYTES_MAX:
+        raise InvalidSignature("the prekey is too long")
+    try:
+        prekey = Prekey.FromString(signed)
+    except DecodeError:
+        raise InvalidSignature("the prekey cannot be read") from None
+    check_prekey(prekey, twin, now_s)
+    verify(prekey.signature, prekey_text(prekey, Address(twin.id, session)), prekey.signer)
+    prekey.ClearField("signature")
+    prekey.DiscardUnknownFields()
+    return prekey
+
+
+def check_prekey(prekey: Prekey, twin: Twin, now_s: int) -> None:
+    """Everything but the signature.
+
+    Raises:
+        InvalidSignature: the suite is unknown, or the signer does not speak for this twin.
+    """
+    if prekey.suite != SUITE_X25519 or len(prekey.key) != KEY_BYTES:
+        raise InvalidSignature(f"the prekey is none of suite {SUITE_X25519}")
+    if prekey.signer not in twin.signers(now_s):
+        raise InvalidSignature(f"the key is none of twin {twin.id}: it may be revoked, or its time is over")
+
+
+def seal_key(key: bytes, prekey: Prekey, context: bytes) -> bytes:
+    """Encrypt an epoch key.
+
+    Raises:
+        CannotEncrypt: the prekey is a point of small order.
+    """
+    try:
+        return _HPKE.encrypt(key, X25519PublicKey.from_public_bytes(prekey.key), context)
+    except ValueError:
+        raise CannotEncrypt("the twin's prekey is no key") from None
+
+
+def open_key(sealed: bytes, secret: bytes, context: bytes) -> bytes:
+    """Decrypt an epoch key.
+
+    Raises:
+        CannotDecrypt: it was not sealed to this prekey, or in another context.
+    """
+    try:
+        return _HPKE.decrypt(sealed, X25519PrivateKey.from_private_bytes(secret), context)
+    except (InvalidTag, ValueError):
+        raise CannotDecrypt("the epoch key does not open") from None
