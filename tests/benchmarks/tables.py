@@ -146,6 +146,12 @@ SHAPES = {
         (("s", "took_s"), ("plain copy, s", "plain_s"), ("x plain copy", "by_plain"), ("MiB", "peak_mib")),
         "By two bridges over a direct link, and by boto3 with as many requests open. MiB: of the larger bridge.",
     ),
+    "order": Shape(
+        "One order at three sites",
+        "messages of 200 B",
+        (("per s", "per_s"), ("p50 of a single one, ms", "p50_ms")),
+        "Handed in at all three, confirmed, and read at all three. Three px members over QUIC, every vote synced.",
+    ),
     "failover": Shape(
         "A relay that fails",
         "the relay is",

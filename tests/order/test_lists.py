@@ -10,8 +10,12 @@ from contextlib import asynccontextmanager
 import pytest
 
 from rmb_peer.commands.order import main
+from rmb_peer.gateway.config import config_of
 from rmb_peer.order import handing_over, lists, store, submitting
 from rmb_peer.order.lists import OrderedLists
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.px import disk, history
+from rmb_peer.px.cli import main as px
 from rmb_peer.px.core import clients
 from rmb_peer.px.settings import read_settings
 from rmb_peer.queues import keys
@@ -22,7 +26,7 @@ from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken, OrderGap
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from tests.support.processes import run_here
-from tests.support.px_members import PATIENCE_S, cluster_files, eventually, member
+from tests.support.px_members import PATIENCE_S, cluster_files, eventually, history_is_cut, member
 from tests.support.schemas import faults
 from tests.support.services import emptied
 
@@ -247,3 +251,70 @@ async def test_a_sender_that_gives_up_knows_whether_to_send_again(place: Place) 
 
 async def _blocked_by(redis, command: str) -> bool:
     return any(client["cmd"] == command for client in await redis.client_list())
+
+
+async def test_a_list_says_what_is_no_longer_kept(place: Place, monkeypatch) -> None:
+    """It names the numbers, and goes on with the next one."""
+    monkeypatch.setattr(disk, "TRUNCATE_S", 0.02)
+    monkeypatch.setattr(history, "RECENT_BYTES", 1)
+    place.config.write_text(place.config.read_text().replace('"log": {', '"log": {"keep_bytes": 65536,'))
+    async with member(place.config), place.order() as order:
+        async with place.gateway("other"):
+            while not await history_is_cut(place.config):
+                await asyncio.gather(*(order.send(bytes(800)) for _ in range(30)))
+        async with place.gateway():
+            with pytest.raises(OrderGap) as gap:
+                await anext(aiter(order))
+            await eventually(lambda: place.redis.lindex(LIST, -2))
+            following = json.loads(await place.redis.lindex(LIST, -2))
+    assert gap.value.missed == range(1, (following["missed"] or [following["num"]])[0])
+
+
+@pytest.mark.parametrize("lost", [0, 1])
+async def test_a_cluster_that_is_restored(place: Place, lost: int) -> None:
+    """Nothing comes twice; the list is told only if it has had numbers that are given anew."""
+    files = (str(place.config), str(place.config.with_name("backup")))
+    async with place.gateway(), place.order() as order:
+        async with member(place.config):
+            await order.send(b"kept")
+            assert (await run_here(px, "backup", *files)).code == 0
+            for _ in range(lost):
+                await order.send(b"lost")
+            await place.data(1 + lost)
+        shutil.rmtree(read_settings(place.config).data)
+        assert (await run_here(px, "restore", *files)).code == 0
+        async with member(place.config):
+            assert await order.send(b"new") == 2
+            for _ in range(lost):
+                mark = await place.pop(LIST)
+                assert (mark["num"], mark["err"]["code"], mark["missed"]) == (1, 410, None)
+            assert await place.data(1) == [b"new"]
+
+
+async def test_the_command_says_what_is_wrong(place: Place) -> None:
+    """A member that is away, a group that is not filled, a name that is none."""
+    async with place.gateway() as ordered:
+        await eventually(lambda: "no px member answers" in ordered.status()["trouble"])
+        await place.redis.set(keys.STATUS_LIVE, json.dumps({"state": "running", "order": ordered.status()}))
+    await place.redis.client_setname(keys.GATEWAY_CLIENT_PREFIX + "test")
+    for words, code, text in [
+        (["status"], 1, "no px member answers"),
+        (["listen", "h"], 1, "--order-groups g,h"),
+        (["send", "a b", "x"], 2, "no name of a group"),
+    ]:
+        ended = await run_here(main, *words, "-r", place.url)
+        assert (ended.code, text in ended.out.decode() + ended.err) == (code, True), ended
+
+
+async def test_the_settings(place: Place) -> None:
+    """Names as people list them; mistakes are named before the gateway starts."""
+    config = config_of([("file", {"order": str(place.config), "order-groups": "a, b;a,"})])
+    assert (config.order_socket(), config.order_groups) == (read_settings(place.config).socket, ("a", "b"))
+    for settings, text in [
+        ({"order": "absent.json"}, "absent.json: No such file"),
+        ({"order-groups": "a"}, "give --order"),
+        ({"order": "px.sock", "order-groups": "a/b"}, "no name of a group"),
+        ({"order": "px.sock", "order-groups": list(map(str, range(65)))}, "may name 64"),
+    ]:
+        with pytest.raises(BadRequest, match=text):
+            config_of([("file", settings)])

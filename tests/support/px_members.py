@@ -13,6 +13,7 @@ from typing import Any
 from rmb_peer.px.founding import make_cluster
 from rmb_peer.px.node import Node
 from rmb_peer.px.settings import read_settings
+from rmb_peer.px.socket_client import Gap, connected
 
 PATIENCE_S = 90.0
 
@@ -60,3 +61,14 @@ async def eventually(condition: Callable[[], Any], patience_s: float = PATIENCE_
             if value := await value if inspect.isawaitable(value) else value:
                 return value
             await asyncio.sleep(0.02)
+
+
+async def history_is_cut(config: Path) -> bool:
+    """Whether a member that runs has dropped its first message."""
+    socket_path = read_settings(config).socket
+    await eventually(socket_path.exists)
+    async with connected(socket_path) as line:
+        if not (await line.status())["number"]:
+            return False
+        line.follow(1)
+        return isinstance((await line.followed())[0], Gap)

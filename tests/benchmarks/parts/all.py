@@ -9,6 +9,7 @@ from tests.benchmarks.parts import (
     federation,
     large,
     objects,
+    order,
     relay,
     sessions,
 )
@@ -24,6 +25,7 @@ PARTS = {
         large.PART,
         bridges.PART,
         objects.PART,
+        order.PART,
         curves.PART,
         failover.PART,
     )

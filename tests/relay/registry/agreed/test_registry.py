@@ -17,11 +17,13 @@ from relay.store import keys
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin, sign_twin
+from rmb_peer.px import disk, history
+from rmb_peer.px.core import acceptor
 from rmb_peer.registry.base import RegistryUnavailable
 from tests.relay.registry import test_store as hosted
 from tests.support.agreed_registry import agreed
 from tests.support.hosted_registry import record, signer
-from tests.support.px_members import cluster_files, eventually
+from tests.support.px_members import cluster_files, eventually, history_is_cut
 from tests.support.services import emptied
 
 RELAYS = frozenset({"relay.test"})
@@ -214,3 +216,23 @@ def test_a_snapshot_is_frozen() -> None:
     assert encode().hex() == "0100000000000000010000000100000078000000000100000063"
     other.load(encode())
     assert (other.base, other.checkpoint, other.last, other.entry(3)) == (1, [b"x"], 3, b"c")
+
+
+@pytest.mark.slow
+async def test_a_relay_that_lost_everything_gets_a_snapshot(stores, monkeypatch) -> None:
+    """The others have dropped the entries long ago. It numbers the changes as they do, and goes on with the ids."""
+    monkeypatch.setattr(log, "TAIL_BYTES_MIN", 10_000)
+    monkeypatch.setattr(disk, "TRUNCATE_S", 0.02)
+    monkeypatch.setattr(history, "RECENT_BYTES", 1)
+    monkeypatch.setattr(acceptor, "KEPT_SLOTS", 2)
+    with cluster_files(["alpha", "beta", "gamma"], keep_bytes=1 << 16) as (alpha, beta, gamma):
+        async with agreed(stores[0], alpha) as one, agreed(stores[1], beta):
+            async with agreed(stores[2], gamma) as late:
+                twins = [await put(late, "first")]
+            shutil.rmtree(gamma.with_suffix(".data"))
+            await stores[2].flushdb()
+            while not (await history_is_cut(alpha) and await history_is_cut(beta)):
+                twins += await asyncio.gather(*(put(one, str(len(twins) + n)) for n in range(20)))
+            async with agreed(stores[2], gamma) as late:
+                assert await late.changes(0, 9999) == await one.changes(0, 9999)
+                assert (await put(late, "last")).id == len(twins) + 1
