@@ -1,7 +1,7 @@
 """Serves members that lag from the journal: old entries, or a snapshot where these are gone."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 
 from rmb_peer.px.archive import Archive, Damaged
@@ -9,8 +9,9 @@ from rmb_peer.px.core.acceptor import Acceptor
 from rmb_peer.px.core.entries import Entry, size_bytes
 from rmb_peer.px.core.events import Fetch
 from rmb_peer.px.core.follower import CHOSEN_BYTES_MAX
-from rmb_peer.px.core.messages import Chosen, Message
+from rmb_peer.px.core.messages import Chosen
 from rmb_peer.px.core.state import Snapshot
+from rmb_peer.px.links import Links
 
 IDLE_S = 10.0
 """When nobody has asked for so long, the files are closed."""
@@ -26,18 +27,19 @@ class Cursor:
 
     def answer(self, first: int) -> Chosen | Snapshot | None:
         """What brings a member on that lacks this slot; None if the journal does not have it yet."""
-        if first == self._next and (chosen := self._take()):
+        if first == self._next and (chosen := self.take()):
             return chosen
         later = [start for start in self._archive.starts() if start.slot >= first]
         self._entries, self._next = _chosen_from(self._archive, first), first
-        if chosen := self._take():
+        if chosen := self.take():
             return chosen
         for start in later:  # the oldest one, so that the member gets all history that is left
             with suppress(Damaged, FileNotFoundError):
                 return self._archive.checkpoint(start).snapshot
         return None
 
-    def _take(self) -> Chosen | None:
+    def take(self) -> Chosen | None:
+        """The piece after the last one, unless a snapshot or the end of the journal comes first."""
         entries, room = [], CHOSEN_BYTES_MAX
         while room > 0 and (entry := next(self._entries, None)) is not None:
             entries.append(entry)
@@ -59,9 +61,10 @@ def _chosen_from(archive: Archive, first: int) -> Iterator[Entry]:
 class CatchingUp:
     """Reads in a thread, one piece at a time and each member in turn: the order keeps its share of everything."""
 
-    def __init__(self, archive: Archive, send: Callable[[str, Message], None]) -> None:
+    def __init__(self, archive: Archive, links: Links) -> None:
         self._archive = archive
-        self._send = send
+        self._links = links
+        self._sent_ahead: dict[str, int] = {}
         self._wanted: dict[str, int] = {}
         self._wake = asyncio.Event()
 
@@ -81,8 +84,17 @@ class CatchingUp:
                 cursors.clear()
             self._wake.clear()
             for member, first in list(self._wanted.items()):
-                answer = await asyncio.to_thread(cursors.setdefault(member, Cursor(self._archive)).answer, first)
+                await self._serve(member, first, cursors.setdefault(member, Cursor(self._archive)))
                 if self._wanted[member] == first:
                     del self._wanted[member]
-                if answer is not None:
-                    self._send(member, answer)
+
+    async def _serve(self, member: str, first: int, cursor: Cursor) -> None:
+        """Stay one piece ahead of the questions: it travels while the member applies the one before."""
+        if first != self._sent_ahead.get(member):
+            if self._links.is_fetching(member) or (answer := await asyncio.to_thread(cursor.answer, first)) is None:
+                return
+            self._links.send(member, answer)
+        self._sent_ahead.pop(member, None)
+        if (ahead := await asyncio.to_thread(cursor.take)) is not None:
+            self._sent_ahead[member] = ahead.first
+            self._links.send(member, ahead)

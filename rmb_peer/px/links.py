@@ -34,7 +34,7 @@ SILENT_TICKS = 4
 
 MESSAGE_BYTES_MAX = 1 << 30
 IN_FLIGHT_BYTES_MAX = 32 << 20
-OLD_IN_FLIGHT_BYTES_MAX = 1 << 20
+OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
 """What a member has not read yet. More is dropped: the core repeats what matters."""
 
 CONSUMED_BYTES = 512 << 10
@@ -131,6 +131,10 @@ class Links:
                 if message is not self._encoded[0]:  # the same message often goes to everybody
                     self._encoded = (message, frame(encode_message(message, self.card.cluster)))
                 line.send(self._encoded[1])
+
+    def is_fetching(self, member: str) -> bool:
+        """Whether old entries or a snapshot are still on their way to a member."""
+        return any(line.sent - line.consumed > 2 * CONSUMED_BYTES for line in self._lines.get(member, [])[-1:])
 
     def carriers(self) -> dict[str, str]:
         """What carries the agreement to each member that is connected."""

@@ -78,15 +78,15 @@ class Node:
         piped = settings if application is None else _without_standard_streams(settings)
         self._pipes = Pipes(piped, self._clients, self._history)
         self._disk = Disk(self._journal, settings, application, self._told_by_disk, self._handed_out)
-        self._catching_up = CatchingUp(self._journal.archive, self._links.send)
+        self._catching_up = CatchingUp(self._journal.archive, self._links)
         self._operating = Operating(settings, self._member.replica, self._links, self._handle)
         self._stop = asyncio.Event()
         self._failure = ""
-        self._synced = self._query = 0
+        self._synced = 0
         self._held: list[ev.Send] = []
         self._numbers: dict[str, int] = {}
         self._differ: set[str] = set()
-        self._reads: dict[int, asyncio.Future[int]] = {}
+        self._reads: list[asyncio.Future[int]] = []
 
     def _restore(self) -> None:
         try:
@@ -179,10 +179,14 @@ class Node:
 
     def read(self) -> asyncio.Future[int]:
         """The number up to which everything is known here that was confirmed anywhere before this call."""
-        self._query += 1
-        answer = self._reads[self._query] = asyncio.get_running_loop().create_future()
-        self._handle(ev.Read(self._query))
-        return answer
+        if len(self._reads) < 2:  # one question is under way; all who come meanwhile share the next
+            self._reads.append(asyncio.get_running_loop().create_future())
+            if len(self._reads) == 1:
+                self._ask_soon()
+        return asyncio.shield(self._reads[-1])
+
+    def _ask_soon(self) -> None:
+        asyncio.get_running_loop().call_soon(self._handle, ev.Read(0))
 
     def status(self) -> dict[str, Any]:
         """How this member is doing, and what it knows of the others."""
@@ -212,6 +216,8 @@ class Node:
     # --- the core -----------------------------------------------------------------------------------------------------
 
     def _handle(self, what: ev.Event) -> None:
+        if self._failure:
+            return
         try:
             self._act(self._member.handle(what, time.monotonic()))
         except Exception:  # noqa: BLE001 - in a connection's task it would pass for a broken line
@@ -256,10 +262,10 @@ class Node:
         match action:
             case ev.Agreed() | ev.Busy() | ev.Gap():
                 self._clients.answer(action)
-            case ev.AnswerRead(query, number):
-                answer = self._reads.pop(query)
-                if not answer.done():
-                    answer.set_result(number)
+            case ev.AnswerRead(_, number):
+                self._reads.pop(0).set_result(number)
+                if self._reads:
+                    self._ask_soon()
             case ev.Fetch():
                 self._catching_up.fetch(action)
             case ev.Load(snapshot):

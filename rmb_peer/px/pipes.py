@@ -25,6 +25,9 @@ from rmb_peer.runtime.logs import event, get_logger
 
 READ_BYTES = 1 << 16
 AGAIN_S = 1.0
+GATHER_S = 0.01
+"""Pause of an output that has caught up: the way to its thread costs as much as a round of the agreement."""
+
 PRINTED = "printed"
 _NOTE = Struct(f"<Q{CLUSTER_ID_BYTES}s")
 """The last number that was printed, and the last recovery that was told."""
@@ -120,6 +123,7 @@ class Pipes:
                     last = portion[-1]
                     if isinstance(last, Era) and last.cluster == self._told.hex():
                         continue
+                    is_level = isinstance(last, Era) or last.last == self._history.last
                     await _write(call, self._output, form(portion))
                     if isinstance(last, Era):
                         self._told = bytes.fromhex(last.cluster)
@@ -127,6 +131,8 @@ class Pipes:
                         self._printed = last.last
                     os.pwrite(note.fileno(), _NOTE.pack(self._printed, self._told), 0)
                     self._moved.set()
+                    if is_level:
+                        await asyncio.sleep(GATHER_S)
         except OSError as error:
             event(_log, logging.WARNING, "nobody reads the output any more; the member goes on", reason=str(error))
             self._output = None

@@ -27,6 +27,11 @@ UDP_BUFFER_BYTES = 4 << 20
 GUEST_UNREAD_BYTES_MAX = 2 << 20
 """qh3 cannot make a sender wait, and guests are read slowly: one that is so far ahead is dropped."""
 
+ACK_S = 0.01
+"""So long the acknowledgement of a short burst waits for our answer, to leave in the same packet."""
+
+SHORT_BURST = 4
+
 _LONG_HEADER = 0x80
 _CONNECTION_ID = slice(1, 9)
 
@@ -42,6 +47,9 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         self._stream_id: int | None = None
         self._guest = self._ended = False
         self._reason = ""
+        self._ack: asyncio.TimerHandle | None = None
+        self._unacknowledged = 0
+        self._has_read = False
         self._shaken = asyncio.Event()
 
     async def open(self, address: Any) -> Stream:
@@ -74,6 +82,22 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
             if self._begun is None:
                 self._transport.close()
 
+    def datagrams_received(self, data: list[bytes], addr: Any) -> None:
+        self._has_read = False
+        self._quic.receive_many_datagrams(data, addr, now=self._loop.time())
+        self._process_events()
+        self._unacknowledged += len(data)
+        if not self._has_read or self._unacknowledged > SHORT_BURST or self._quic.get_send_buffer_size():
+            self.transmit()
+        elif self._ack is None:
+            self._ack = self._loop.call_later(ACK_S, self.transmit)
+
+    def transmit(self) -> None:
+        if self._ack is not None:
+            self._ack.cancel()
+        self._ack, self._unacknowledged = None, 0
+        super().transmit()
+
     def quic_event_received(self, event: events.QuicEvent) -> None:
         if isinstance(event, events.StreamDataReceived):
             if self._stream_id is None and self._begun is not None:
@@ -81,6 +105,7 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
                 self._begun(self)
             if event.stream_id == self._stream_id and not self._ended:
                 self._reader.feed_data(event.data)
+                self._has_read = True
                 if event.end_stream or (self._guest and len(self._reader._buffer) > GUEST_UNREAD_BYTES_MAX):  # type: ignore[attr-defined]
                     self.end()
         elif isinstance(event, events.HandshakeCompleted):

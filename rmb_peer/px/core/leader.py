@@ -106,7 +106,7 @@ class Leader:
 
     def propose(self) -> None:
         """Propose as much as the rules and the limits allow, and tell how far everything is chosen."""
-        while self.leads() and not self._replica.disk_is_full:
+        while self._may_have_news() and self.leads() and not self._replica.disk_is_full:
             proposer, mark = self.proposer, self._replica.acceptor.mark
             assert proposer is not None
             if proposer.barrier() or mark < proposer.catch_up or len(proposer.open) >= AHEAD_MAX:
@@ -120,6 +120,11 @@ class Leader:
             proposer.propose(slot, entry, self._replica.now_s)
             self._send(proposer, slot, entry, self._audience())
         self._tell_mark()
+
+    def _may_have_news(self) -> bool:
+        """A short cut: after most events there is nothing to propose."""
+        proposer = self.proposer
+        return proposer is not None and bool(self.queue or self._membership.change or proposer.is_bound())
 
     def _new_entry(self, slot: int, already_open: int) -> Entry | None:
         if slot == 1:
@@ -141,7 +146,11 @@ class Leader:
 
     def _audience(self) -> dict[str, None]:
         """Voters, and readers that keep up."""
-        return dict.fromkeys((*self._replica.voters(), *filter(self._membership.keeps_up, self._replica.links)))
+        audience = dict.fromkeys(self._replica.voters())
+        for member in self._replica.links:
+            if member not in audience and self._membership.keeps_up(member):
+                audience[member] = None
+        return audience
 
     def _send(self, proposer: Proposer, slot: int, entry: Entry, members: Iterable[str]) -> None:
         self._told_mark = self._replica.acceptor.mark

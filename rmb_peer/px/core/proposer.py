@@ -46,6 +46,10 @@ class Proposer:
             self._reports[report.slot] = report if known is None else higher(known, report)
             self._last_reported = max(self._last_reported, report.slot)
 
+    def is_bound(self) -> bool:
+        """Whether the next slot may need a proposal that no client has asked for: a reported entry, or the founding."""
+        return self.next <= max(self._last_reported, 1)
+
     def found(self, slot: int) -> Entry | None:
         """What must be proposed for a slot; None if the leader is free to choose (R3)."""
         report = self._reports.get(slot)

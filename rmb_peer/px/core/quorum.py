@@ -8,7 +8,7 @@ from rmb_peer.px.core.entries import name_of
 
 def is_majority(voters: Collection[str], members: Set[str]) -> bool:
     """Whether more than half of the voters are among these members."""
-    return 2 * sum(voter in members for voter in voters) > len(voters)
+    return 2 * sum(map(members.__contains__, voters)) > len(voters)
 
 
 def everyone(names: Set[str], members: Set[str]) -> bool:

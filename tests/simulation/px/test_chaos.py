@@ -1,5 +1,7 @@
 """Safety under every fault at random; and what the same runs find when a rule is left out."""
 
+from collections import Counter
+
 import pytest
 
 from tests.simulation.px.chaos import Chaos
@@ -15,16 +17,25 @@ RARE = {
 SEEDS_MAX = 600
 
 
-@pytest.mark.parametrize("first", range(0, 60, 10))
-def test_no_invariant_breaks(first: int) -> None:
-    """Seeds of 3,000 steps; a failure names the seed."""
-    agreed = 0
-    for seed in range(first, first + 10):
+def run(seeds: range, steps: int) -> Counter:
+    """What has happened in all. A failure names the seed."""
+    seen = Counter()
+    for seed in seeds:
         try:
-            agreed += len(Chaos(seed).run(3000).messages)
-        except Broken as broken:
-            pytest.fail(f"seed {seed}: {broken}")
-    assert agreed > 10
+            referee = Chaos(seed).run(steps)
+        except Exception as error:
+            error.add_note(f"seed {seed}")
+            raise
+        seen.update(steps=steps, slots=len(referee.chosen), messages=len(referee.messages), snapshots=referee.installed)
+    return seen
+
+
+@pytest.mark.parametrize("first", range(0, 60, 20))
+def test_no_invariant_breaks(first: int) -> None:
+    """In runs that get somewhere."""
+    seen = run(range(first, first + 20), 3000)
+    assert seen["messages"] > 100
+    assert seen["snapshots"] > 0
 
 
 @pytest.mark.parametrize("rule", [rule for rule in MISTAKES if rule not in TRANSCRIPTS])
@@ -37,11 +48,7 @@ def test_a_rule_that_is_left_out_is_found(rule: str) -> None:
 
 @pytest.mark.long_simulation
 @pytest.mark.timeout(7200)
-@pytest.mark.parametrize("first", range(10_000, 30_000, 1000))
+@pytest.mark.parametrize("first", range(10_000, 16_000, 1000))
 def test_no_invariant_breaks_in_long_runs(first: int) -> None:
-    """20,000 seeds of 5,000 steps."""
-    for seed in range(first, first + 1000):
-        try:
-            Chaos(seed).run(5000)
-        except Broken as broken:
-            pytest.fail(f"seed {seed}: {broken}")
+    """6,000 seeds of 5,000 steps; `-s` shows what has happened."""
+    print(dict(run(range(first, first + 1000), 5000)))

@@ -4,6 +4,7 @@ from itertools import combinations
 
 import pytest
 
+from rmb_peer.px.core import events as ev
 from tests.simulation.px.timed import BEAT_S, Timed
 
 ENOUGH_S = 20 * BEAT_S
@@ -20,6 +21,10 @@ def test_a_healthy_majority_is_enough(seed: int) -> None:
         for name in names:
             (cluster.kill if r.random() < 0.3 else cluster.revive)(name)
         living = [name for name in names if name not in cluster.down]
+        for name in living:
+            cluster[name].truncate()
+            if r.random() < 0.3:
+                cluster[name].compact()
         if living:
             cluster.submit(r.choice(living), f"step {step}")
         cluster.run(r.uniform(0.05, 0.8))
@@ -27,7 +32,58 @@ def test_a_healthy_majority_is_enough(seed: int) -> None:
     for name in healthy:
         cluster.revive(name)
     cluster.cut -= {(one, other) for one in healthy for other in healthy}
-    assert cluster.seconds_to_agree(healthy[0], "new", ENOUGH_S) < ENOUGH_S
+    assert cluster.seconds_to_agree(healthy[0], "new", ENOUGH_S) < ENOUGH_S, f"seed {seed}"
+
+
+@pytest.mark.long_simulation
+@pytest.mark.timeout(7200)
+def test_a_healthy_majority_is_enough_in_long_runs() -> None:
+    """2,000 seeds."""
+    for seed in range(1000, 3000):
+        test_a_healthy_majority_is_enough(seed)
+
+
+@pytest.mark.parametrize("trouble", ["full", "stuck"])
+def test_a_leader_whose_disk_fails_is_replaced(trouble: str) -> None:
+    """Though it answers every beat."""
+    cluster = Timed("abc", 6)
+    cluster.run(1)
+    [leader] = cluster.leaders()
+    if trouble == "full":
+        cluster[leader].handle(ev.DiskFull(True))
+    else:
+        cluster[leader].sync = lambda _: None
+    other = next(name for name in "abc" if name != leader)
+    for data in ("one", "two"):
+        assert cluster.seconds_to_agree(other, data, ENOUGH_S) < ENOUGH_S
+
+
+def test_a_new_leader_gets_everything_that_waits_at_once() -> None:
+    """Not one batch for each time-out."""
+    cluster = Timed("abc", 7)
+    cluster.run(1)
+    [leader] = cluster.leaders()
+    cluster.kill(leader)
+    survivor = next(name for name in "abc" if name != leader)
+    for number in range(2100):
+        cluster.submit(survivor, str(number))
+    assert cluster.seconds_to_agree(survivor, "last", 1.0) < 1.0
+
+
+def test_one_of_two_dead_voters_can_be_removed_under_load() -> None:
+    """Neither the other one nor proposals that are always open keep the change waiting."""
+    cluster = Timed("abcde", 8)
+    cluster.run(1)
+    [leader] = cluster.leaders()
+    gone, dead = [name for name in "abcde" if name != leader][:2]
+    for name in (gone, dead):
+        cluster.kill(name)
+        cluster.unlink(cluster[name].id)
+    for number in range(100):
+        cluster.seconds_to_agree(leader, str(number), 0.001)
+        if number == 30:
+            cluster.change(leader, "abcde".replace(gone, ""))
+    assert len(cluster[leader].member.replica.voters()) == 4
 
 
 @pytest.mark.parametrize("centre", ["a", "leader"])

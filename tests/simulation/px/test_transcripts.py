@@ -186,11 +186,27 @@ def above_a_configuration(cluster: Cluster) -> None:
         store(cluster, "a", new)
 
 
+def below_a_mark(cluster: Cluster) -> None:
+    """Three voters. a knows that X is chosen, so its promise does not report it. c has heard of nothing."""
+    lead(cluster, "a", "b")
+    cluster.submit("a", "X")
+    cluster.sync("a")
+    store(cluster, "a", "b")
+    cluster.pass_on("ba", Accepted)
+    cluster.flying.clear()
+
+    lead(cluster, "c", "a")
+    cluster.submit("c", "Y")
+    cluster.sync("c")
+    store(cluster, "c", "b")
+
+
 TRANSCRIPTS: dict[str, tuple[str, Callable[[Cluster], None]]] = {
     "R4: votes for one slot are added up across ballots": ("abcde", votes_across_ballots),
     "R6: prepare leaves before the own promise is on the disk": ("abc", ballot_used_twice),
     "R6: the own promise counts before it is on the disk": ("abc", one_voter),
     "R3: any reported entry instead of the one with the highest ballot": ("abc", two_reports),
+    "R8: a leader proposes where a promise says nothing": ("abc", below_a_mark),
     "R7: no barrier": ("abcde", above_a_configuration),
     "R5: a leader tells a mark above what it proposed in vain": ("abcde", mark_above_a_proposal),
 }
