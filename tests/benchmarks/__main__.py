@@ -44,7 +44,7 @@ EXAMPLES = """examples:
 The machine should have nothing else to do. Figures of different runs differ; ratios within a run say more."""
 
 OWN_PARTS = [name for name in PARTS if name != "against"]
-QUICK_PARTS = [name for name in OWN_PARTS if name != "failover"]
+QUICK_PARTS = [name for name in OWN_PARTS if name not in ("failover", "px-leader", "px-history")]
 EXIT_OK, EXIT_FAILED, EXIT_STOPPED = 0, 1, 130
 
 

@@ -152,6 +152,32 @@ SHAPES = {
         (("per s", "per_s"), ("p50 of a single one, ms", "p50_ms")),
         "Handed in at all three, confirmed, and read at all three. Three px members over QUIC, every vote synced.",
     ),
+    "px": Shape(
+        "One order on three members",
+        "messages of 200 B",
+        (("per s", "per_s"), ("p50, ms", "p50_ms"), ("processor µs", "cpu_us")),
+        "Handed in at all three, a lone one at the leader; every vote is synced. µs: of all three servers. JetStream "
+        "has three replicas and `sync_interval: always`, without TLS. The skeleton only copies and syncs, over QUIC.",
+    ),
+    "px: follower": Shape("160 open at two members", "the third is", (("per s", "per_s"), ("p50, ms", "p50_ms"))),
+    "px: idle": Shape("An idle leader", "program", (("% of a core", "percent"), ("MiB", "mib"))),
+    "px: leader": Shape(
+        "A leader that ends",
+        "by",
+        (("times", "times"), ("p50, ms", "p50_ms"), ("p99, ms", "p99_ms"), ("longest, ms", "max_ms")),
+        "The longest wait of a client at another member.",
+    ),
+    "px: history": Shape(
+        "A member that was away",
+        "it lacks",
+        (
+            ("MB/s", "alone_mb_s"),
+            ("beside 160 open", "mb_s"),
+            ("their rate x before", "by_before"),
+            ("start, s", "start_s"),
+        ),
+        "Start: with all that history on its disk.",
+    ),
     "failover": Shape(
         "A relay that fails",
         "the relay is",

@@ -1,9 +1,11 @@
 """What a start finds on the disk: whole, cut off by a crash, or changed."""
 
 import errno
+import json
 import os
 import shutil
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -142,6 +144,15 @@ def test_history_that_is_gone_is_a_gap(tmp_path) -> None:
         journal.truncate(lambda *_: True)
     assert sorted(path.name for path in tmp_path.glob("0*")) == ["00000004.px", "00000004.snapshot"]
     assert restarted(tmp_path).state.number == 33
+
+
+def test_a_journal_of_format_1_opens_whole(tmp_path) -> None:
+    """With the fingerprint that it had; the second of its three messages is empty."""
+    vector = json.loads((Path(__file__).parents[1] / "vectors" / "px_journal_1.json").read_text())
+    for name, content in vector["files"].items():
+        (tmp_path / name).write_bytes(bytes.fromhex(content))
+    assert restarted(tmp_path).state.number == 3
+    assert str(check(tmp_path)) == vector["content"]
 
 
 def test_a_missing_segment_is_damage(tmp_path) -> None:

@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+import random
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -111,3 +113,45 @@ def test_two_of_three_folders_are_deleted(tmp_path) -> None:
         assert printed("alpha", 3003) == [*lines, "recovered", "more", "recovered"]
     finally:
         trial.end()
+
+
+@pytest.mark.long_simulation
+@pytest.mark.timeout(900)
+def test_kills_and_backups_while_history_is_dropped(tmp_path) -> None:
+    """Every output has each number's own line or names a gap; the disks stay small."""
+    trial, r, rounds, size = Trial(tmp_path, format="json", keep_bytes=1 << 20), random.Random(1), 20, 10_000
+    try:
+        for name in NAMES:
+            trial.start(name)
+        for first in range(1, rounds * size, size):
+            _wait(lambda: all(trial.status(name).get("votes") for name in NAMES), "not all vote")
+            taker, victim, copied = r.sample(NAMES, 3)
+            with ThreadPoolExecutor() as pool:
+                text = "".join(f"{number:400}\n" for number in range(first, first + size))
+                sent = pool.submit(px, "send", trial.config(taker), text=text)
+                backup = pool.submit(px, "backup", trial.config(copied), tmp_path / "backup")
+                at = first + r.randrange(size)
+                _wait(lambda name=taker, at=at: trial.status(name)["number"] >= at, "nothing is agreed")
+                trial.kill(victim)
+            assert sent.result().stdout.split() == list(map(str, range(first, first + size)))
+            assert backup.result().returncode == 0, backup.result().stderr
+            assert main(["check", str(trial.folder / f"{victim}.data")]) == 0
+            if r.random() < 0.2:
+                shutil.rmtree(trial.folder / f"{victim}.data")
+            with (trial.folder / f"{victim}.out").open("r+b") as out:
+                out.truncate(out.read().rfind(b"\n") + 1)  # a kill may cut a line, which then comes again
+            trial.start(victim)
+        _wait(lambda: all(trial.status(name).get("number") == rounds * size for name in NAMES), "not all are level")
+        assert len({trial.status(name)["digest"] for name in NAMES}) == 1
+    finally:
+        trial.end()
+    for name in NAMES:
+        last = 0
+        for line in map(json.loads, trial.output(name)):
+            begin, end = line.get("gap") or (line["number"], int(line["data"]))
+            assert begin <= last + 1
+            assert begin == end or "gap" in line
+            last = end
+        assert last == rounds * size
+        assert sum(path.stat().st_size for path in (trial.folder / f"{name}.data").iterdir()) < 8 << 20
+        assert "Traceback" not in (trial.folder / f"{name}.log").read_text()

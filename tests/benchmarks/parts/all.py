@@ -10,6 +10,7 @@ from tests.benchmarks.parts import (
     large,
     objects,
     order,
+    px,
     relay,
     sessions,
 )
@@ -25,6 +26,7 @@ PARTS = {
         large.PART,
         bridges.PART,
         objects.PART,
+        *px.PARTS,
         order.PART,
         curves.PART,
         failover.PART,
