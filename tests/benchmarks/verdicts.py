@@ -20,6 +20,7 @@ SESSION_KIB_MAX = 24.0
 BY_FEW_MIN = 0.9
 HELD_UP_MS_MAX = 50.0
 BY_COPY_MIN, BRIDGE_MIB_MAX = 0.5, 150.0
+BY_ENCODE_MIN, BY_QUIET_MAX = 0.9, 2.0
 BRIDGED_S_MIN = 10_000
 
 
@@ -151,6 +152,14 @@ def _objects(result: Result) -> Iterator[Verdict]:
             f"objects, {entry.name}: a bridge of less than {BRIDGE_MIB_MAX:g} MiB", number(peak_mib),
             peak_mib < BRIDGE_MIB_MAX,
         )  # fmt: skip
+    for entry in result.group("objects: hashing"):
+        ratio = entry.figures["by_piped"]
+        target = f"hashing: at least {BY_ENCODE_MIN:g} of the speed of `bao encode` reading the same S3 object"
+        yield Verdict(target, number(ratio), ratio >= BY_ENCODE_MIN)
+    for entry in result.group("objects: messages"):
+        ratio = entry.figures["busy_ms"] / entry.figures["quiet_ms"]
+        target = f"a message beside a transfer at full speed: less than {BY_QUIET_MAX:g} times as long"
+        yield Verdict(target, number(ratio), ratio < BY_QUIET_MAX)
 
 
 def _routes(result: Result, in_flight: int) -> Iterator[tuple[str, list[Entry]]]:

@@ -37,11 +37,10 @@ class Lane:
             while True:
                 self.news.clear()
                 has_found = await self._round(tasks)
-                if not has_found:
-                    pauses.reset()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(pauses.next_s() if has_found else None):
                         await self.news.wait()
+                    pauses.reset()
 
     async def _round(self, tasks: asyncio.TaskGroup) -> bool:
         """Begin with all that are wanted; whether there were any."""

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+from asyncio.subprocess import PIPE, Process
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -20,29 +21,42 @@ PATIENCE_S = 600.0
 
 
 async def start(stack: AsyncExitStack, folder: Path, settings: Settings) -> Sequence[Case]:
-    """One large object, and many small ones; each round starts everything anew, in a network of its own."""
+    """One large object, and many small ones, in a network of their own."""
     if not own_network.is_possible():
         return []
+    words = own_network.command(sys.executable, "-m", "tests.benchmarks.objects_run")
+    process = await asyncio.create_subprocess_exec(*words, stdin=PIPE, stdout=PIPE)
+    stack.push_async_callback(_end, process)
     large_mib, small = (256, 1000) if settings.seconds < SHORT_S else (1024, 10_000)
+    large = Case("objects", f"one of {large_mib} MiB", partial(_run, process, f"large {large_mib}"))
+
+    async def of_large() -> Figures:
+        return large.seen[-1]
+
     return [
-        Case("objects", f"one of {large_mib} MiB", partial(_run, large_mib * 1024 * 1024, 0)),
-        Case("objects", f"{small:,} of 10 KiB", partial(_run, 0, small)),
+        large,
+        Case("objects: hashing", large.name, of_large),
+        Case("objects: messages", large.name, of_large),
+        Case("objects", f"{small:,} of 10 KiB", partial(_run, process, f"small {small}")),
     ]
 
 
-async def _run(large_bytes: int, small: int) -> Figures:
-    words = (sys.executable, "-m", "tests.benchmarks.objects_run", str(large_bytes), str(small), "1")
-    process = await asyncio.create_subprocess_exec(*own_network.command(*words), stdout=asyncio.subprocess.PIPE)
+async def _run(process: Process, line: str) -> Figures:
+    process.stdin.write(f"{line}\n".encode())
     async with asyncio.timeout(PATIENCE_S):
-        said, _ = await process.communicate()
-    assert process.returncode == 0
-    [figures] = json.loads(said)
-    return dict(figures)
+        said = await process.stdout.readline()
+    assert said, "the measurement has ended early"
+    return dict(json.loads(said))
+
+
+async def _end(process: Process) -> None:
+    process.stdin.close()
+    await process.wait()
 
 
 def estimate_s(settings: Settings) -> float:
     """Starting, and all runs."""
-    return settings.rounds * (60.0 if settings.seconds < SHORT_S else 180.0)
+    return 10.0 + settings.rounds * (45.0 if settings.seconds < SHORT_S else 180.0)
 
 
 PART = Part("objects", "objects from one S3 server to another, beside a plain copy", [start], estimate_s)

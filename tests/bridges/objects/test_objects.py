@@ -70,11 +70,14 @@ async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
     author, reader, out, into = pair
     content = random.Random(7).randbytes(LARGE)
     await author.store.put(out, "large", content)
+    complete = reader.store.complete
+    monkeypatch.setattr(reader.store, "complete", lambda *_: asyncio.Event().wait())  # or it may be faster than we
     async with author.publishing(out):
         for part in (0.1, 0.5, 0.99):
             async with reader.following(author, out, into) as follower:
                 await until(lambda: follower.large and follower.large[1].done_bytes >= part * LARGE)  # noqa: B023
                 assert await contents(reader.store, into) == {}
+        monkeypatch.setattr(reader.store, "complete", complete)
         async with reader.following(author, out, into) as follower:
             await until(lambda: follower.notes.totals().held == 1)
         assert await contents(reader.store, into) == {"large": content}
@@ -231,6 +234,13 @@ async def test_a_bucket_may_come_and_go(pair):
         await author.store.make_bucket(out)
         await author.store.put(out, "k", b"v")
         await until(lambda: follower.notes.totals().held == 1 and not publisher.last_error)
+        await until(lambda: publisher._sidecars.written)
+        await author.store._call(lambda s3: s3.delete_bucket(Bucket=out), out)  # this server takes its objects with it
+        await until(lambda: f"there is no bucket {out}" in publisher.last_error)
+        await author.store.make_bucket(out)
+        await author.store.put(out, "again", b"v")
+        await becomes(reader.store, into, {"again": b"v"})
+        await until(lambda: not publisher.last_error)
 
 
 async def test_only_readers_are_answered(pair):
