@@ -12,6 +12,7 @@ from relay.settings import flags
 from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.heaps import reuse_memory
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory
 from rmb_peer.runtime.service_manager import READY, kept_alive, tell
@@ -72,6 +73,7 @@ async def _run(config: RelayConfig, words: Sequence[str]) -> None:
         started.set()
         tell(READY)
         collect_seldom()
+        reuse_memory()
         async with kept_alive():
             await stop.wait()
 
@@ -88,6 +90,7 @@ async def _run_as_one_of_many(config: RelayConfig, words: Sequence[str], place: 
         relay.scrape_with(control.scrape)
         control.ready(relay.address)
         collect_seldom()
+        reuse_memory()
         answering = asyncio.create_task(control.run())
         await stop.wait()
     await end_tasks([answering])

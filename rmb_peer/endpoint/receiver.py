@@ -314,7 +314,7 @@ class Receiver:
         if arrival.epoch is None and arrival.sender is not None and self._negotiation is not None:
             keyring = self._negotiation.keyring
             keyring.heard_format_1(arrival.source, arrival.sender, arrival.envelope.prekey, int(time.time()))
-        if arrival.envelope.request.command != TOPIC_COMMAND:
+        if arrival.kind != "request" or arrival.envelope.request.command != TOPIC_COMMAND:
             self._journal.note(arrival.envelope.uid, "received", source=str(arrival.source), kind=arrival.kind)
         arrival.counted = self._settled
         self._unsettled += 1

@@ -9,6 +9,7 @@ import logging
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.sender import Draft, SendBarrier, SharedPayload
@@ -290,9 +291,9 @@ class Outbound:
         self._endpoint.send(
             Draft(
                 envelope,
-                arrived=lambda reached: self._arrived(plan, ticket, envelope, reached),
-                failed=lambda error: self._failed(plan, ticket, index, error),
-                postponed=lambda error: self._postponed(plan, error),
+                arrived=partial(self._arrived, plan, ticket, envelope),
+                failed=partial(self._failed, plan, ticket, index),
+                postponed=partial(self._postponed, plan),
                 large=plan.large,
                 hold=hold,
                 shared=plan.shared,

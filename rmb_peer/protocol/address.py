@@ -45,7 +45,8 @@ class Address(NamedTuple):
     @classmethod
     def from_message(cls, message: AddressMessage) -> "Address":
         """Read the protobuf form."""
-        return cls(message.twin, message.connection if message.HasField("connection") else None)
+        session = message.connection if message.HasField("connection") else None
+        return tuple.__new__(cls, (message.twin, session))  # half the time of `cls(…)`, several times for a message
 
     def write_to(self, message: AddressMessage) -> None:
         """Write into the protobuf form, which is then present even if every field has its default."""

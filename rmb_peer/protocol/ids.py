@@ -1,6 +1,7 @@
 """Identifiers of messages, derived from the outbox entry they were made from: the same again after a restart."""
 
 import hashlib
+from functools import lru_cache
 
 ONCE_BYTES = 16
 
@@ -12,7 +13,9 @@ def request_uid(key: bytes, entry: str) -> str:
         key: the store's uid key, so that uids of two gateways differ and cannot be guessed.
         entry: outbox id.
     """
-    digits = hashlib.blake2b(entry.encode(), key=key, digest_size=16, person=b"rmb uid").hexdigest()
+    hashed = _keyed(key, b"rmb uid").copy()
+    hashed.update(entry.encode())
+    digits = hashed.hexdigest()
     # By hand: making a `UUID` for this costs twice the hash. Version 4 and variant 1 (RFC 9562, 4 and 5.4).
     variant = "89ab"[int(digits[16], 16) & 3]
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
@@ -26,5 +29,12 @@ def once_id(key: bytes, entry: str, index: int) -> bytes:
         entry: outbox id.
         index: position among the messages made from this entry.
     """
-    text = f"{entry}/{index}".encode()
-    return hashlib.blake2b(text, key=key, digest_size=ONCE_BYTES, person=b"rmb once").digest()
+    hashed = _keyed(key, b"rmb once").copy()
+    hashed.update(f"{entry}/{index}".encode())
+    return hashed.digest()
+
+
+@lru_cache(maxsize=8)
+def _keyed(key: bytes, purpose: bytes) -> hashlib.blake2b:
+    """To be copied, which costs less than to set one up."""
+    return hashlib.blake2b(key=key, digest_size=ONCE_BYTES, person=purpose)

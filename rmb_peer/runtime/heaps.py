@@ -1,4 +1,4 @@
-"""How the C library hands out memory to a program that moves large pieces in many threads."""
+"""How the C library hands out memory to a program that moves large pieces."""
 
 import ctypes
 
@@ -15,8 +15,17 @@ def give_memory_back() -> None:
     By default each thread keeps a heap of its own: a bridge grew to 200 MB that way and needs 130. Other C libraries
     than that of GNU have no such setting, and need none.
     """
+    _set(_ARENA_MAX, ARENAS)
+    reuse_memory()
+
+
+def reuse_memory() -> None:
+    """Keep some free memory. By default the buffers of each payload above 64 KiB go back to the system."""
+    _set(_MMAP_THRESHOLD, LARGE_BYTES)
+    _set(_TRIM_THRESHOLD, KEPT_BYTES)
+
+
+def _set(option: int, value: int) -> None:
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
-        mallopt(_ARENA_MAX, ARENAS)
-        mallopt(_MMAP_THRESHOLD, LARGE_BYTES)
-        mallopt(_TRIM_THRESHOLD, KEPT_BYTES)
+        mallopt(option, value)

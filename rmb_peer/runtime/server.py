@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol, TypeVar
 
+from rmb_peer.runtime.heaps import reuse_memory
 from rmb_peer.runtime.service_manager import kept_alive
 from rmb_peer.runtime.signals import watch_signals
 
@@ -40,6 +41,7 @@ def run_until_signalled(make: Callable[[], S], log_name: str, reload: Callable[[
     """
 
     async def serve() -> None:
+        reuse_memory()
         server = make()
         collect_seldom()
         watch_signals(log_name, server.stop, None if reload is None else partial(reload, server))

@@ -110,6 +110,7 @@ class Rmb2(Speaker):
                 frame = Received(envelope, partial(self._settle, number))
                 if not self._around.inbox.offer(frame):
                     await self._put_in_inbox(frame)
+            del heard  # or the payloads of what has ended stay until the next frame
 
     async def _write(self) -> None:
         while True:
