@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -189,6 +190,8 @@ class DiscoveredRegistry(Registry):
         for relay in self._relays:
             try:
                 inner = self._opener(await registry_of_relay(relay))
+                if isinstance(inner, RelayHostedRegistry):
+                    inner.hosts.offers = [partial(registry_of_relay, one) for one in self._relays]
                 for tell in self._untold:
                     tell(inner)
                 self._inner = inner

@@ -7,7 +7,6 @@ DESIGN.md lists what a dishonest host can still do.
 import asyncio
 import logging
 import random
-import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -20,9 +19,9 @@ from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
-from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, JsonClient, Reply
+from rmb_peer.registry.hosts import STRANGER, Hosts
+from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
 from rmb_peer.registry.pins import Contradiction, Dishonest, Pins
-from rmb_peer.registry.urls import parse_registry_url
 from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
@@ -44,10 +43,9 @@ _BATCH = 500
 _BATCH_BYTES_MAX = 1024 * 1024  # 500 records of the greatest size take about 750 KiB
 _RECORD_BYTES_MAX = 2048
 _OK = (200, 201)
-_STRANGER = 401
 _NOT_YOURS = 403
 _CONFLICT = 409
-_AGAIN_LATER = (_STRANGER, 408, 425, 429)  # the statuses of 4xx that mean "not now": a ticket may still come
+_AGAIN_LATER = (STRANGER, 408, 425, 429)  # the statuses of 4xx that mean "not now": a ticket may still come
 _LOG = get_logger("registry")
 
 
@@ -81,11 +79,7 @@ class RelayHostedRegistry(Registry):
         Raises:
             BadRequest: `url` is not `http(s)://host[:port][/registry/v1]`.
         """
-        self._url = parsed = parse_registry_url(url)
-        self._credentials = credentials
-        self._is_closed_to_strangers = False
-        self._audience = parsed.audience
-        self._http = JsonClient(parsed.base, connect_s=connect_s, total_s=total_s)
+        self.hosts = Hosts(url, credentials, connect_s, total_s)
         self._poll_s = poll_s
         self._held_back_s = held_back_s
         self._pins = Pins()
@@ -168,20 +162,20 @@ class RelayHostedRegistry(Registry):
             case {"twins": list(records)} if len(records) <= limit:
                 ids = [record.get("id") for record in records if isinstance(record, dict)]
                 return [twin_id for twin_id in ids if type(twin_id) is int and 1 <= twin_id <= TWIN_ID_MAX]
-        raise RegistryUnavailable(f"{self._http.base} does not list its twins")
+        raise RegistryUnavailable(f"{self.hosts.base} does not list its twins")
 
     def recall(self, twin: Twin) -> None:
         self._ours.setdefault(twin.account, twin)
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
-        self._known = known.under(names or [self._audience])
+        self._known = known.under(names or [self.hosts.audience])
         self._pins.advice = known.advice
 
     def on_return(self, call: Callable[[], None]) -> None:
         self._returned = call
 
     async def close(self) -> None:
-        await self._http.close()
+        await self.hosts.close()
 
     async def _put_once(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin | None:
         """One attempt; `None` when another writer changed the record meanwhile.
@@ -225,7 +219,7 @@ class RelayHostedRegistry(Registry):
         if version > VERSION_MAX:
             raise RegistryRefused(f"the record of twin {twin_id} has the last version there is: use a new key")
         twin = Twin(twin_id, signer.account, relays, public_key, version)
-        return twin, await self._request("PUT", f"/twins/{twin_id}", body=sign_twin(twin, signer).to_json())
+        return twin, await self.hosts.request("PUT", f"/twins/{twin_id}", body=sign_twin(twin, signer).to_json())
 
     async def _is_ours(self, twin: Twin) -> Twin:
         self._ours[twin.account] = twin
@@ -235,8 +229,8 @@ class RelayHostedRegistry(Registry):
         return twin
 
     async def _claim(self, signer: Signer) -> int:
-        claim = Claim.make(signer, self._audience)
-        reply = await self._request("POST", "/twins", body=claim.to_json())
+        claim = Claim.make(signer, self.hosts.audience)
+        reply = await self.hosts.request("POST", "/twins", body=claim.to_json())
         self._accepted(reply)
         twin_id = reply.body.get("id") if isinstance(reply.body, dict) else None
         if type(twin_id) is not int or not 1 <= twin_id <= TWIN_ID_MAX:
@@ -253,40 +247,31 @@ class RelayHostedRegistry(Registry):
         body = await self._read("/changes", query, _BATCH_BYTES_MAX, held_back_s)
         match body:
             case {"feed": str(feed), "next": int(following), "twins": list(twins)} if len(twins) <= _BATCH:
+                self.hosts.feed = feed
                 return feed, following, twins
-        raise RegistryUnavailable(f"{self._http.base} offers no changes of twins")
+        raise RegistryUnavailable(f"{self.hosts.base} offers no changes of twins")
 
     async def _read(
         self, path: str, query: dict[str, str] | None = None, bytes_max: int = 64 * 1024, held_back_s: float = 0.0
     ) -> Any:
         """The body of an answer to GET; `None` when the host says that there is no such thing."""
-        reply = await self._request("GET", path, query=query, answer_bytes_max=bytes_max, held_back_s=held_back_s)
+        reply = await self.hosts.request("GET", path, query=query, answer_bytes_max=bytes_max, held_back_s=held_back_s)
         if reply.status == 404 and isinstance(reply.body, dict) and reply.body.get("absent") is True:
             return None  # any other 404 comes from a server that is no registry
         if reply.status != 200:
             raise self._unusable(reply)
         return reply.body
 
-    async def _request(self, method: str, path: str, **options: Any) -> Reply:
-        """Readers say who they are only to a host that has asked for it."""
-        if self._credentials is None or (method == "GET" and not self._is_closed_to_strangers):
-            reply = await self._http.request(method, path, **options)
-            if reply.status != _STRANGER or self._credentials is None:
-                return reply
-            self._is_closed_to_strangers = True
-        headers = self._credentials.headers(self._url, int(time.time()))
-        return await self._http.request(method, path, headers=headers, **options)
-
     def _accepted(self, reply: Reply) -> None:
         if reply.status in _OK:
             return
         if 400 <= reply.status < 500 and reply.status not in _AGAIN_LATER and reply.error is not None:
-            raise RegistryRefused(f"{self._http.base} refused: {reply.error}")
+            raise RegistryRefused(f"{self.hosts.base} refused: {reply.error}")
         raise self._unusable(reply)
 
     def _unusable(self, reply: Reply) -> RegistryUnavailable:
         words = reply.error or "no registry seems to be there: check its URL"
-        return RegistryUnavailable(f"{self._http.base} answered {reply.status}: {words}")
+        return RegistryUnavailable(f"{self.hosts.base} answered {reply.status}: {words}")
 
     def _parse(self, value: Any) -> SignedTwin:
         try:
@@ -311,5 +296,5 @@ class RelayHostedRegistry(Registry):
         return twin
 
     def _dishonest(self, reason: str) -> RegistryUnavailable:
-        event(_LOG, logging.ERROR, "the registry's answer is refused", registry=self._http.base, reason=reason)
-        return RegistryUnavailable(f"an answer of {self._http.base} is refused: {reason}")
+        event(_LOG, logging.ERROR, "the registry's answer is refused", registry=self.hosts.base, reason=reason)
+        return RegistryUnavailable(f"an answer of {self.hosts.base} is refused: {reason}")

@@ -6,6 +6,9 @@ from urllib.parse import urlsplit
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 
+SHARED_FEED_PREFIX = "px:"
+"""With the id of a px cluster, the name of the changes of a registry that its relays keep, and number alike."""
+
 REGISTRY_PATH = "/registry/v1"
 """Where a relay serves its registry."""
 

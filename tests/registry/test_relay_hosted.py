@@ -72,7 +72,7 @@ async def test_a_forged_record_is_refused(
     honest = record("a", 7).to_json()
     host.answers["GET /twins/7"] = (200, honest)
     assert await registry.get(7) is not None
-    fresh = RelayHostedRegistry(registry._http.base)
+    fresh = RelayHostedRegistry(registry.hosts.base)
     host.answers["GET /twins/7"] = (200, honest | change)
     with caplog.at_level(logging.ERROR, "rmb.registry"), pytest.raises(RegistryUnavailable, match="forged"):
         await fresh.get(7)
@@ -125,7 +125,7 @@ async def test_an_id_cannot_change_hands(cheat: Cheat) -> None:
     host.answers["GET /twins/7"] = (200, record("host", 7, 99).to_json())
     with pytest.raises(RegistryUnavailable, match=r"another account before .* restart"):
         await registry.get(7)
-    fresh = RelayHostedRegistry(registry._http.base)
+    fresh = RelayHostedRegistry(registry.hosts.base)
     assert await fresh.get(7) is not None
     await fresh.close()
 
@@ -568,11 +568,11 @@ async def test_several_gateways_with_one_key(tmp_path: Path) -> None:
             await client.close()
 
 
-async def test_the_claim_names_the_host_it_is_meant_for(tmp_path: Path) -> None:
+async def test_the_claim_names_the_host_it_is_meant_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A relay that hands our claim on to another registry cannot use it there."""
     async with valkey(tmp_path) as (_, redis), hosted(redis) as url:
         registry = RelayHostedRegistry(url)
-        registry._audience = "other.test"
+        monkeypatch.setattr(type(registry.hosts), "audience", "other.test")
         with pytest.raises(RegistryRefused, match=r"made out to another registry; this one is known as 127\.0\.0\.1:"):
             await registry.put(signer("a"), RELAYS, None)
         await registry.close()

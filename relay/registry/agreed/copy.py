@@ -17,6 +17,7 @@ from relay.store.lua import read_lua
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 
 OUTCOME_S = 60
 """How long the outcome of an entry waits for the process that handed it in."""
@@ -24,9 +25,6 @@ OUTCOME_S = 60
 LOADING_S = 3600
 PIECE = 500
 """Elements of a key in one piece of a checkpoint."""
-
-FEED_PREFIX = "px:"
-"""With the id of the cluster, the name of the feed of changes: all its relays number them alike."""
 
 DATA_KEYS = sorted(
     (key for name, key in vars(keys).items() if name.startswith("REGISTRY_") and key != keys.REGISTRY_FEED),
@@ -59,9 +57,9 @@ async def position_of(redis: Any) -> Position:
     pipe.hmget(keys.AGREED_POSITION, ["number", "whole"])
     feed, (number, whole) = await answer_of(pipe.execute())
     name = (feed or b"").decode()
-    if number is None or not name.startswith(FEED_PREFIX):
+    if number is None or not name.startswith(SHARED_FEED_PREFIX):
         return Position("", 0, whole=False)
-    return Position(name.removeprefix(FEED_PREFIX), int(number), whole == b"1")
+    return Position(name.removeprefix(SHARED_FEED_PREFIX), int(number), whole == b"1")
 
 
 class Copy(RegistryStore):
@@ -73,7 +71,7 @@ class Copy(RegistryStore):
 
     def __init__(self, redis: Store, cluster: str) -> None:
         super().__init__(redis, clock=lambda: self._now_s)
-        self._feed = FEED_PREFIX + cluster
+        self._feed = SHARED_FEED_PREFIX + cluster
         self._now_s = 0.0
         self._at = self._next = 0
         self._begin = self._redis.register_script(read_lua(_HERE, "begin"))

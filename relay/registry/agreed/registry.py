@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from relay.registry.agreed import entries
-from relay.registry.agreed.copy import FEED_PREFIX, position_of
+from relay.registry.agreed.copy import position_of
 from relay.registry.store import WATCH_POLL_S, Changes, Claimed, RegistryStore, answer_of
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
@@ -18,6 +18,7 @@ from relay.store.client import Store
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.px.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 from rmb_peer.runtime.tasks import end_tasks
 
 AGREE_S_MAX = 4.0
@@ -118,7 +119,7 @@ class AgreedRegistry(RegistryStore):
 
     async def _agree(self, entry: entries.Entry) -> Any:
         """The outcome of an entry. Nothing is handed in without a majority, where it would pile up."""
-        feed = FEED_PREFIX + await self._current_cluster()
+        feed = SHARED_FEED_PREFIX + await self._current_cluster()
         async with _in_time(), connected(self._socket) as line:
             name = keys.agreed_outcome(feed, await self._submit(line, entries.encode(entry)))
             return entries.read_outcome(await _poll(lambda: answer_of(self._redis.get(name)), bool))
