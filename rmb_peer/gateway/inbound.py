@@ -13,6 +13,7 @@ from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.large import in_pieces
+from rmb_peer.gateway.extra_answers import ExtraAnswers
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.letter_room import LetterRoom
 from rmb_peer.gateway.outbox_writer import OutboxWriter
@@ -90,6 +91,7 @@ class Inbound:
         self._journal = journal
         self._known = known
         self._letters = letters or LetterRoom(DeadLetterLimits())
+        self._extra_answers = ExtraAnswers()
         self._ready: list[Arrival] = []
         self._something_ready = SingleWaiterEvent()
         self._delivering = False
@@ -215,7 +217,8 @@ class Inbound:
             error=(envelope.error.code, envelope.error.message) if is_error else None,
             traceparent=traceparent_of(envelope.traceparent),
         )
-        return Delivery(waiting.reply_to, value, arrival.marks, arrival.ttl_s, _ending(waiting, arrival))
+        payer, ending = self._extra_answers.payer(waiting, arrival.source.twin), _ending(waiting, arrival)
+        return Delivery(waiting.reply_to, value, arrival.marks, arrival.ttl_s, ending, payer, stays=True)
 
     def _delivered(self, arrival: Arrival, delivery: Delivery, result: DeliveryResult) -> None:
         if result is not DeliveryResult.DELIVERED:
@@ -242,21 +245,18 @@ class Inbound:
         elif result in (DeliveryResult.LATE, DeliveryResult.GONE):
             event(_LOG, logging.DEBUG, "nobody waits for this answer any more", uid=envelope.uid, source=source)
             self._journal.note(envelope.uid, "late", source=source)
-        elif result in (
-            DeliveryResult.SHARE_USED,
-            DeliveryResult.NO_ROOM,
-        ):  # no dead letter: strangers could fill these
+        elif arrival.kind == "request" and result in (DeliveryResult.SHARE_USED, DeliveryResult.NO_ROOM):
+            # no dead letter: strangers could fill these
             self._endpoint.refuse(
                 NoRoom(arrival.source.twin if result is DeliveryResult.SHARE_USED else None), envelope
             )
         else:
             reason = f"the list {delivery.list_name!r} could not take the {arrival.kind}: {result.value}"
             self._journal.note(envelope.uid, "not-queued", source=source, list=delivery.list_name, why=reason)
-            is_request = arrival.kind == "request"
-            if not is_request or self._letters.take(arrival.source.twin, len(delivery.value)):
+            if not delivery.sender or self._letters.take(delivery.sender, len(delivery.value)):
                 letter = DeadLetter("received", delivery.value, reason, envelope.uid, delivery.list_name)
                 self._writer.add_dead_letter(letter)
-            if is_request:
+            if arrival.kind == "request":
                 self._endpoint.refuse(_why_not_queued(envelope.request.command, result), envelope)
 
     def _keep_unverified(self, arrival: Arrival, reason: str) -> None:

@@ -115,7 +115,8 @@ class Delivery(NamedTuple):
         marks: names that detect a repeat, two at most; if one is set already, the value is not pushed.
         ttl_s: how long the marks are kept; those of an answer only as long as its request can take answers.
         ending: the destination that ends with it, if one does.
-        sender: the twin whose request waits in a service's list, as long as `ttl_s`; 0 for everything else.
+        sender: the twin in whose share it waits, as long as `ttl_s`; 0 for nobody's.
+        stays: whether it waits until it is taken instead, as answers do.
     """
 
     list_name: str
@@ -124,6 +125,7 @@ class Delivery(NamedTuple):
     ttl_s: int
     ending: RequestEnding | None = None
     sender: int = 0
+    stays: bool = False
 
 
 class DeliveryResult(Enum):

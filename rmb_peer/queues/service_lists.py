@@ -45,7 +45,7 @@ class ServiceLists:
     async def admit(self, deliveries: Sequence[Delivery], store: RetryingStore) -> list[int | DeliveryResult]:
         """For each the seconds that its list shall live once it is pushed, or why it must not be.
 
-        What is no request may be pushed, and says nothing about the life of its list: 0.
+        What is in nobody's share may be pushed, and says nothing about the life of its list: 0.
 
         Args:
             deliveries: in the order in which they are about to be pushed.
@@ -72,7 +72,8 @@ class ServiceLists:
         if refusal is not None:
             return refusal
         now_s = time.monotonic()
-        life_s = self._waiting.add(name, request.sender, size_bytes, now_s + request.ttl_s, now_s)
+        until_s = math.inf if request.stays else now_s + request.ttl_s
+        life_s = self._waiting.add(name, request.sender, size_bytes, until_s, now_s)
         return max(1, math.ceil(life_s)) if life_s < math.inf else NO_END
 
     async def _look_again(self, refused: Sequence[Delivery]) -> list[bool]:

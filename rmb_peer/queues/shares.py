@@ -95,7 +95,7 @@ class Waiting:
         return DeliveryResult.NO_ROOM if self.bytes and self.bytes + size_bytes > self._bytes_max else None
 
     def add(self, name: str, twin: int, size_bytes: int, until_s: float, now_s: float) -> float:
-        """Count a request that is about to be pushed.
+        """Count a request that is about to be pushed, or an answer, whose `until_s` is infinite.
 
         Returns:
             how long its list has to live, in seconds; infinite if overdue requests are kept.
@@ -108,7 +108,7 @@ class Waiting:
         self._count(found, twin, size_bytes + ENTRY_BYTES)
         found.entries.append((twin, size_bytes + ENTRY_BYTES))
         found.under_way += 1
-        if until_s - now_s > LONG_LIFE_S:
+        if LONG_LIFE_S < until_s - now_s < math.inf:
             self._marks.setdefault(int(until_s // HOUR_S) + 1, Counter())[twin] += MARKS_BYTES
             self._add(twin, MARKS_BYTES)
         return found.until_s - now_s
@@ -172,7 +172,7 @@ class Waiting:
         for _ in range(min(count, len(self._lists))):
             name, found = next(iter(self._lists.items()))
             is_over = found.until_s <= now_s
-            if is_over or (self._keep_overdue and not found.entries):
+            if is_over or (found.until_s == math.inf and not found.entries):
                 del self._lists[name]
                 for twin, size_bytes in found.entries:
                     self._count(found, twin, -size_bytes)
