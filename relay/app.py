@@ -46,6 +46,7 @@ from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import WINDOW_S, RateLimiter
 from relay.mailboxes.base import Limit, Mailboxes, MailboxFailed
 from relay.mailboxes.expiring import ExpiringMailboxes, Expiry, Sieve
+from relay.mailboxes.forged import is_forged
 from relay.mailboxes.janitor import Janitor
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
 from relay.mailboxes.upkeep import Upkeep
@@ -230,7 +231,7 @@ class RelayApp:
         )
         self.error_replies = ErrorReplies(delivery, lookup, domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
-        mailboxes, janitor = self._keep_house(stack, store_url, stored)
+        mailboxes, janitor = self._keep_house(stack, store_url, stored, lookup)
         stack.push_async_callback(end_tasks, [tasks.create_task(EvictionWatch(client, self.metrics.evicting).run())])
         self.identity = identity = await open_identity(config.inbound.key_file, client)
         own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
@@ -458,21 +459,23 @@ class RelayApp:
         tasks.create_task(mailboxes.run())
         return mailboxes
 
-    def _keep_house(self, stack: AsyncExitStack, url: str, stored: RedisMailboxes) -> tuple[Mailboxes, Janitor]:
+    def _keep_house(
+        self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup
+    ) -> tuple[Mailboxes, Janitor]:
         """What has waited for too long is left out and dropped, whether anybody reads it or not."""
         age_s = self._config.retention.age_s
         self._dropping = Dropping(self.error_replies, self.metrics, age_s)
-        sieve = Sieve(stored, Expiry(age_s), self._dropping.gone, self._now_s)
+        sieve = partial(Sieve, stored, Expiry(age_s), self._dropping.gone, self._now_s)
         client = self._connect(stack, url, timeout_s=None)
         self._janitor = Janitor(
             Upkeep(client),
-            sieve,
+            sieve(partial(is_forged, lookup)),
             Lease(client, "mailboxes"),
             self.metrics.set_stored,
             self._now_s,
             on_twin=self._found_mail,
         )
-        return ExpiringMailboxes(stored, sieve), self._janitor
+        return ExpiringMailboxes(stored, sieve()), self._janitor
 
     def _found_mail(self, twin: int) -> None:
         if self.federation is not None:

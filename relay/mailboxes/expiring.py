@@ -6,7 +6,7 @@ from memory are not checked again: they were alive a moment before, and receiver
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from relay.mailboxes.base import EntryId, Mailboxes, Page, Receipt, StoredEnvelope, Then, Why
 from rmb_peer.protocol.address import Address
@@ -54,7 +54,14 @@ class Expiry:
 class Sieve:
     """Drops expired entries from pages of mailboxes."""
 
-    def __init__(self, mailboxes: Mailboxes, expiry: Expiry, on_gone: OnGone, now_s: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        mailboxes: Mailboxes,
+        expiry: Expiry,
+        on_gone: OnGone,
+        now_s: Callable[[], float],
+        is_forged: Callable[[Envelope], Awaitable[bool]] | None = None,
+    ) -> None:
         """Set up.
 
         Args:
@@ -62,7 +69,9 @@ class Sieve:
             expiry: the rule.
             on_gone: told once of each envelope that was dropped.
             now_s: Unix seconds.
+            is_forged: checks the signature of what has waited for an hour; too slow for a session that reads.
         """
+        self._is_forged = is_forged
         self._mailboxes = mailboxes
         self._expiry = expiry
         self._on_gone = on_gone
@@ -85,6 +94,8 @@ class Sieve:
             ends_at_s, envelope, why = self._expiry.look_at(entry, now_s)
             if ends_at_s <= now_s:
                 gone[entry.id] = (envelope, why)
+            elif self._is_forged is not None and (forged := await self._forged(entry, now_s)) is not None:
+                gone[entry.id] = (forged, "age")
             else:
                 kept.append(entry)
                 earliest_s = min(earliest_s, ends_at_s)
@@ -93,6 +104,15 @@ class Sieve:
                 envelope, why = gone[entry_id]
                 self._on_gone(envelope or Envelope(), why)
         return kept, earliest_s
+
+    async def _forged(self, entry: StoredEnvelope, now_s: int) -> Envelope | None:
+        if self._is_forged is None or now_s < entry.id[0] // 1000 + UNSIGNED_S_MAX:
+            return None
+        try:
+            envelope = parse_envelope(entry.data)
+        except InvalidPayloadData:
+            return None
+        return envelope if await self._is_forged(envelope) else None
 
 
 class ExpiringMailboxes(Mailboxes):
