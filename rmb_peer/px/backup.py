@@ -22,21 +22,25 @@ COPY_BYTES = 1 << 20
 ATTEMPTS, AGAIN_S = 20, 0.5
 
 
-def back_up(folder: Path, target: Path, number_min: int = 0) -> Content:
+def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
     """Copy a journal, also while it is written, and check the copy. The file is there whole, or not at all.
 
     Args:
         folder: of the journal.
-        target: a backup that is there is replaced.
-        number_min: a message that the member has, and that its disk has soon.
+        target: a backup that is there is replaced, but only by one that is known to be current.
+        number_min: the last message that was confirmed, which the disk has soon; None if nobody knows.
 
     Raises:
         JournalError, OSError, ValueError: there is no new backup.
     """
-    archive = Archive(folder)
-    archive.identity()
+    if not Archive(folder).identity().cluster:
+        raise JournalError(f"{folder} is not part of a cluster yet: there is nothing to back up")
     if target.exists() and not (zipfile.is_zipfile(target) and _names_identity(target)):
         raise ValueError(f"{target} exists and is no backup of px; choose another name")
+    if target.exists() and number_min is None:
+        raise JournalError(
+            f"{target} stays: a member without a majority may know less than it holds; take another name"
+        )
     if not target.parent.is_dir():
         raise ValueError(f"there is no folder {target.parent}")
     with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.") as scratch:
@@ -47,7 +51,7 @@ def back_up(folder: Path, target: Path, number_min: int = 0) -> Content:
                 _pack(folder, new)
             except FileNotFoundError:
                 continue  # history was dropped between listing and opening
-            if (content := check_backup(new)).last >= number_min:
+            if (content := check_backup(new)).last >= (number_min or 0):
                 sync_path(new)
                 new.replace(target)
                 sync_path(target.parent)

@@ -221,7 +221,7 @@ def _backup(parsed: argparse.Namespace) -> int:
 
     settings = read_settings(parsed.config)
     number = confirmed_number(settings)
-    print(f"{parsed.file}: {back_up(settings.data, parsed.file, number or 0)}")
+    print(f"{parsed.file}: {back_up(settings.data, parsed.file, number)}")
     if number is None:
         _complain(f"{settings.name} does not run or reaches no majority: other members may know later messages", OK)
     return OK

@@ -93,7 +93,10 @@ def _node(parsed: argparse.Namespace) -> int:
 def _show(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.certs import days_left, names_of, read_certificates
 
-    for path in sorted(parsed.folder.glob("*.pem")) if parsed.folder.is_dir() else [parsed.folder]:
+    paths = sorted(parsed.folder.glob("*.pem")) if parsed.folder.is_dir() else [parsed.folder]
+    if not paths:
+        raise ValueError(f"{parsed.folder} holds no file that ends in .pem")
+    for path in paths:
         for one in read_certificates(path):
             names = ", ".join(names_of(one)) or one.subject.rfc4514_string()
             left = f"{days_left(one)} days left" if days_left(one) >= 0 else "ended"

@@ -136,6 +136,8 @@ def _put_items(items: tuple[Any, ...], out: Any) -> None:
     for item in items:
         if type(item) is Submission:
             out.add(client=item.client, seq=item.seq, data=item.data, origin=item.origin)
+        elif type(item) is Receipt:
+            out.add(client=item.client, seq=item.seq, last=item.last, number=item.number)
         elif type(item) is str:
             out.append(item)
         else:
@@ -194,6 +196,6 @@ _READ: dict[type, Any] = {
     pb.Entry: _entry,
     pb.Configuration: _configuration,
     pb.Era: partial(_fields, Era),
-    pb.Receipt: partial(_fields, Receipt),
+    pb.Receipt: lambda item: Receipt(item.client, item.seq, item.last, item.number),
     pb.Snapshot: partial(_fields, Snapshot),
 }

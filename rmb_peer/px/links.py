@@ -7,6 +7,7 @@ no vote. One line is enough: a member that nobody can dial takes part, too.
 import asyncio
 import logging
 import random
+from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 
@@ -14,7 +15,7 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.pb import paxos_pb2 as pb
-from rmb_peer.px.carriers import make_carriers
+from rmb_peer.px.carriers import Carrier, make_carriers
 from rmb_peer.px.certs import NotProven
 from rmb_peer.px.codec import Malformed, decode_message, encode_message
 from rmb_peer.px.core import events as ev
@@ -118,7 +119,7 @@ class Links:
         self._refusal = ""
         self._peers_changed = asyncio.Event()
         self._back: dict[str, asyncio.Event] = {}
-        self._failures: dict[str, int] = {}
+        self._failures = Counter[str]()
         self._why_not: dict[str, str] = {}
 
     def send(self, member: str, message: Message) -> None:
@@ -221,18 +222,20 @@ class Links:
         del self._back[name]
 
     async def _connect(self, peer: Peer) -> Stream:
+        first, last = self._carriers[0], self._carriers[-1]
         try:
-            async with asyncio.timeout(CONNECT_S):
-                stream = await self._carriers[0].connect(peer)
+            stream = await _attempt(first, peer)
         except TimeoutError:
-            self._failures[peer.name] = self._failures.get(peer.name, 0) + 1
-            if self._failures[peer.name] < ATTEMPTS_BEFORE_TCP or len(self._carriers) == 1:
+            self._failures[peer.name] += 1
+            if self._failures[peer.name] < ATTEMPTS_BEFORE_TCP or first is last:
                 raise
-            async with asyncio.timeout(CONNECT_S):
-                stream = await self._carriers[1].connect(peer)
-            event(_log, logging.WARNING, "QUIC does not get through; uses TCP", member=peer.name)
-        else:
-            self._failures.pop(peer.name, None)
+            (await _attempt(last, peer)).close()
+            try:
+                stream = await _attempt(first, peer)  # the member is there, but may only just have come
+            except TimeoutError:
+                event(_log, logging.WARNING, "QUIC does not get through; uses TCP", member=peer.name)
+                return await _attempt(last, peer)
+        del self._failures[peer.name]
         return stream
 
     def _note(self, name: str, reason: str) -> None:
@@ -264,8 +267,6 @@ class Links:
         finally:
             self._unproven -= 1
         name = name_of(card.member)
-        if stream.carrier == "quic":
-            self._failures.pop(name, None)
         if name in self._back:
             self._back[name].set()  # who has just dialled us can be dialled
         await self._hold(_Line(stream, card), first=card.member < self.card.member)
@@ -300,3 +301,8 @@ class Links:
             if not lines:
                 del self._lines[member]
                 self._tell(ev.Unlinked(member))
+
+
+async def _attempt(carrier: Carrier, peer: Peer) -> Stream:
+    async with asyncio.timeout(CONNECT_S):
+        return await carrier.connect(peer)

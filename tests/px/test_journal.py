@@ -60,6 +60,7 @@ def compacted(folder, done=lambda slot: None) -> None:
     acceptor = member.replica.acceptor
     with closing(Journal(folder, "a")) as journal:
         list(journal.read())
+        journal.identify(journal.identity._replace(cluster="ab"))
         for slot in range(1, 37):
             entry = {1: Configuration(("a#1", "b#1")), 2: Nothing()}.get(slot) or batch(slot)
             journal.append(records := [Stored(slot, BALLOT, entry), Marked(slot - 1)])

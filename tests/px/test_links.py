@@ -3,6 +3,7 @@
 import socket
 
 from rmb_peer.px import links
+from rmb_peer.px.carriers import TcpCarrier
 from rmb_peer.px.cli import main
 from rmb_peer.px.dev import _free_ports
 from rmb_peer.px.founding import add_member, write_member, write_root
@@ -39,6 +40,26 @@ async def test_tcp_is_used_where_quic_does_not_get_through(members, monkeypatch)
         members.start("ab")
         assert await members["a"].submit(b"one") == 1
     assert members["a"].status()["carriers"] == {"b": "tcp"}
+
+
+async def test_a_member_that_was_only_away_is_dialled_over_quic_again(members, monkeypatch) -> None:
+    """It comes back between the last attempt over QUIC and the first over TCP."""
+    attempt, tried_tcp = links._attempt, []
+
+    async def away_until_tcp(carrier, peer):
+        if peer.name == "b" and type(carrier) is TcpCarrier:
+            tried_tcp.append(peer)
+        if peer.name == "a" or not tried_tcp:
+            raise TimeoutError
+        return await attempt(carrier, peer)
+
+    monkeypatch.setattr(links, "_attempt", away_until_tcp)
+    monkeypatch.setattr(links, "CONNECT_S", 30)
+    members.make("ab", carrier="quic")
+    members.edit("a", lambda content: content.update(retry_delay=0))
+    members.start("ab")
+    await members.vote("ab")
+    assert members["a"].status()["carriers"] == {"b": "quic"}
 
 
 async def test_a_cluster_is_founded_without_a_member(members) -> None:

@@ -55,6 +55,7 @@ async def test_a_backup_that_is_not_whole_is_refused(members, capsys, harm: str)
     file = members.folder / "backup"
     assert main(["backup", str(members.settings("a").file), str(file)]) == 0
     assert main(["check", str(file)]) == 0
+    assert main(["backup", str(members.settings("a").file), str(file)]) == 1, "a stopped member may know less"
     whole = file.read_bytes()
     if harm.startswith("changed"):
         flip(file, whole.rindex(b"text 5" if harm == "changed" else b"text 36"))
@@ -135,6 +136,7 @@ def test_kills_and_backups_while_history_is_dropped(tmp_path) -> None:
                 trial.kill(victim)
             assert sent.result().stdout.split() == list(map(str, range(first, first + size)))
             assert backup.result().returncode == 0, backup.result().stderr
+            (tmp_path / "backup").unlink()
             assert main(["check", str(trial.folder / f"{victim}.data")]) == 0
             if r.random() < 0.2:
                 shutil.rmtree(trial.folder / f"{victim}.data")
