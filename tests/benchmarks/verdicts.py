@@ -22,6 +22,23 @@ HELD_UP_MS_MAX = 50.0
 BY_COPY_MIN, BRIDGE_MIB_MAX = 0.5, 150.0
 BY_ENCODE_MIN, BY_QUIET_MAX = 0.9, 2.0
 BRIDGED_S_MIN = 10_000
+PX_TARGETS = (  # what, case, the case that it is divided by, figure, bound
+    ("messages a second, at least", "px/px, 4800 open", "", "per_s", 20_000),
+    ("the same x skeleton, at least", "px/px, 4800 open", "px/skeleton, 4800 open", "per_s", 0.5),
+    ("160 open x JetStream, at least", "px/px, 160 open", "px/JetStream, 160 open", "per_s", 1),
+    ("a lone message's time x skeleton, under", "px/px, 1 open", "px/skeleton, 1 open", "p50_ms", 1.5),
+    ("a lone message's time x JetStream, under", "px/px, 1 open", "px/JetStream, 1 open", "p50_ms", 1),
+    ("reads a second, at least", "px/px, 160 reads at a follower", "", "per_s", 20_000),
+    ("rate with a stopped follower x before, at least", "px: follower/stopped", "px: follower/well", "per_s", 0.9),
+    ("rate with a killed follower x before, at least", "px: follower/killed", "px: follower/well", "per_s", 0.9),
+    ("idle, % of a core, under", "px: idle/px", "", "percent", 1),
+    ("idle, MiB, under", "px: idle/px", "", "mib", 60),
+    ("p99 of the gap after a kill, ms, under", "px: leader/SIGKILL", "", "p99_ms", 1000),
+    ("p99 of the gap after SIGTERM, ms, under", "px: leader/SIGTERM", "", "p99_ms", 100),
+    ("catching up beside the order, MB/s, at least", "px: history", "", "mb_s", 50),
+    ("the order's rate meanwhile x before, at least", "px: history", "", "by_before", 0.8),
+    ("start with a long history, s, under", "px: history", "", "start_s", 3),
+)
 
 
 @dataclass(frozen=True)
@@ -162,6 +179,15 @@ def _objects(result: Result) -> Iterator[Verdict]:
         yield Verdict(target, number(ratio), ratio < BY_QUIET_MAX)
 
 
+def _px(result: Result) -> Iterator[Verdict]:
+    cases = {f"{entry.group}/{entry.name}": entry.figures for entry in result.entries}
+    cases |= {entry.group: entry.figures for entry in result.group("px: history")}
+    for target, case, beside, figure, bound in PX_TARGETS:
+        if case in cases:
+            value = cases[case][figure] / (cases[beside][figure] if beside else 1)
+            yield Verdict(f"px: {target} {bound:,g}", number(value), (value >= bound) == target.endswith("at least"))
+
+
 def _routes(result: Result, in_flight: int) -> Iterator[tuple[str, list[Entry]]]:
     """Cases with so many in flight, by "key protocol"."""
     entries = [entry for entry in result.group("requests") if entry.figures["in_flight"] == in_flight]
@@ -183,4 +209,5 @@ _JUDGES: tuple[Callable[[Result], Iterator[Verdict]], ...] = (
     _large,
     _bridges,
     _objects,
+    _px,
 )
