@@ -119,8 +119,9 @@ async def _send_lines(order: "Order", lines: list[bytes], first: int, arguments:
     code = EXIT_OK
     sending = (order.send(line, timeout_s=arguments.timeout) for line in lines)
     for place, outcome in enumerate(await asyncio.gather(*sending, return_exceptions=True), first):
-        if isinstance(outcome, CallError):
-            complain(PROG, (f"line {place}: " if arguments.text == "-" else "") + printable(outcome.text))
+        if isinstance(outcome, CallError | ValueError):
+            text = outcome.text if isinstance(outcome, CallError) else str(outcome)
+            complain(PROG, (f"line {place}: " if arguments.text == "-" else "") + printable(text))
             codes: dict[type, int] = {NotTaken: EXIT_TIMEOUT, NoAnswer: EXIT_NO_NUMBER}
             code = code or codes.get(type(outcome), EXIT_FAILED)
         elif isinstance(outcome, BaseException):

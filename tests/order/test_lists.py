@@ -318,3 +318,13 @@ async def test_the_settings(place: Place) -> None:
     ]:
         with pytest.raises(BadRequest, match=text):
             config_of([("file", settings)])
+
+
+async def test_a_line_that_is_too_long_hides_no_number(place: Place, monkeypatch) -> None:
+    """Those that were sent with it are in the order, and the command says so."""
+    monkeypatch.setattr("rmb_peer.commands.order._lines", lambda: [[bytes(17 << 20), b"two"], [b"three"]])
+    async with member(place.config), place.gateway():
+        ended = await run_here(main, "send", "g", "-", "-r", place.url)
+    assert (ended.code, ended.out) == (1, b"1\n")
+    assert "line 1: a payload of" in ended.err
+    assert "nothing behind line 2 was sent" in ended.err

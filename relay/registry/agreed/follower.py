@@ -51,8 +51,8 @@ class Follower:
         """
         if not self._node.status()["cluster"]:
             event(_LOG, logging.INFO, "the registry waits for the other relays; `px status` says who is missing")
-            await self._node.read()
-        cluster = self._node.status()["cluster"]
+        while not (cluster := self._node.status()["cluster"]):  # noqa: ASYNC110 - px has no event for it
+            await asyncio.sleep(RETRY_S)
         copy, trouble = Copy(self._redis, cluster), ""
         while True:
             self._log.grown.clear()

@@ -108,9 +108,9 @@ class AgreedRegistry(RegistryStore):
             self._next_round = None
             try:
                 async with _in_time(), connected(self._socket) as line:
-                    await _poll(line.status, lambda status: status["majority"])
+                    status = await _poll(line.status, lambda found: found["majority"] and found["cluster"])
                     number = await line.read()
-                    cluster: str = (await line.status())["cluster"]
+                    cluster: str = status["cluster"]
                     position = partial(position_of, self._redis)
                     await _poll(position, lambda at: at.cluster == cluster and at.whole and at.number >= number)
                     return cluster

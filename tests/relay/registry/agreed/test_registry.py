@@ -19,6 +19,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin, sign_twin
 from rmb_peer.px import disk, history
 from rmb_peer.px.core import acceptor
+from rmb_peer.px.node import Node
 from rmb_peer.registry.base import RegistryUnavailable
 from tests.relay.registry import test_store as hosted
 from tests.support.agreed_registry import agreed
@@ -236,3 +237,11 @@ async def test_a_relay_that_lost_everything_gets_a_snapshot(stores, monkeypatch)
             async with agreed(stores[2], gamma) as late:
                 assert await late.changes(0, 9999) == await one.changes(0, 9999)
                 assert (await put(late, "last")).id == len(twins) + 1
+
+
+async def test_a_read_that_is_answered_before_the_founding(stores, config, monkeypatch) -> None:
+    """The first leader may do that: nothing was confirmed yet. The cluster has no id then."""
+    read = Node.read
+    monkeypatch.setattr(Node, "read", lambda node: read(node) if node.status()["cluster"] else asyncio.sleep(0, 0))
+    async with agreed(stores[0], config) as one:
+        assert (await put(one, "a")).id == 1
