@@ -23,6 +23,7 @@ from rmb_peer.px.node import Node
 from rmb_peer.registry.base import RegistryUnavailable
 from tests.relay.registry import test_store as hosted
 from tests.support.agreed_registry import agreed
+from tests.support.cluster import cluster
 from tests.support.hosted_registry import record, signer
 from tests.support.px_members import cluster_files, eventually, history_is_cut
 from tests.support.services import emptied
@@ -245,3 +246,17 @@ async def test_a_read_that_is_answered_before_the_founding(stores, config, monke
     monkeypatch.setattr(Node, "read", lambda node: read(node) if node.status()["cluster"] else asyncio.sleep(0, 0))
     async with agreed(stores[0], config) as one:
         assert (await put(one, "a")).id == 1
+
+
+@pytest.mark.long_simulation
+async def test_many_twins_on_a_cluster_of_stores(tmp_path, config, monkeypatch) -> None:
+    """More than one piece of everything: brought in from a hosted registry, lost, and loaded from a checkpoint."""
+    monkeypatch.setattr(log, "TAIL_BYTES_MIN", 100_000)
+    async with cluster(tmp_path) as (_, redis):
+        before = RegistryStore(redis)
+        twins = [await put(before, str(number)) for number in range(1500)]
+        async with agreed(redis, config) as one:
+            for _ in range(2):
+                assert [found.twin for found in await one.page(0, 2000)] == twins
+                await redis.flushall()
+            assert (await put(one, "next")).id == 1501
