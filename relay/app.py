@@ -295,7 +295,9 @@ class RelayApp:
         watching = tasks.create_task(invitations.watch(server.guests, server.send_away))
         stack.push_async_callback(end_tasks, [watching])
         suspensions = tasks.create_task(Suspensions(client).run(server.suspend))
-        stack.push_async_callback(end_tasks, [suspensions])
+        stack.push_async_callback(end_tasks, [suspensions, tasks.create_task(server.end_revoked())])
+        if isinstance(lookup, CachedRegistry):
+            lookup.listeners.append(server.revocations.changed)
         reload_limits(
             self.reloads,
             rates=rates,

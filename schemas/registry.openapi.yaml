@@ -99,7 +99,7 @@ paths:
       description: >
         The id must have been claimed by the record's account, and the version must be greater than before. An account
         that has no id here may return to its former one with a version above 1, if nobody else has it: so a registry that
-        lost its data gets its twins back.
+        lost its data gets its twins back. A new account takes the id over if `roots` leads to it from the one before.
       requestBody:
         required: true
         content:
@@ -127,6 +127,33 @@ paths:
         "429": {$ref: "#/components/responses/TooMany"}
         "503": {$ref: "#/components/responses/Unavailable"}
 
+  /twins/{id}/prekey:
+    parameters:
+      - name: id
+        in: path
+        required: true
+        schema: {type: integer, minimum: 1, maximum: 4294967295}
+    put:
+      summary: Show a signed prekey in the record, unless that shows one which is no older
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [prekey]
+              properties:
+                prekey: {type: string, maxLength: 512, description: a Prekey of sealed.proto in hex}
+      responses:
+        "200": {$ref: "#/components/responses/Record"}
+        "400": {$ref: "#/components/responses/Malformed"}
+        "401": {$ref: "#/components/responses/Stranger"}
+        "403": {$ref: "#/components/responses/Refused"}
+        "408": {$ref: "#/components/responses/TooSlow"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/TooMany"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
   /accounts/{account}:
     parameters:
       - name: account
@@ -135,7 +162,8 @@ paths:
         description: 64 hex digits, with or without 0x, or SS58 text
         schema: {type: string}
     get:
-      summary: The record of the twin with this account
+      summary: The record of the twin with this account or working key
+      description: For a key that counts no longer the record has `former` with the value true beside its fields.
       parameters:
         - *fresh
       responses:

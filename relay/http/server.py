@@ -13,7 +13,7 @@ import orjson
 from aiohttp import hdrs, web
 
 from relay.connections.connection import Connection
-from relay.connections.ends import NOT_ADMITTED
+from relay.connections.ends import KEY_ENDED, NOT_ADMITTED
 from relay.connections.frames import frame_bytes_max
 from relay.connections.rmb1 import Rmb1
 from relay.connections.rmb2 import Rmb2
@@ -40,11 +40,13 @@ from relay.routing_rules import SHUTTING_DOWN, Refusal
 from relay.signin.admission import RETRY_S as ADMISSION_RETRY_S
 from relay.signin.admission import Admission, Admitted
 from relay.signin.membership import Membership
-from relay.signin.token import SignInRefused, sign_in, sign_in_by_header, ticket_of, token_of
+from relay.signin.revocations import Revocations
+from relay.signin.token import Proven, SignInRefused, sign_in, sign_in_by_header, ticket_of, token_of
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.heartbeat import Rhythm
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.cached import LOOKUPS_MAX
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.logs import event, get_logger
@@ -120,6 +122,7 @@ class Server:
         """Sessions, and links of other relays, with what serves them."""
         self._admitted: dict[Connection, tuple[int, Admitted]] = {}
         """The sessions among them: which twin, and why it was let in."""
+        self.revocations: Revocations[Connection] = Revocations()
         self._all_gone = asyncio.Event()
         self._all_gone.set()
         self._stopping = False
@@ -146,6 +149,10 @@ class Server:
         for connection, (twin, admitted) in tuple(self._admitted.items()):
             if twin != PROBE_TWIN and not self._admission.still(twin, admitted):
                 connection.end(NOT_ADMITTED)
+
+    async def end_revoked(self) -> None:
+        """End sessions whose key counts no longer, until cancelled."""
+        await self.revocations.run(self._exchange.now_s, lambda connection: connection.end(KEY_ENDED))
 
     def guests(self) -> set[bytes]:
         """The invitations by which connected twins came in."""
@@ -198,7 +205,8 @@ class Server:
             return _Plain(500, str(error))
 
     async def _upgrade_client(self, request: web.Request, acknowledged: bool) -> web.StreamResponse:
-        owner = await self._sign_in(request, acknowledged)
+        proofs: list[tuple[Twin, bytes]] = []
+        owner = await self._sign_in(request, acknowledged, lambda twin, key: proofs.append((twin, key)))
         check_handshake(request.headers)
         probes = owner.twin == PROBE_TWIN  # of this process: it has signed in
         admitted = Admitted() if probes else await self._membership.admit(owner.twin, ticket_of(request))
@@ -209,6 +217,8 @@ class Server:
             return _stopping()
         connection = await self._accept(request, owner, acknowledged)
         self._admitted[connection] = owner.twin, admitted
+        [(twin, key)], latest = proofs, self._admits.peek(owner.twin)  # it may have changed during the handshake
+        self.revocations.add(connection, latest if isinstance(latest, Twin) else twin, key)
         return self._upgraded(request, connection)
 
     async def _upgrade_relay(self, request: web.Request) -> web.StreamResponse:
@@ -240,6 +250,7 @@ class Server:
     def _ended(self, connection: Connection, at_end: list[AtEnd], serving: "asyncio.Task[None]") -> None:
         del self._connections[connection]
         self._admitted.pop(connection, None)
+        self.revocations.remove(connection)
         if not self._connections:
             self._all_gone.set()
         for hear in at_end:
@@ -248,7 +259,7 @@ class Server:
             connection.abort()
             _LOG.error("a session failed", exc_info=error)
 
-    async def _sign_in(self, request: web.Request, acknowledged: bool) -> Address:
+    async def _sign_in(self, request: web.Request, acknowledged: bool, proven: Proven) -> Address:
         """A client that offers rmb.2 may hand its token over in a header, where no log of a proxy shows it."""
         lookup, names, now_s = self._admits, self._exchange.domains, int(self._exchange.now_s())
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
@@ -257,8 +268,8 @@ class Server:
             raise SignInRefused(429, "too many sign-ins from your address wait for the registry: try again in 2 s")
         try:
             if acknowledged and scheme.lower() == "bearer":
-                return await sign_in_by_header(token.strip(), lookup, now_s, names)
-            return await sign_in(token_of(request), lookup, now_s, names)
+                return await sign_in_by_header(token.strip(), lookup, now_s, names, proven)
+            return await sign_in(token_of(request), lookup, now_s, names, proven)
         finally:
             if place:
                 self._signing_in.leave(place)

@@ -81,4 +81,4 @@ class RegistryAccess:
                 raise Stranger(MEMBERS_ONLY)
             await self.check_member(request, None)
         elif account != about:
-            await self.check_member(request, await self._store.id_of(account))
+            await self.check_member(request, await self._store.id_of_signer(account))

@@ -41,7 +41,7 @@ from relay.signin.admission import AdmissionRule
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.ss58 import decode_account
-from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin
+from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, prekey_of_json
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import SCHEME
@@ -126,6 +126,7 @@ def add_registry_routes(
     routes: dict[str, dict[str, _Handler]] = {
         "/twins": {"GET": api.list_twins, "POST": api.claim},
         "/twins/{id}": {"GET": api.twin, "PUT": api.store},
+        "/twins/{id}/prekey": {"PUT": api.store_prekey},
         "/accounts/{account}": {"GET": api.account},
         "/changes": {"GET": api.changes},
     }
@@ -231,7 +232,8 @@ class _RegistryApi:
             raise BadRequest(f"the record has id {record.twin.id}, and the path names {twin_id}: make them equal")
         if not self._admission.has_place(twin_id):
             record.verify()
-            is_owner = await self._store.id_of(record.twin.account) == twin_id
+            accounts = (record.twin.account, *(root.account for root in record.twin.roots[-1:]))
+            is_owner = twin_id in [await self._store.id_of(account) for account in accounts]
             if not (is_owner and await self._by_ticket(request, twin_id)):
                 raise _Refused(403, f"twin {twin_id} is not admitted to this relay: ask its operator to be added")
         try:
@@ -252,10 +254,24 @@ class _RegistryApi:
             raise _Refused(409, error.detail, version=error.current) from None
         return _json(201 if first else 200, record.to_json())
 
+    async def store_prekey(self, request: web.Request) -> web.Response:
+        """`PUT /twins/{id}/prekey`: answers with the record as it is then."""
+        twin_id = _twin_id(request.match_info["id"])
+        self._limits.write(request)
+        await self._may_read(request)
+        try:
+            await self._store.store_prekey(twin_id, prekey_of_json(await _read_json(request)))
+        except IdNotYours as error:
+            raise _Refused(403, error.detail) from None
+        return await self._record(twin_id)
+
     async def twin(self, request: web.Request) -> web.Response:
         """`GET /twins/{id}`."""
         twin_id = _twin_id(request.match_info["id"])
         await self._may_read(request)
+        return await self._record(twin_id)
+
+    async def _record(self, twin_id: int) -> web.Response:
         record = await self._store.record(twin_id)
         if record is None:
             raise _Refused(404, f"there is no twin {twin_id} here", absent=True)
@@ -268,7 +284,9 @@ class _RegistryApi:
         except ValueError as error:
             raise BadRequest(str(error)) from None
         await self._may_read(request, about=account)
-        twin_id = await self._store.id_of(account)
+        twin_id = await self._store.id_of_signer(account)
+        if twin_id is None and (former := await self._store.by_other_key(account)) is not None:
+            return _json(200, former.to_json() | {"former": True})
         record = None if twin_id is None else await self._store.record(twin_id)
         if record is None:
             raise _Refused(404, "there is no twin of this account here", absent=True)

@@ -1,12 +1,16 @@
 -- Deletes the record of a twin, and what leads to it.
--- KEYS: accounts, records, ids, changes
+-- KEYS: accounts, records, ids, changes, other keys
 -- ARGV: id
 -- Returns: 1 if there was one, else 0
-local accounts, records, ids, changes = unpack(KEYS)
+local accounts, records, ids, changes, keys = unpack(KEYS)
 local record = redis.call('HGET', records, ARGV[1])
 if not record then return 0 end
 redis.call('HDEL', accounts, cjson.decode(record).account)
 redis.call('HDEL', records, ARGV[1])
 redis.call('ZREM', ids, ARGV[1])
 redis.call('ZREM', changes, ARGV[1])
+for key in (redis.call('HGET', keys, ARGV[1]) or ''):gmatch('%x+') do
+    if redis.call('HGET', keys, key) == ARGV[1] then redis.call('HDEL', keys, key) end
+end
+redis.call('HDEL', keys, ARGV[1])
 return 1

@@ -9,7 +9,8 @@ import logging
 import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Any, cast
 
 import orjson
@@ -19,7 +20,8 @@ from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.lua import read_lua
 from rmb_peer.protocol.address import TWIN_ID_MAX
-from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.sealed.prekeys import read_prekey
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
@@ -128,6 +130,7 @@ class RegistryStore(Registry):
         self._claim_script = self._script(read_lua("relay.registry", "claim"))
         self._delete_script = self._script(read_lua("relay.registry", "delete"))
         self._store_script = self._script(read_lua("relay.registry", "store_record"))
+        self._replace_script = self._script(read_lua("relay.registry", "replace_record"))
 
     def _script(self, source: str) -> StoreScript:
         """Every write is one script that depends on its arguments alone: `agreed` runs the same on several stores."""
@@ -153,6 +156,8 @@ class RegistryStore(Registry):
             if version >= VERSION_MAX:
                 raise RegistryRefused(f"the record of twin {twin_id} has the last version there is")
             twin = Twin(twin_id, signer.account, relays, public_key, version + 1)
+            if now is not None:
+                twin = replace(twin, keys=now.keys, roots=now.roots)
             try:
                 await self.store(sign_twin(twin, signer))
             except VersionNotGreater:
@@ -255,13 +260,16 @@ class RegistryStore(Registry):
                     keys.REGISTRY_CHANGES,
                     keys.REGISTRY_LAST_CHANGE,
                     keys.REGISTRY_LAST_ID,
+                    keys.REGISTRY_KEYS,
                 ],
                 args=[
                     twin.id,
                     twin.account.hex(),
                     twin.version,
-                    orjson.dumps(record.to_json()),
+                    orjson.dumps(record.with_prekey(b"").to_json()),  # its gateway brings that, and it is checked then
                     self._twins_max if returning else 0,
+                    "".join(f"{root.account.hex()} " for root in twin.roots),
+                    "".join(f"{key.key.hex()} " for key in twin.keys),
                 ],
             )
         )
@@ -271,6 +279,42 @@ class RegistryStore(Registry):
             raise IdNotYours(f"twin id {twin.id} does not belong to this account: claim an id for it first")
         self.stir()
         return outcome in (b"created", "created")
+
+    async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
+        """Show a prekey in its twin's record, unless that shows one which is no older: anybody can repeat an old one.
+
+        Raises:
+            InvalidSignature: no key of the twin has signed it.
+            IdNotYours: there is no such twin.
+        """
+        if (change := await self._with_prekey(twin_id, prekey)) is not None:
+            names = [keys.REGISTRY_RECORDS, keys.REGISTRY_CHANGES, keys.REGISTRY_LAST_CHANGE]
+            await answer_of(self._replace_script(keys=names, args=[twin_id, *change]))
+            self.stir()
+
+    async def _with_prekey(self, twin_id: int, prekey: bytes) -> tuple[bytes, bytes] | None:
+        """The stored record, and what it becomes; `None` if it stays."""
+        stored, now_s = await self.record(twin_id), int(self._clock())
+        record = _read(stored, twin_id)
+        if stored is None or record is None:
+            raise IdNotYours(f"twin {twin_id} has no record here")
+        new = read_prekey(prekey, record.twin, None, now_s)
+        with suppress(InvalidSignature):
+            if read_prekey(record.twin.prekey, record.twin, None, now_s).from_s >= new.from_s:
+                return None
+        return stored, orjson.dumps(record.with_prekey(prekey).to_json())
+
+    async def by_other_key(self, key: bytes) -> SignedTwin | None:
+        """The record that lists this as working key or former root, or has listed it lately."""
+        twin_id = await answer_of(self._redis.hget(keys.REGISTRY_KEYS, key.hex()))
+        return None if twin_id is None else await self.signed(int(twin_id))
+
+    async def id_of_signer(self, key: bytes) -> int | None:
+        """The id of an account, or of a working key that counts now."""
+        if (twin_id := await self.id_of(key)) is not None:
+            return twin_id
+        record = await self.by_other_key(key)
+        return record.twin.id if record and key in record.twin.signers(int(self._clock())) else None
 
     async def catch_up(self) -> None:
         """Wait until reads see everything that was confirmed before, anywhere. With one store they always do."""
@@ -335,6 +379,7 @@ class RegistryStore(Registry):
                     keys.REGISTRY_RECORDS,
                     keys.REGISTRY_IDS,
                     keys.REGISTRY_CHANGES,
+                    keys.REGISTRY_KEYS,
                 ],
                 args=[twin_id],
             )

@@ -1,10 +1,26 @@
 -- Stores a signed record if the id belongs to its account and its version is greater than the one here.
 -- An account without an id may return to one that nobody has: this registry may have lost its data.
--- KEYS: accounts, claims, records, ids, changes, number of the last change, last id
--- ARGV: id, account, version, the record as JSON, most accounts if the account may return to this id, else 0
+-- KEYS: accounts, claims, records, ids, changes, number of the last change, last id, other keys
+-- ARGV: id, account, version, the record as JSON, most accounts if the account may return to this id, else 0, its
+--   former accounts and its working keys, each with a blank behind it
 -- Returns: `created`, `updated`, `old` or `not yours`; for `old` the version that is here, else 0
-local accounts, claims, records, ids, changes, last_change, last_id = unpack(KEYS)
+local accounts, claims, records, ids, changes, last_change, last_id, keys = unpack(KEYS)
 local id, account, version, record, accounts_max = ARGV[1], ARGV[2], ARGV[3], ARGV[4], tonumber(ARGV[5])
+local roots, working_keys = ARGV[6], ARGV[7]
+local KEYS_KEPT = 32
+
+-- Revoked keys stay for a while, so that a gateway with one is told why, and does not become a new twin.
+local function index_keys()
+    local kept, seen = {}, {}
+    for key in (working_keys .. roots):gmatch('%x+') do redis.call('HSET', keys, key, id) end
+    for key in (working_keys .. roots .. (redis.call('HGET', keys, id) or '')):gmatch('%x+') do
+        if not seen[key] and redis.call('HGET', keys, key) == id then
+            seen[key] = true
+            if #kept < KEYS_KEPT then kept[#kept + 1] = key else redis.call('HDEL', keys, key) end
+        end
+    end
+    redis.call('HSET', keys, id, table.concat(kept, ' '))
+end
 
 local function may_return()
     if tonumber(id) > accounts_max or redis.call('HLEN', accounts) >= accounts_max then return false end
@@ -18,15 +34,15 @@ local function may_return()
     return true
 end
 
-if redis.call('HGET', accounts, account) ~= id then
-    if not may_return() then return {'not yours', 0} end
-    redis.call('HSET', accounts, account, id)
-end
 local current = redis.call('HGET', records, id)
-if current then
-    local have = cjson.decode(current).version
-    if tonumber(version) <= have then return {'old', have} end
-end
+current = current and cjson.decode(current)
+local owned = redis.call('HGET', accounts, account)
+local takes_over = current and not owned and roots:find(current.account, 1, true)
+if owned ~= id and not takes_over and not may_return() then return {'not yours', 0} end
+if current and tonumber(version) <= current.version then return {'old', current.version} end
+if takes_over then redis.call('HDEL', accounts, current.account) end
+redis.call('HSET', accounts, account, id)
+if working_keys .. roots ~= '' then index_keys() end
 redis.call('HSET', records, id, record)
 redis.call('ZADD', ids, id, id)
 redis.call('ZADD', changes, redis.call('INCR', last_change), id)

@@ -4,7 +4,7 @@ The ticket comes in the header `RMB-Ticket`. A client that cannot set headers, s
 the token in the query, where proxies may log it. A token holds no `&`, so other queries keep their meaning.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from urllib.parse import unquote
 
 from aiohttp import web
@@ -12,12 +12,17 @@ from aiohttp import web
 from relay.signin.admission import TICKET_CHARS_MAX
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.token import InvalidToken, parse_token
+from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.transport.refused import TICKET_HEADER
 
 _IN_QUERY = "&ticket="
 _NAMES_SHOWN_MAX = 5
+
+
+Proven = Callable[[Twin, bytes], None]
+"""Is told the record that a token was checked with, and which of its keys has signed."""
 
 
 class SignInRefused(Exception):
@@ -49,7 +54,9 @@ def _query(request: web.Request) -> str:
     return request.raw_path.partition("?")[2]
 
 
-async def sign_in(query: str, lookup: TwinLookup, now_s: int, names: Collection[str] = ()) -> Address:
+async def sign_in(
+    query: str, lookup: TwinLookup, now_s: int, names: Collection[str] = (), proven: Proven | None = None
+) -> Address:
     """Check a token: rows 1 to 7 of spec rmb 4.3, in that order.
 
     Args:
@@ -57,6 +64,7 @@ async def sign_in(query: str, lookup: TwinLookup, now_s: int, names: Collection[
         lookup: gives the account that the token's signature is checked with.
         now_s: Unix seconds.
         names: of this relay; a token that is made out to another one is refused.
+        proven: see `Proven`.
 
     Returns:
         twin and session that may be connected.
@@ -79,13 +87,17 @@ async def sign_in(query: str, lookup: TwinLookup, now_s: int, names: Collection[
             raise SignInRefused(500, f"failed to get twin: {error.detail}") from None
         if twin is None:
             raise SignInRefused(401, f"twin not found {twin_id}")
-        token.verify(twin.account)
+        key = token.signer_among(twin.signers(now_s))
     except InvalidToken as error:
         raise SignInRefused(401, str(error)) from None
+    if proven is not None:
+        proven(twin, key)
     return token.owner
 
 
-async def sign_in_by_header(token: str, lookup: TwinLookup, now_s: int, names: Collection[str]) -> Address:
+async def sign_in_by_header(
+    token: str, lookup: TwinLookup, now_s: int, names: Collection[str], proven: Proven | None = None
+) -> Address:
     """Check a token in `Authorization: Bearer`. It must be made out to this relay, so that this relay cannot use it at
     another one (spec rmb 10.12).
 
@@ -97,4 +109,4 @@ async def sign_in_by_header(token: str, lookup: TwinLookup, now_s: int, names: C
             raise InvalidToken(" in a header must name the relay it is for, as `aud`")
     except InvalidToken as error:
         raise SignInRefused(401, str(error)) from None
-    return await sign_in(token, lookup, now_s, names)
+    return await sign_in(token, lookup, now_s, names, proven)

@@ -201,6 +201,9 @@ _REGISTRY = "rmb:registry:{v1}:"
 REGISTRY_ACCOUNTS = _REGISTRY + "accounts"
 """Hash: account in hex to id."""
 
+REGISTRY_KEYS = _REGISTRY + "keys"
+"""Hash: working key or former root in hex to id, also revoked ones; and id to its last 32 of these."""
+
 REGISTRY_CLAIMS = _REGISTRY + "claims"
 """Sorted set: accounts with an id and no record, by time of the claim."""
 

@@ -60,7 +60,7 @@ class RelayCarrier:
         """See `Carrier`."""
         twin = await self._own_twin()
         who = LocalTwin(twin.id, self._identity, SESSION, twin.public_key == self._identity.public_key)
-        self._endpoint = endpoint = Endpoint(who, self._relays, self._cache, tasks)
+        self._endpoint = endpoint = Endpoint(who.under(twin), self._relays, self._cache, tasks)
         endpoint.on_request(PREFIX, self._asked)
         if self._socket is not None:
             self._twins = Twins(twin.id, self._socket.address, self._socket.relays, self._ask_by_relay, self._may_know)

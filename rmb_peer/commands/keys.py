@@ -1,4 +1,4 @@
-"""`rmb-peer keys`: make a new identity, or show the public parts of one (spec rmb 3).
+"""`rmb-peer keys`: make an identity, show its public parts, or change its keys (spec rmb 3).
 
 It prints a secret only for `new` and `show --secret`.
 """
@@ -9,6 +9,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from rmb_peer.commands.keys_change import PROG, add_changes
+from rmb_peer.commands.keys_verify import add_verify
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_fields
 from rmb_peer.commands.shared.secret import add_secret_flags, read_secret, write_secret
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
@@ -19,7 +21,6 @@ keep_former_names(__name__)
 if TYPE_CHECKING:
     from rmb_peer.protocol.identity import Identity
 
-PROG = "rmb-peer keys"
 
 ENTROPY_BYTES = {12: 16, 24: 32}
 """Bytes of randomness per number of words (BIP-39)."""
@@ -31,24 +32,30 @@ examples:
   rmb-peer keys show --mnemonic-file gateway.mnemonic
   RMB_MNEMONIC="word word ..." rmb-peer keys show -k ed25519 --json
   rmb-peer keys show                        ask for the mnemonic
+  rmb-peer keys rotate --mnemonic-file root.mnemonic --out gateway.key --relay wss://relay.example.org
+  rmb-peer keys revoke --all --mnemonic-file root.mnemonic --relay wss://relay.example.org
+  rmb-peer keys root --mnemonic-file root.mnemonic --out new-root.mnemonic --relay wss://relay.example.org
+  rmb-peer keys verify --relay wss://relay.example.org < request.json
 
-The mnemonic is the identity: everybody who has it can use your twin. Keep a copy in a safe place. It cannot be changed
-later without a new twin id.
+The mnemonic is the identity: everybody who has it can use your twin. Keep a copy in a safe place. With a registry that
+relays host, `rotate` gives the gateway a key of its own that can be revoked.
 
 --json: one object: key_type, account (SS58), account_hex, public_key (hex; the encryption key that the gateway
 publishes); with `new` mnemonic or mnemonic_file; with `show --secret` mnemonic (null for a seed) and seed.
+With `rotate`, `revoke` and `root` the record, as from `rmb-peer twin show`; with `verify` twin, cmd, dst and key.
 
 exit codes:
   0  done
-  1  the secret cannot be used, or the file cannot be written
+  1  the secret cannot be used, the file cannot be written, the registry refuses, or the proof does not hold
   2  wrong usage
+  3  the registry does not answer
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """The flags of this command."""
-    parser = make_parser(PROG, "Make a new identity, or show the public parts of one.", _EPILOG)
-    actions = parser.add_subparsers(dest="action", required=True, metavar="new|show")
+    parser = make_parser(PROG, "Make an identity, show its public parts, or change its keys.", _EPILOG)
+    actions = parser.add_subparsers(dest="action", required=True, metavar="new|show|rotate|revoke|root|verify")
     new = add_action(actions, "new", "make a new identity", _EPILOG)
     new.add_argument("--words", type=int, choices=tuple(ENTROPY_BYTES), default=12, help="words (default 12)")
     new.add_argument("--out", type=Path, metavar="FILE", help="write the mnemonic to a new file instead of printing it")
@@ -60,12 +67,16 @@ def build_parser() -> argparse.ArgumentParser:
             "-k", "--key-type", type=str.lower, choices=KEY_TYPES, default=KEY_TYPES[0], help="(default sr25519)"
         )
         action.add_argument("--json", action="store_true", help="print one JSON object")
+    add_changes(actions, _EPILOG)
+    add_verify(add_action(actions, "verify", "check the proof of a request on standard input", _EPILOG))
     return parser
 
 
 def main(argv: list[str]) -> int:
     """Run the command; see the help for exit codes."""
     arguments = build_parser().parse_args(argv)
+    if "run" in arguments:
+        return int(arguments.run(arguments))
     from rmb_peer.protocol.errors import BadSecret
 
     try:

@@ -3,12 +3,13 @@
 import argparse
 import json
 import os
+import time
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE, complain, print_fields
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.commands.shared.secret import add_secret_flags, read_secret
+from rmb_peer.commands.shared.secret import SECRET_VARIABLE, add_secret_flags, read_secret
 from rmb_peer.protocol.signatures import KEY_TYPES
 from rmb_peer.runtime.relay_values import relay_url
 from rmb_peer.runtime.setting_values import plain, several, variable
@@ -114,6 +115,12 @@ def read_identity(arguments: argparse.Namespace) -> "Identity":
     return Identity.from_secret(secret, arguments.key_type, os.urandom)
 
 
+def optional_identity(arguments: argparse.Namespace) -> "Identity | None":
+    """The same for who only reads: nobody is asked for a secret."""
+    has_secret = arguments.mnemonic or arguments.mnemonic_file or variable(SECRET_VARIABLE)
+    return read_identity(arguments) if has_secret else None
+
+
 def relay_names(registry: "Registry", relays: list[str]) -> frozenset[str]:
     """The names of relays as this registry holds them."""
     from rmb_peer.protocol.names import relay_of_url, relay_set
@@ -131,7 +138,17 @@ def twin_id(text: str) -> int:
     return int(text)
 
 
-def told_failures(action: Callable[[], Coroutine[Any, Any, int]]) -> int:
+def account_type(text: str) -> bytes:
+    """A type for argparse."""
+    from rmb_peer.protocol.ss58 import decode_account
+
+    try:
+        return decode_account(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PROG) -> int:
     """Run an action; a failure becomes one line and an exit code."""
     import asyncio
     import logging
@@ -146,24 +163,24 @@ def told_failures(action: Callable[[], Coroutine[Any, Any, int]]) -> int:
     try:
         return asyncio.run(action())
     except BadSecret as error:
-        complain(PROG, str(error))
+        complain(prog, str(error))
         return EXIT_FAILED
     except BadRequest as error:
-        complain(PROG, str(error))
+        complain(prog, str(error))
         return EXIT_USAGE
     except RegistryRefused as error:
-        complain(PROG, printable(error.detail))
+        complain(prog, printable(error.detail))
         return EXIT_FAILED
     except OutcomeUnknown as error:
-        complain(PROG, printable(error.detail))
+        complain(prog, printable(error.detail))
         return EXIT_TIMEOUT
     except TwinChanged as error:
-        complain(PROG, printable(error.detail))
+        complain(prog, printable(error.detail))
         return EXIT_FAILED
     except RegistryUnavailable as error:
         reason = printable(error.detail)
         hint = "Name another with --registry, --substrate or --relay"
-        complain(PROG, f"the registry does not answer: {reason.rstrip('.')}. {hint}")
+        complain(prog, f"the registry does not answer: {reason.rstrip('.')}. {hint}")
         return EXIT_TIMEOUT
     finally:
         log.setLevel(level)
@@ -173,6 +190,7 @@ def twin_fields(twin: "Twin") -> dict[str, Any]:
     """A twin as JSON shows it."""
     from rmb_peer.protocol.ss58 import encode_account
 
+    keys = [{"key": encode_account(key.key), "from": key.from_s, "until": key.until_s} for key in twin.keys]
     return {
         "id": twin.id,
         "account": encode_account(twin.account),
@@ -180,6 +198,8 @@ def twin_fields(twin: "Twin") -> dict[str, Any]:
         "relays": sorted(twin.relays),
         "public_key": None if twin.public_key is None else twin.public_key.hex(),
         "version": twin.version,
+        **({"working_keys": keys} if keys else {}),
+        **({"former_roots": [encode_account(root.account) for root in twin.roots]} if twin.roots else {}),
     }
 
 
@@ -206,4 +226,10 @@ def print_twin(twin: "Twin", as_json: bool) -> None:
         "public_key": fields["public_key"] or "none: it receives plain payloads",
     }
     fingerprints = {"fingerprint": fingerprint(twin.account)}  # for people; programs compare the account
-    print_fields({_LABELS[name]: str(value) for name, value in shown.items()} | fingerprints)
+    lines = {label: str(shown[name]) for name, label in _LABELS.items()} | fingerprints
+    for number, key in enumerate(fields.get("working_keys", ()), 1):
+        until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(key["until"]))
+        lines[f"working key {number}"] = f"{key['key']} until {until}"
+    for number, root in enumerate(fields.get("former_roots", ()), 1):
+        lines[f"former root {number}"] = root
+    print_fields(lines)

@@ -6,16 +6,16 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
-from rmb_peer.commands.shared.secret import SECRET_VARIABLE
 from rmb_peer.commands.twin_common import (
     PROG,
     RELAY_VARIABLE,
+    account_type,
     add_identity_flags,
     add_registry_flags,
     default_relays,
     open_named,
+    optional_identity,
     print_twin,
-    read_identity,
     told_failures,
     twin_id,
 )
@@ -38,7 +38,7 @@ def add_show(show: argparse.ArgumentParser) -> None:
     """The flags of `show`."""
     who = show.add_mutually_exclusive_group(required=True)
     who.add_argument("id", metavar="ID", type=twin_id, nargs="?", help="twin id")
-    who.add_argument("--account", metavar="ACCOUNT", type=_account, help="account as SS58 text or 64 hex digits")
+    who.add_argument("--account", metavar="ACCOUNT", type=account_type, help="account as SS58 text or 64 hex digits")
     add_registry_flags(show)
     show.add_argument(
         "--relay",
@@ -80,8 +80,7 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
 
     from rmb_peer.registry.base import RegistryUnavailable
 
-    has_secret = arguments.mnemonic or arguments.mnemonic_file or variable(SECRET_VARIABLE)
-    registry = open_named(arguments, [arguments.relay], read_identity(arguments) if has_secret else None)
+    registry = open_named(arguments, [arguments.relay], optional_identity(arguments))
     try:
         async with asyncio.timeout(LOOK_UP_S_MAX), _compared(registry, arguments.redis or variable(REDIS_VARIABLE)):
             if arguments.id is not None:
@@ -121,12 +120,3 @@ async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterato
         yield
     finally:
         await redis.aclose()
-
-
-def _account(text: str) -> bytes:
-    from rmb_peer.protocol.ss58 import decode_account
-
-    try:
-        return decode_account(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None

@@ -5,7 +5,7 @@ import os
 import random
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
@@ -83,6 +83,10 @@ class LocalTwin:
     def address(self) -> Address:
         """Twin and session."""
         return Address(self.twin_id, self.session)
+
+    def under(self, record: Twin) -> "LocalTwin":
+        """The same within what its key can do: format 1 knows no working keys."""
+        return self if self.identity.account == record.account else replace(self, least_format=2, most_format=2)
 
     def new_keyring(self) -> Keyring:
         """An empty one."""

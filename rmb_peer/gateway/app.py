@@ -201,9 +201,9 @@ class Gateway:
             any_schema=config.any_schema,
             least_format=config.least_format,
             most_format=config.most_format,
-        )
+        ).under(twin)
         keyring = who.new_keyring()
-        keeper = Keeper(keyring, queues.call, twin, None if config.no_update or config.most_format < 2 else cache)
+        keeper = Keeper(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
         relays = Relays(self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max)
         writer, remembered = OutboxWriter(queues), Remembered(queues)
@@ -423,6 +423,8 @@ class Gateway:
     def _publishes_key(self, twin: Twin) -> bool:
         if twin.public_key == self._identity.public_key:
             return True
+        if twin.account != self._identity.account:  # a working key, which needs none
+            return False
         event(
             _LOG, logging.WARNING, "our record does not show our encryption key, so nothing can be sealed", twin=twin.id
         )

@@ -7,6 +7,7 @@ relays refuse us. So we look again whenever a relay comes back or refuses us, an
 import asyncio
 import logging
 import random
+import time
 from collections.abc import Callable, Sequence
 
 from rmb_peer.gateway.registration import Wish, settle_own_record
@@ -70,7 +71,7 @@ class OwnRecord:
             OtherError: the registry refuses us; the text says what to do.
         """
         known = decode_twin(await self._queues.own_record(), self._label)
-        if known is not None and known.account != self._identity.account:
+        if known is not None and self._identity.account not in known.signers(int(time.time())):
             known = None  # another key was used before
         if known is not None:
             self._registry.recall(known)

@@ -5,6 +5,7 @@ Built and parsed by hand: no JWT library allows a numeric `sub` together with th
 
 import base64
 import binascii
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -80,6 +81,15 @@ class Token:
             verify(self._signature, self._signed, account)
         except InvalidSignature:
             raise InvalidToken(": Invalid signature") from None
+
+    def signer_among(self, keys: list[bytes]) -> bytes:
+        """Which of a twin's keys has signed it; raises as `verify`."""
+        for key in keys[1:]:
+            with suppress(InvalidToken):
+                self.verify(key)
+                return key
+        self.verify(keys[0])
+        return keys[0]
 
 
 def make_token(

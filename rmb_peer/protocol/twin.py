@@ -3,6 +3,9 @@
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+PREKEY_BYTES_MAX = 256
+"""Of a signed prekey, which takes about 150."""
+
 
 class WorkingKey(NamedTuple):
     """A key that signs in the place of a twin's account (spec sealed 8).
@@ -39,6 +42,7 @@ class Twin:
         keys: that sign beside the account.
         roots: earlier accounts, the oldest first.
         prekey: of its gateway, signed by itself and not checked yet; it changes without a new version.
+        signed: of our own twin, when we have only a working key: the record as JSON, for a host that loses it.
     """
 
     id: int
@@ -49,6 +53,7 @@ class Twin:
     keys: tuple[WorkingKey, ...] = ()
     roots: tuple[FormerRoot, ...] = ()
     prekey: bytes = field(default=b"", compare=False, repr=False)
+    signed: str = field(default="", compare=False, repr=False)
 
     def signers(self, now_s: int) -> list[bytes]:
         """The keys that speak for it at this time, the account first."""

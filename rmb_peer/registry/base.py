@@ -8,6 +8,7 @@ from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 
 if TYPE_CHECKING:
+    from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.known_twins import KnownTwins  # with a client of Redis
 
 
@@ -38,7 +39,7 @@ class Registry(Protocol):
         ...
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        """The twin of a 32-byte account id; `None` when there is none.
+        """The twin of a 32-byte account id, or of a working key; `None` when there is none.
 
         Raises:
             RegistryUnavailable: no answer, or one that cannot be used.
@@ -70,6 +71,18 @@ class Registry(Protocol):
             RegistryRefused: the registry does not accept it.
         """
         return None
+
+    async def put_keys(self, record: "SignedTwin") -> None:
+        """Store a record with other working keys, or another root.
+
+        Raises:
+            RegistryUnavailable: no answer.
+            RegistryRefused: the registry does not accept it, or its records cannot hold them.
+        """
+        raise RegistryRefused(
+            "keys can change only in a registry that relays host: with tfchain or a file, relays let in nothing but "
+            "the account"
+        )
 
     def watch(self) -> AsyncIterator[Twin]:
         """Records that changed, as far as the backend hears of changes; never ends by itself."""

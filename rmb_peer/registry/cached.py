@@ -21,6 +21,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 
 if TYPE_CHECKING:
+    from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.kept import KeptTwins  # with a client of Redis: a program without a gateway needs none
     from rmb_peer.registry.known_twins import KnownTwins
 
@@ -90,6 +91,7 @@ class CachedRegistry(Registry):
 
     Attributes:
         on_change: told of each record that the registry reports as changed, also of twins that are not cached.
+        listeners: are told the same.
     """
 
     def __init__(
@@ -112,6 +114,7 @@ class CachedRegistry(Registry):
         `kept` has the records of earlier runs, for twins that this process has not seen while the registry is away.
         """
         self.on_change: Callable[[Twin], None] = lambda twin: None
+        self.listeners: list[Callable[[Twin], None]] = []
         self._inner = inner
         self._clock = clock
         self._fresh_s = fresh_s
@@ -192,7 +195,8 @@ class CachedRegistry(Registry):
             self._overtaken[twin.id] = twin
         if self._known.get(twin.id) is not None or self._absent_until.get(twin.id) is not None:
             self._remember(twin)
-        self.on_change(twin)
+        for tell in (self.on_change, *self.listeners):
+            tell(twin)
 
     def expire(self, twin_ids: Iterable[int]) -> None:
         """These records may have changed: query them again before they are used, unless the registry does not answer.
@@ -234,6 +238,10 @@ class CachedRegistry(Registry):
         if twin is not None:
             self._remember(twin)
         return twin
+
+    async def put_keys(self, record: "SignedTwin") -> None:
+        await self._inner.put_keys(record)
+        self._remember(record.twin)
 
     def watch(self) -> AsyncIterator[Twin]:
         return self._inner.watch()

@@ -18,6 +18,7 @@ from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.urls import HOW_TO_CHOOSE, http_of_relay, parse_registry_url, scheme_of
 
 if TYPE_CHECKING:
+    from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.known_twins import KnownTwins
 
 WELL_KNOWN_PATH = "/.well-known/rmb"
@@ -128,6 +129,9 @@ class DiscoveredRegistry(Registry):
 
     async def put_prekey(self, twin_id: int, prekey: bytes) -> Twin | None:
         return await (await self._found()).put_prekey(twin_id, prekey)
+
+    async def put_keys(self, record: "SignedTwin") -> None:
+        await (await self._found()).put_keys(record)
 
     async def watch(self) -> AsyncIterator[Twin]:
         while True:

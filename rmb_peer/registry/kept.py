@@ -16,6 +16,7 @@ from redis.exceptions import RedisError
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.protocol.twin_record import keys_to_json, with_keys_of_json
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
@@ -130,7 +131,10 @@ def encode_twin(twin: Twin, registry: str, at_s: float | None = None) -> bytes:
         "relays": sorted(twin.relays),
         "public_key": public_key,
         "version": twin.version,
+        **keys_to_json(twin),
     }
+    if twin.signed:
+        fields["signed"] = twin.signed
     if at_s is not None:
         fields["at_s"] = int(at_s)
     return json.dumps(fields).encode()
@@ -145,12 +149,14 @@ def decode_twin(raw: bytes | None, registry: str) -> Twin | None:
         if fields["registry"] != registry:
             return None
         public_key = fields["public_key"]
-        return Twin(
+        twin = Twin(
             int(fields["id"]),
             bytes.fromhex(fields["account"]),
             frozenset(normalize_relay(str(name)) for name in fields["relays"]),
             None if public_key is None else bytes.fromhex(public_key),
             int(fields["version"]),
+            signed=str(fields.get("signed", "")),
         )
+        return with_keys_of_json(twin, fields)
     except (ValueError, KeyError, TypeError, BadRequest):
         return None  # written by another version: as if there were none

@@ -1,8 +1,8 @@
 """Remembers the latest record of each twin, to detect a registry host that contradicts itself.
 
 The signature of a record proves only that its own account made it. A dishonest host could still serve an older record,
-or give the id to another account. So for each twin id the account must stay the same, the version must not go down, and
-one version must have one content.
+or give the id to another account. So for each twin id the account must stay the same or have signed over to the next,
+the version must not go down, and one version must have one content.
 """
 
 from collections.abc import Callable
@@ -116,7 +116,7 @@ class Pins:
         if known is not None and seen is not None and known != Pin.of(seen):
             seen = None
         before = known if seen is None else Pin.of(seen)
-        if before is not None and twin.account != before.account:
+        if before is not None and not twin.descends_from(before.account):
             raise self._contradiction(another_account(before, twin), twin)
         if seen is not None and asked_knowing is not None and asked_knowing <= twin.version < seen.version:
             return seen

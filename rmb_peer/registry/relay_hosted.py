@@ -5,9 +5,12 @@ DESIGN.md lists what a dishonest host can still do.
 """
 
 import asyncio
+import json
 import logging
 import random
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.protocol.address import TWIN_ID_MAX
@@ -16,6 +19,7 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
+from rmb_peer.protocol.working_keys import why_not_valid
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
@@ -40,8 +44,9 @@ HELD_BACK_PAUSE_S = 0.2
 """Pause after such an answer, so that many changes at once come in few answers."""
 
 _BATCH = 500
-_BATCH_BYTES_MAX = 1024 * 1024  # 500 records of the greatest size take about 750 KiB
-_RECORD_BYTES_MAX = 2048
+_RECORD_BYTES_MAX = 8192  # with the most working keys and former roots
+_BATCH_BYTES_MAX = _BATCH * _RECORD_BYTES_MAX
+_NO_SUCH_ROUTE = (404, 405)
 _OK = (200, 201)
 _NOT_YOURS = 403
 _CONFLICT = 409
@@ -51,6 +56,10 @@ _LOG = get_logger("registry")
 
 def _nothing() -> None:
     """Nobody wants to hear of it."""
+
+
+def _with_copy(record: SignedTwin) -> Twin:
+    return replace(record.twin, signed=json.dumps(record.to_json()))
 
 
 class RelayHostedRegistry(Registry):
@@ -102,13 +111,8 @@ class RelayHostedRegistry(Registry):
         return await self._checked(record, asked_knowing=knowing)
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        body = await self._read(f"/accounts/{account.hex()}")
-        if body is None:
-            return None
-        record = self._parse(body)
-        if record.twin.account != account:
-            raise self._dishonest(f"asked for account {account.hex()}, it served another one's record")
-        return await self._checked(record)
+        record = await self._at_host(account)
+        return None if record is None else await self._checked(record)
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
         async with self._putting:
@@ -120,6 +124,21 @@ class RelayHostedRegistry(Registry):
                 "another program with the same key keeps changing this twin's record: give each its own key"
             )
         return twin
+
+    async def put_prekey(self, twin_id: int, prekey: bytes) -> Twin | None:
+        reply = await self.hosts.request("PUT", f"/twins/{twin_id}/prekey", body={"prekey": prekey.hex()})
+        if reply.status in _NO_SUCH_ROUTE:
+            return None
+        self._accepted(reply)
+        return await self._checked(self._parse(reply.body))
+
+    async def put_keys(self, record: SignedTwin) -> None:
+        reply = await self.hosts.request("PUT", f"/twins/{record.twin.id}", body=record.to_json())
+        if reply.status == _CONFLICT:
+            raise RegistryRefused("the record has changed meanwhile: look at it, and try again")
+        self._accepted(reply)
+        if self._parse(reply.body).twin != record.twin:
+            raise RegistryRefused(f"{self.hosts.base} keeps no working keys: ask its operator to upgrade the relay")
 
     async def watch(self) -> AsyncIterator[Twin]:
         feed: str | None = None
@@ -165,7 +184,8 @@ class RelayHostedRegistry(Registry):
         raise RegistryUnavailable(f"{self.hosts.base} does not list its twins")
 
     def recall(self, twin: Twin) -> None:
-        self._ours.setdefault(twin.account, twin)
+        for key in (twin.account, *(key.key for key in twin.keys)):
+            self._ours.setdefault(key, twin)
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
         self._known = known.under(names or [self.hosts.audience])
@@ -183,11 +203,16 @@ class RelayHostedRegistry(Registry):
         The host may have lost the record, or have an older one, when its data was lost or restored from a backup. Then
         the record is written anew, under the same id if possible, since others know us by it.
         """
-        now, before = await self._at_host(signer.account), self._ours.get(signer.account)
+        record, before = await self._at_host(signer.account), self._ours.get(signer.account)
+        now = None if record is None else record.twin
+        known = before if now is None or (before and before.id == now.id and before.version > now.version) else now
+        if known is not None and known.account != signer.account:
+            if record is None or known is not now:
+                record = await self._give_back(known)
+            return await self._with_working_key(record, signer.account, relays)
         same = now is not None and (now.relays, now.public_key) == (relays, public_key)
-        if now is not None and same and now.version >= self._pins.version(now.id):
+        if now is not None and same and (known or now).keys == now.keys and now.version >= self._pins.version(now.id):
             return await self._is_ours(now)
-        known = now or before
         twin_id = await self._claim(signer) if known is None else known.id
         twin, reply = await self._write(twin_id, known, signer, relays, public_key)
         if now is None and before is not None and reply.status == _NOT_YOURS:  # somebody else has our id by now
@@ -197,19 +222,37 @@ class RelayHostedRegistry(Registry):
         self._accepted(reply)
         return await self._is_ours(twin)
 
-    async def _at_host(self, account: bytes) -> Twin | None:
-        """The record of an account of ours as the host has it now, also if we have seen a later one."""
+    async def _give_back(self, twin: Twin) -> SignedTwin:
+        """A working key cannot sign a record that the host has lost, but can bring the one that the root signed."""
+        if not twin.signed:
+            raise RegistryRefused(f"the registry has lost the keys of twin {twin.id}: run `rmb-peer keys rotate` again")
+        record = self._parse(json.loads(twin.signed))
+        await self.put_keys(record)
+        return record
+
+    async def _with_working_key(self, record: SignedTwin, key: bytes, relays: frozenset[str]) -> Twin:
+        twin = self._ours[key] = _with_copy(record)
+        await self._checked(record)
+        if twin.relays != relays:
+            text = "our record lists other relays, and only its root can change that: `rmb-peer twin update`"
+            event(_LOG, logging.WARNING, text, twin=twin.id, recorded=sorted(twin.relays), ours=sorted(relays))
+        return twin
+
+    async def _at_host(self, account: bytes) -> SignedTwin | None:
+        """The record of an account or working key as the host has it now, also if we have seen a later one."""
         body = await self._read(f"/accounts/{account.hex()}")
         if body is None:
             return None
         record = self._parse(body)
-        if record.twin.account != account:
+        if (why := why_not_valid(record.twin, account, int(time.time()))) is not None:
+            if body.get("former") is True:
+                raise RegistryRefused(why)
             raise self._dishonest(f"asked for account {account.hex()}, it served another one's record")
         try:
             record.verify()
         except InvalidSignature as error:
             raise self._dishonest(f"the record of twin {record.twin.id} is forged ({error.detail})") from None
-        return record.twin
+        return record
 
     async def _write(
         self, twin_id: int, known: Twin | None, signer: Signer, relays: frozenset[str], public_key: bytes | None
@@ -219,6 +262,8 @@ class RelayHostedRegistry(Registry):
         if version > VERSION_MAX:
             raise RegistryRefused(f"the record of twin {twin_id} has the last version there is: use a new key")
         twin = Twin(twin_id, signer.account, relays, public_key, version)
+        if known is not None:
+            twin = replace(twin, keys=known.keys, roots=known.roots)
         return twin, await self.hosts.request("PUT", f"/twins/{twin_id}", body=sign_twin(twin, signer).to_json())
 
     async def _is_ours(self, twin: Twin) -> Twin:
@@ -293,6 +338,10 @@ class RelayHostedRegistry(Registry):
             raise TwinChanged(self._dishonest(str(error)).detail) from None
         if store is not None and (remember or known is not None):
             await store.note(twin, known)
+        for key, ours in self._ours.items():  # so that no revoked key is given back to a host that loses its data
+            if ours.id == twin_id and ours.version < record.twin.version and (ours.keys or record.twin.keys):
+                self._ours[key] = _with_copy(record)
+                self._returned()
         return twin
 
     def _dishonest(self, reason: str) -> RegistryUnavailable:

@@ -202,7 +202,7 @@ class DirectClient(Asker):
             who = LocalTwin(twin.id, self._identity, self.session, publishes_key, any_schema=self._any_schema)
             relays = Relays(self._relays, ticket_of=lambda url: self._ticket)
             async with until_stopped() as tasks:
-                self._endpoint = endpoint = Endpoint(who, relays, cache, tasks)
+                self._endpoint = endpoint = Endpoint(who.under(twin), relays, cache, tasks)
                 endpoint.on_request("", self._requested)
                 endpoint.on_answer(self._answered)
                 for work in (endpoint.run(), cache.follow()):

@@ -22,7 +22,7 @@ from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.urls import REGISTRY_PATH
-from tests.support.hosted_registry import hosted, record, signer
+from tests.support.hosted_registry import hosted, prekey, record, signer
 from tests.support.services import valkey
 
 FILE = Path(__file__).parents[2] / "schemas" / "registry.openapi.yaml"
@@ -138,6 +138,7 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
         async def ask_all(url: str) -> None:
             for path in ("/twins/{id}", "/accounts/{account}", "/twins", "/changes"):
                 await check(url, "GET", path)
+            await check(url, "PUT", "/twins/{id}/prekey", body={"prekey": prekey(signer("a"), 1).hex()})
             await check(url, "POST", "/twins", body=claim("a", url))
             await check(url, "PUT", "/twins/{id}", body=record("a", 1).to_json())
 
@@ -153,12 +154,12 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
             await check(url, "GET", "/accounts/{account}", "x")
             await check(url, "PUT", "/twins/{id}", body=record("b", 1).to_json())
             await check(url, "POST", "/twins", body=claim("a", "http://elsewhere.test"))
-            for method, path in (("POST", "/twins"), ("PUT", "/twins/{id}")):
+            for method, path in (("POST", "/twins"), ("PUT", "/twins/{id}"), ("PUT", "/twins/{id}/prekey")):
                 await check(url, method, path, body=b"junk")
                 await check(url, method, path, body=too_long)
             monkeypatch.setattr(registry_api, "BODY_WAIT_S_MAX", 0.05)
             answered.clear()
-            for method, path in (("POST", "/twins"), ("PUT", "/twins/{id}")):
+            for method, path in (("POST", "/twins"), ("PUT", "/twins/{id}"), ("PUT", "/twins/{id}/prekey")):
                 await check(url, method, path, body=_late(answered))
                 answered.clear()
         async with hosted(redis, claims_per_minute=1) as url:
@@ -174,6 +175,7 @@ async def test_every_status_has_its_body(tmp_path: Path, monkeypatch: pytest.Mon
             async with hosted(redis) as url:
                 for path in ("/twins/{id}", "/accounts/{account}", "/twins", "/changes") * 2:
                     await check(url, "GET", path)
+                await check(url, "PUT", "/twins/{id}/prekey")
         async with hosted(redis) as url:
             await server.stop()
             await ask_all(url)

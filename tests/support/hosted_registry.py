@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -17,6 +18,8 @@ from relay.registry.store import RegistryStore
 from relay.signin.admission import Admission, AdmissionRule
 from relay.signin.invitations import Invitations
 from relay.signin.membership import Membership
+from rmb_peer.endpoint.sealing.own_prekeys import OwnPrekeys
+from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.signatures import KeyType, Signer, make_signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin, sign_twin
@@ -35,6 +38,13 @@ def record(name: str, twin_id: int, version: int = 1, relays: tuple[str, ...] = 
     """A signed record."""
     key = signer(name)
     return sign_twin(Twin(twin_id, key.account, frozenset(relays), None, version), key)
+
+
+def prekey(key: Signer, from_s: int) -> bytes:
+    """A signed prekey of twin 1."""
+    own = OwnPrekeys(Address(1), key, 1, os.urandom)
+    own.renew(from_s)
+    return own.signed
 
 
 @asynccontextmanager

@@ -123,6 +123,10 @@ class Copy(RegistryStore):
             names = [keys.REGISTRY_ACCOUNTS, keys.REGISTRY_CLAIMS, keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS]
             arguments = [entry.twin_id, (entry.account or b"").hex(), entry.now_s]
             return await answer_of(self._adopt(keys=names, args=arguments))
+        if isinstance(entry, entries.NewPrekey):
+            self._now_s = entry.now_s
+            await self.store_prekey(entry.twin_id, entry.prekey)
+            return None
         self._now_s, self._twins_max = entry.now_s, entry.twins_max
         if isinstance(entry, entries.Claim):
             return await self.claim(entry.account, may_be_new=entry.may_be_new)

@@ -47,7 +47,15 @@ class Adopt(NamedTuple):
     now_s: float
 
 
-Entry = Claim | Update | Adopt
+class NewPrekey(NamedTuple):
+    """A gateway's next prekey; see `RegistryStore.store_prekey`."""
+
+    twin_id: int
+    prekey: bytes
+    now_s: float
+
+
+Entry = Claim | Update | Adopt | NewPrekey
 
 
 def encode(entry: Entry) -> bytes:
@@ -57,6 +65,8 @@ def encode(entry: Entry) -> bytes:
             return orjson.dumps({"claim": account.hex(), "new": may_be_new, "now": float(now_s), "max": most})
         case Update(record, returning, now_s, most):
             return orjson.dumps({"update": record.to_json(), "returning": returning, "now": float(now_s), "max": most})
+        case NewPrekey(twin_id, prekey, now_s):
+            return orjson.dumps({"prekey": prekey.hex(), "twin": twin_id, "now": float(now_s)})
         case Adopt(twin_id, owner, now_s):
             return orjson.dumps({"adopt": twin_id, "account": owner.hex() if owner else None, "now": float(now_s)})
 
@@ -69,6 +79,8 @@ def decode(data: bytes) -> Entry | None:
                 return Claim(_account(account), new, _time(now_s), int(most))
             case {"update": record, "returning": bool(returning), "now": float(now_s), "max": int(most)}:
                 return Update(SignedTwin.from_json(record), returning, _time(now_s), int(most))
+            case {"prekey": str(prekey), "twin": int(twin_id), "now": float(now_s)}:
+                return NewPrekey(int(twin_id), bytes.fromhex(prekey), _time(now_s))
             case {"adopt": int(twin_id), "account": str() | None as owner, "now": float(now_s)}:
                 if 1 <= twin_id <= TWIN_ID_MAX:
                     return Adopt(int(twin_id), None if owner is None else _account(owner), _time(now_s))

@@ -61,6 +61,11 @@ class AgreedRegistry(RegistryStore):
         self.stir()
         return bool(first)
 
+    async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
+        if await self._with_prekey(twin_id, prekey) is not None:  # keeps forgeries and repeats out of the log
+            await self._agree(entries.NewPrekey(twin_id, prekey, self._clock()))
+            self.stir()
+
     async def delete(self, twin_id: int) -> bool:
         raise RegistryRefused(NO_DELETING)
 

@@ -44,7 +44,7 @@ async def find_record(
         listed = ", ".join(sorted(twin.relays)) or "no relay"
         text = f"it sends others to {printable(listed)}, and not to {', '.join(sorted(missing))}"
         findings.append(wrong("our record", text, update))
-    if twin.public_key != identity.public_key:
+    if twin.public_key != identity.public_key and twin.account == identity.account:  # a working key needs none
         findings.append(doubtful("our record", "it does not show our key, so others write to us in clear", update))
     return twin, findings
 

@@ -82,6 +82,8 @@ def write_secret(path: Path, secret: str) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "w") as file:
         file.write(secret + "\n")
+        file.flush()
+        os.fsync(descriptor)  # a record may name this key a moment later
 
 
 def _not_empty(text: str, source: str) -> str:

@@ -9,7 +9,7 @@ import time
 from contextlib import suppress
 from itertools import chain, islice
 
-from redis.exceptions import RedisError, ResponseError
+from redis.exceptions import NoPermissionError, RedisError
 
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.protocol.errors import InvalidSignature, OtherError
@@ -33,6 +33,10 @@ PUBLISH_S_MAX = 2.0
 PUBLISH_AGAIN_S = 3600.0
 """Pause when the registry holds no prekeys: its host may be upgraded."""
 
+WARN_DAYS = 14
+"""From so long before the end of our working key the log says so, once a day."""
+
+_DAY_S = 24 * 3600
 _RETRY_S = 1.0
 _PINS_AT_ONCE = 1000
 _FAILURES = (RedisError, OSError, TimeoutError)
@@ -56,7 +60,7 @@ class Keeper:
         self._twin = twin
         self._registry = registry
         self._written = b""
-        self._write_at_s = self._publish_at_s = 0.0
+        self._write_at_s = self._publish_at_s = self._warn_at_s = 0.0
         self._failing = False
         self._unwritten: dict[bytes, bytes] = {}
         self._changed = asyncio.Event()
@@ -80,6 +84,15 @@ class Keeper:
                 await asyncio.sleep(LOOK_S)
                 self._changed.set()
                 await self._publish()
+                self._warn_of_end(time.time())
+
+    def _warn_of_end(self, now_s: float) -> None:
+        for key in self._twin.keys:
+            days = int((key.until_s - now_s) / _DAY_S)
+            if key.key == self._keyring.own.current.signer and days < WARN_DAYS and now_s >= self._warn_at_s:
+                self._warn_at_s = now_s + _DAY_S
+                text = "our working key ends soon: restart with one that `rmb-peer keys rotate` has made"
+                event(_LOG, logging.WARNING, text, days_left=days)
 
     async def _keep_written(self) -> None:
         while True:
@@ -100,7 +113,7 @@ class Keeper:
             pins = await self._call("HGETALL", FORMAT_PINS)
         except _FAILURES as error:
             self._warn(error)
-            return isinstance(error, ResponseError)  # a refusal, which waiting does not mend
+            return isinstance(error, NoPermissionError) or "WRONGTYPE" in str(error)  # waiting does not mend these
         for name, value in zip(pins[::2], pins[1::2], strict=True):
             self._keyring.pins.restore(name, value)
         return True
@@ -138,7 +151,8 @@ class Keeper:
             return
         own = self._keyring.own
         try:
-            shown = _prekey_of(await self._registry.get(self._twin.id))
+            self._twin = await self._registry.get(self._twin.id) or self._twin
+            shown = _prekey_of(self._twin)
             is_due = shown is None or shown.from_s < own.current.from_s
             if is_due and await self._registry.put_prekey(self._twin.id, own.signed) is None:
                 self._publish_at_s = time.monotonic() + PUBLISH_AGAIN_S
@@ -146,8 +160,8 @@ class Keeper:
             event(_LOG, logging.DEBUG, "our prekey is not in our record yet", reason=error.detail)
 
 
-def _prekey_of(twin: Twin | None) -> Prekey | None:
+def _prekey_of(twin: Twin) -> Prekey | None:
     try:
-        return None if twin is None else read_prekey(twin.prekey, twin, None, int(time.time()))
+        return read_prekey(twin.prekey, twin, None, int(time.time()))
     except InvalidSignature:
         return None

@@ -12,14 +12,11 @@ from rmb_peer.protocol.delimited import delimited
 from rmb_peer.protocol.errors import CannotDecrypt, CannotEncrypt, InvalidSignature
 from rmb_peer.protocol.pb.sealed_pb2 import Prekey
 from rmb_peer.protocol.signatures import Signer, verify
-from rmb_peer.protocol.twin import Twin
+from rmb_peer.protocol.twin import PREKEY_BYTES_MAX, Twin
 
 SUITE_X25519 = 1
 KEY_BYTES = 32
 PREKEY_ID_BYTES = 8
-
-PREKEY_BYTES_MAX = 256
-"""Of a signed prekey of that suite, which takes about 150."""
 
 _HPKE = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.AES_256_GCM)
 

@@ -1,0 +1,65 @@
+"""Finds the sessions whose key no longer speaks for their twin: revoked, replaced, or past its time (spec sealed 8)."""
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from rmb_peer.protocol.twin import Twin
+
+LOOK_EVERY_S = 1.0
+
+Session = TypeVar("Session")
+
+
+class Revocations(Generic[Session]):
+    """By which key each session has signed in."""
+
+    def __init__(self) -> None:
+        """Begin without sessions."""
+        self._sessions: dict[Session, tuple[Twin, bytes]] = {}
+        self._changed: dict[int, Twin] = {}
+        self._next_end_s = math.inf
+
+    def add(self, session: Session, twin: Twin, key: bytes) -> None:
+        """A session has begun."""
+        self._sessions[session] = twin, key
+        if key != twin.account:
+            self._next_end_s = 0
+
+    def remove(self, session: Session) -> None:
+        """It has ended."""
+        self._sessions.pop(session, None)
+
+    def changed(self, twin: Twin) -> None:
+        """A record has changed."""
+        if twin.roots or self._next_end_s < math.inf:
+            self._changed[twin.id] = twin
+
+    def take_revoked(self, now_s: int) -> list[Session]:
+        """The sessions that have to end."""
+        if not self._changed and now_s < self._next_end_s:
+            return []
+        changed, self._changed, self._next_end_s = self._changed, {}, math.inf
+        revoked = []
+        for session, (before, key) in self._sessions.items():
+            twin = changed.get(before.id, before)
+            if twin.version < before.version:
+                twin = before
+            if key == twin.account:
+                continue
+            if key in twin.signers(now_s):
+                self._sessions[session] = twin, key
+                self._next_end_s = min(self._next_end_s, *(one.until_s for one in twin.keys if one.until_s > now_s))
+            else:
+                revoked.append(session)
+        for session in revoked:
+            self.remove(session)
+        return revoked
+
+    async def run(self, now_s: Callable[[], float], end: Callable[[Session], None]) -> None:
+        """End such sessions, until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_EVERY_S)
+            for session in self.take_revoked(int(now_s())):
+                end(session)

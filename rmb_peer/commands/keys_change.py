@@ -1,0 +1,164 @@
+"""`rmb-peer keys rotate`, `revoke` and `root`: change the keys of a twin while its id stays (spec sealed 8)."""
+
+import argparse
+import os
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from rmb_peer.commands.shared.command_line import EXIT_OK, add_action, complain
+from rmb_peer.commands.shared.secret import write_secret
+from rmb_peer.commands.twin_common import (
+    account_type,
+    add_identity_flags,
+    add_registry_flags,
+    default_relays,
+    open_named,
+    print_twin,
+    read_identity,
+    told_failures,
+)
+from rmb_peer.runtime.relay_values import relay_url
+from rmb_peer.runtime.settings import Several, list_type, path_type
+
+if TYPE_CHECKING:
+    from rmb_peer.protocol.identity import Identity
+    from rmb_peer.protocol.twin import Twin
+    from rmb_peer.registry.base import Registry
+
+PROG = "rmb-peer keys"
+
+DAY_S = 24 * 3600
+DAYS_MAX = 36_500
+_ENTROPY_BYTES = 16
+
+
+class _Change(NamedTuple):
+    """The next record, who signs it, the new secret if there is one, and what the operator does next."""
+
+    twin: "Twin"
+    root: "Identity"
+    mnemonic: str | None
+    advice: str
+
+
+def add_changes(actions: "argparse._SubParsersAction[argparse.ArgumentParser]", epilog: str) -> None:
+    """The three actions; each is given the mnemonic of the root."""
+    rotate = add_action(actions, "rotate", "make a working key, so that the root can lie in a safe", epilog)
+    rotate.add_argument("--days", type=_days, default=365, metavar="N", help="how long it counts (default 365)")
+    rotate.add_argument("--keep", action="store_true", help="leave other working keys (default: they end in a day)")
+    revoke = add_action(actions, "revoke", "end working keys at once", epilog)
+    revoke.add_argument("key", nargs="*", type=account_type, metavar="KEY", help="as `rmb-peer twin show` lists it")
+    revoke.add_argument("--all", action="store_true", help="every working key")
+    root = add_action(actions, "root", "replace the root key by a new one", epilog)
+    for action in (rotate, root):
+        action.add_argument("--out", type=path_type, required=True, metavar="FILE", help="new file for its mnemonic")
+    for action, plan in ((rotate, _rotate), (revoke, _revoke), (root, _root)):
+        add_twin_flags(action)
+        action.set_defaults(run=lambda arguments, plan=plan: told_failures(lambda: _change(arguments, plan), PROG))
+
+
+def add_twin_flags(action: argparse.ArgumentParser) -> None:
+    """Where the registry is, and who asks."""
+    add_registry_flags(action)
+    action.add_argument(
+        "--relay", action=Several, type=list_type(relay_url), metavar="URL", help="relay to ask for its registry"
+    )
+    add_identity_flags(action)
+    action.add_argument("--json", action="store_true", help="print one JSON object")
+
+
+def _days(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and 1 <= int(text) <= DAYS_MAX):
+        raise argparse.ArgumentTypeError(f"expected a number of days from 1 to {DAYS_MAX}")
+    return int(text)
+
+
+async def _change(
+    arguments: argparse.Namespace, plan: "Callable[[argparse.Namespace, Twin, Identity, int], _Change]"
+) -> int:
+    from rmb_peer.protocol.ss58 import encode_account
+    from rmb_peer.registry.base import RegistryRefused
+
+    root = read_identity(arguments)
+    registry = open_named(arguments, arguments.relay or default_relays(), root)
+    try:
+        twin = await registry.get_by_account(root.account)
+        if twin is None:
+            raise RegistryRefused("this key has no twin: check --key-type, or make one with `rmb-peer twin create`")
+        if twin.account != root.account:
+            account = encode_account(twin.account)
+            raise RegistryRefused(f"this is a working key of twin {twin.id}: give the mnemonic of its root, {account}")
+        change = plan(arguments, twin, root, int(time.time()))
+        await _write(change, registry, arguments)
+    finally:
+        await registry.close()
+    print_twin(change.twin, arguments.json)
+    complain(PROG, change.advice)
+    return EXIT_OK
+
+
+async def _write(change: _Change, registry: "Registry", arguments: argparse.Namespace) -> None:
+    """The secret first: a record must never name a key that nobody has."""
+    from rmb_peer.protocol.errors import BadSecret
+    from rmb_peer.protocol.twin_record import sign_twin
+    from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+
+    if change.mnemonic is not None:
+        try:
+            write_secret(arguments.out, change.mnemonic)
+        except OSError as error:
+            raise BadSecret(f"cannot write {arguments.out}: {error.strerror}; nothing was changed") from None
+    try:
+        await registry.put_keys(sign_twin(change.twin, change.root.signer))
+    except (RegistryRefused, RegistryUnavailable):
+        if change.mnemonic is not None:  # also after a refusal: that may be of a request that was repeated
+            complain(PROG, f"delete {arguments.out} only if `rmb-peer twin show {change.twin.id}` shows no new key")
+        raise
+
+
+def _new_key(like: "Identity") -> "tuple[Identity, str]":
+    from rmb_peer.protocol.identity import Identity
+    from rmb_peer.protocol.secret import mnemonic_of
+
+    mnemonic = mnemonic_of(os.urandom(_ENTROPY_BYTES))
+    return Identity.from_secret(mnemonic, like.signer.key_type, os.urandom), mnemonic
+
+
+def _rotate(arguments: argparse.Namespace, twin: "Twin", root: "Identity", now_s: int) -> _Change:
+    from rmb_peer.protocol.working_keys import with_new_key
+
+    key, mnemonic = _new_key(root)
+    others_until_s = None if arguments.keep else now_s + DAY_S
+    changed = with_new_key(twin, key.signer, now_s, now_s + arguments.days * DAY_S, others_until_s)
+    advice = f"restart the gateway with --mnemonic-file {arguments.out}"
+    if not twin.keys:
+        advice += ", and put the root away. It then speaks only with gateways that know sealed format 2"
+    elif not arguments.keep:
+        advice += " within a day: then the other working keys end"
+    return _Change(changed, root, mnemonic, advice)
+
+
+def _revoke(arguments: argparse.Namespace, twin: "Twin", root: "Identity", now_s: int) -> _Change:
+    from rmb_peer.protocol.errors import BadRequest
+    from rmb_peer.protocol.ss58 import encode_account
+    from rmb_peer.protocol.working_keys import without_keys
+
+    listed = {key.key for key in twin.keys}
+    there = f"twin {twin.id} has {', '.join(sorted(map(encode_account, listed))) or 'none'}"
+    if twin.account in arguments.key:
+        raise BadRequest("that is the root: replace it with `rmb-peer keys root`")
+    if bool(arguments.key) == arguments.all:
+        raise BadRequest(f"name working keys, or give --all; {there}")
+    if unknown := set(arguments.key) - listed:
+        raise BadRequest(f"{encode_account(min(unknown))} is no working key; {there}")
+    changed = without_keys(twin, set(arguments.key) or listed, now_s)
+    return _Change(changed, root, None, "revoked: relays and gateways hear of it within seconds")
+
+
+def _root(arguments: argparse.Namespace, twin: "Twin", root: "Identity", now_s: int) -> _Change:
+    from rmb_peer.protocol.working_keys import with_new_root
+
+    new, mnemonic = _new_key(root)
+    advice = f"the root is in {arguments.out} now, and the old one counts no longer: restart what ran with it"
+    return _Change(with_new_root(twin, root.signer, new.account, new.public_key, now_s), new, mnemonic, advice)

@@ -1,0 +1,79 @@
+"""`rmb-peer keys verify`: did that twin send this request (spec sealed 7)?"""
+
+import argparse
+import json
+import sys
+from typing import TYPE_CHECKING
+
+from rmb_peer.commands.keys_change import PROG, add_twin_flags
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
+from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.commands.twin_common import default_relays, open_named, optional_identity, told_failures
+
+if TYPE_CHECKING:
+    from rmb_peer.protocol.envelope import Envelope
+
+REQUEST_BYTES_MAX = 64 * 1024 * 1024
+"""Above the largest request as base64, also in UTF-16."""
+
+
+def add_verify(action: argparse.ArgumentParser) -> None:
+    """The flags of `verify`."""
+    add_twin_flags(action)
+    action.set_defaults(run=lambda arguments: told_failures(lambda: _verify(arguments), PROG))
+
+
+async def _verify(arguments: argparse.Namespace) -> int:
+    from rmb_peer.protocol.errors import InvalidSignature
+    from rmb_peer.protocol.sealed.proofs import check_proof
+    from rmb_peer.protocol.ss58 import encode_account
+
+    request, signature, key = _read(sys.stdin.buffer.read(REQUEST_BYTES_MAX))
+    source, command = request.source.twin, request.request.command
+    try:
+        proof = check_proof(request, request.plain, signature, key)
+    except InvalidSignature:
+        complain(PROG, "the signature does not fit: this is not the request that was signed")
+        return EXIT_FAILED
+    registry = open_named(arguments, arguments.relay or default_relays(), optional_identity(arguments))
+    try:
+        twin = await registry.get(source)
+    finally:
+        await registry.close()
+    if twin is None or key not in twin.signers(request.timestamp):
+        complain(PROG, f"{encode_account(key)} signed it, but the record of twin {source} does not list that key now")
+        return EXIT_FAILED
+    if arguments.json:
+        print(json.dumps({"twin": source, "cmd": command, "dst": proof["dst"], "key": encode_account(key)}))
+    else:
+        print(printable(f"twin {source} signed this request for {command} to twin {proof['dst']}"))
+    return EXIT_OK
+
+
+def _read(raw: bytes) -> "tuple[Envelope, bytes, bytes]":
+    """The request, the signature and the key in what a service has popped."""
+    from rmb_peer.protocol.address import Address
+    from rmb_peer.protocol.envelope import Envelope
+    from rmb_peer.protocol.errors import BadRequest
+    from rmb_peer.queues import lenient_json
+    from rmb_peer.queues.json_fields import U64_MAX, integer, optional_text, payload, text
+
+    fields = lenient_json.object_of(raw) or {}
+    proof = fields.get("proof")
+    if not isinstance(proof, dict):
+        raise BadRequest("standard input must be a request as its service popped it, as JSON with `proof`")
+    try:
+        request = Envelope(
+            uid=text(fields, "ref"),
+            timestamp=integer(fields, "now", U64_MAX),
+            expiration=integer(fields, "exp", U64_MAX),
+            schema=optional_text(fields, "shm"),
+            tags=optional_text(fields, "tag"),
+            plain=payload(fields),
+        )
+        request.request.command = text(fields, "cmd")
+        Address.parse(text(fields, "src")).write_to(request.source)
+        Address.parse(text(proof, "dst")).write_to(request.destination)
+        return request, bytes.fromhex(text(proof, "signature")), bytes.fromhex(text(proof, "key"))
+    except ValueError as error:
+        raise BadRequest(f"the request cannot be read: {error}") from None

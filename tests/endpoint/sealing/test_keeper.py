@@ -1,0 +1,75 @@
+"""Prekeys and pins in a real store."""
+
+import asyncio
+import time
+from dataclasses import replace
+
+import pytest
+from redis.exceptions import NoPermissionError, ResponseError
+
+from rmb_peer.endpoint.sealing import keeper
+from rmb_peer.endpoint.sender import LocalTwin
+from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.pb.sealed_pb2 import FormatPin
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
+from rmb_peer.queues.opening import connect
+from rmb_peer.queues.redis_queues import RedisQueues
+from rmb_peer.runtime.tasks import end_tasks
+from tests.support.gateways import WAIT_S, new_identity
+from tests.support.hosted_registry import prekey
+from tests.support.services import emptied
+
+WHO = LocalTwin(1, new_identity())
+TWIN = Twin(1, WHO.identity.account, frozenset(), None)
+
+
+@pytest.fixture
+async def call(store_of_worker, monkeypatch):
+    for name in ("_RETRY_S", "LOOK_S", "WRITE_AGAIN_S"):
+        monkeypatch.setattr(keeper, name, 0.01)
+    async with emptied(store_of_worker):
+        queues = RedisQueues(await connect(store_of_worker), random_bytes=bytes)
+        yield queues.call
+        await queues.close()
+
+
+async def started(call, twin=TWIN):
+    ring = WHO.new_keyring()
+    await (keeping := keeper.Keeper(ring, call, twin, None)).start()
+    return ring, keeping
+
+
+async def test_prekeys_and_pins_outlast_the_process_and_a_store_that_was_emptied(call):
+    ring, keeping = await started(call)
+    await call("FLUSHALL")
+    running = asyncio.create_task(keeping.run())
+    ring.pins.put(Address(7, "web"), FormatPin(account=b"a"))
+    async with asyncio.timeout(WAIT_S):
+        while await call("EXISTS", PREKEYS, FORMAT_PINS) < 2:
+            await asyncio.sleep(0.01)
+    await end_tasks([running])
+    again, _ = await started(call)
+    assert (again.own.current, again.pins.get(Address(7, "web")).account) == (ring.own.current, b"a")
+
+
+@pytest.mark.parametrize(
+    ("error", "waits"), [(ResponseError("BUSY"), True), (OSError(), True), (NoPermissionError(), False)]
+)
+async def test_a_store_in_trouble_is_waited_for(call, error, waits):
+    ring, _ = await started(call)
+    errors = [error]
+
+    async def troubled(*command):
+        if errors:
+            raise errors.pop()
+        return await call(*command)
+
+    assert ((await started(troubled))[0].own.current == ring.own.current) == waits
+
+
+async def test_after_damage_the_prekey_is_newer_than_the_published_one_whatever_the_clock_says(call):
+    await call("MSET", PREKEYS, "damaged", FORMAT_PINS, "no hash")
+    ahead_s = int(time.time()) + 5000
+    ring, _ = await started(call, replace(TWIN, prekey=prekey(WHO.identity.signer, ahead_s)))
+    assert ring.own.current.from_s == ahead_s + 1

@@ -1,0 +1,123 @@
+"""Sealed format 2 with real processes: beside the first release, after the loss of a store, and with changing keys."""
+
+import asyncio
+import base64
+import json
+import os
+import sys
+from contextlib import AsyncExitStack
+from itertools import permutations
+
+import pytest
+
+from rmb_peer.queues import keys
+from rmb_peer.sdk import DirectClient
+from tests.support.first_release import ROOT, first_release
+from tests.support.hosted_registry import until
+from tests.support.programs import START_S, RelayProgram, network, new_secret, payload, running, site
+
+pytestmark = pytest.mark.slow
+ECHO = "msgbus.test.echo"
+
+
+async def round_trip(a, b, **changes):
+    await a.push(b.twin, **changes)
+    await b.respond(request := await b.pop(ECHO))
+    assert payload(await a.pop()) == b'"ok"'
+    return request
+
+
+async def restart(place, **environment):
+    await place.gateway.kill()
+    place.gateway._env.update(environment)
+    await place.gateway.start()
+    await place.gateway.connected()
+
+
+async def leave_at_relay(a, b, **changes):
+    await a.push(b.twin, **changes)
+    async with asyncio.timeout(START_S):
+        while await a.redis.exists(keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS) or await a.redis.xlen(keys.OUTBOX):
+            await asyncio.sleep(0.02)
+
+
+@pytest.mark.parametrize("relay_is", ["old", pytest.param("new", marks=pytest.mark.long_simulation)])
+async def test_old_and_new_gateways_in_all_combinations(tmp_path, relay_is):
+    earlier = first_release(tmp_path / "release")
+    relay = RelayProgram(tmp_path / "relay")
+    if relay_is == "old":
+        relay._env.update(earlier)
+    async with running(relay), AsyncExitStack() as stack:
+        a, b, c = await asyncio.gather(*(stack.enter_async_context(site(tmp_path / n, [relay.url])) for n in "abc"))
+        data = os.urandom(400_000)
+        await a.push(b.twin, c.twin, sign=True, dat=base64.b64encode(data).decode(), ret="unread")
+        for receiver in (b, c):
+            request = await receiver.pop(ECHO)
+            assert (payload(request), "proof" in request) == (data, True)  # which only format 2 carries
+
+        await restart(c, **earlier)  # an upgrade is taken back
+        for one, other in permutations((c, b, a), 2):
+            assert ("sealed" in await round_trip(one, other)) == (other is not c)
+        await a.gateway.event("a twin has gone back to format 1")
+
+        await restart(c, PYTHONPATH=str(ROOT))
+        assert "proof" in await round_trip(a, c, sign=True)
+
+
+async def test_mail_outlasts_kills_and_the_loss_of_the_store(tmp_path):
+    async with network(tmp_path, (), ("--least-format", "2")) as net:
+        a, b = net.sites
+        await b.gateway.kill()
+        await leave_at_relay(a, b, tag="by the prekey in the record")
+        await restart(a)
+        await restart(b)
+        assert (await b.pop(ECHO))["tag"] == "by the prekey in the record"
+
+        await b.gateway.stop()
+        await b.redis.flushall()
+        await leave_at_relay(a, b, tag="by asking for the key")
+        await restart(b)
+        assert (await b.pop(ECHO))["tag"] == "by asking for the key"
+        await round_trip(b, a)
+
+
+async def test_rotate_revoke_and_change_the_root(tmp_path):
+    async def command(secret, *words, given=b""):
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "rmb_peer", "keys", *words, "--json", "--relay", relay.url),
+            env=os.environ | {"RMB_MNEMONIC": secret},
+            cwd=tmp_path,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+        )
+        out, _ = await process.communicate(given)
+        return json.loads(out) if process.returncode == 0 else process.returncode
+
+    relay, root = RelayProgram(tmp_path / "relay"), new_secret()
+    async with (
+        running(relay),
+        site(tmp_path / "a", [relay.url], secret=root) as a,
+        site(tmp_path / "b", [relay.url]) as b,
+    ):
+        twin = a.twin
+        await round_trip(b, a)
+        [first] = (await command(root, "rotate", "--out", "first"))["working_keys"]
+        await a.gateway.stop()
+        await leave_at_relay(b, a, tag="for the key before", ret="unread")
+        await restart(a, RMB_MNEMONIC=(tmp_path / "first").read_text())
+        assert (a.twin, (await a.pop(ECHO))["tag"]) == (twin, "for the key before")
+        request = await round_trip(a, b, sign=True)
+        assert (await command(root, "verify", given=json.dumps(request).encode()))["key"] == first["key"]
+
+        await command(root, "root", "--out", "root")
+        root = (tmp_path / "root").read_text()
+        await command(root, "rotate", "--out", "second")
+        assert len((await command(root, "revoke", first["key"]))["working_keys"]) == 1
+        assert "was revoked" in (await a.gateway.event("our record may be wrong"))["reason"]
+        await until(lambda: "the key was revoked" in str(a.gateway.events))  # the relay has ended its session
+
+        await asyncio.gather(restart(a, RMB_MNEMONIC=(tmp_path / "second").read_text()), restart(b))
+        assert (await round_trip(a, b))["src"] == str(twin)  # the pin has followed
+        await round_trip(b, a)
+        async with DirectClient((tmp_path / "second").read_text(), [relay.url]) as client:
+            assert (await client.call(b.twin, "rmb.version", timeout_s=60)).source == str(b.twin)

@@ -1,0 +1,28 @@
+"""Sessions end with their keys."""
+
+import pytest
+
+from relay.signin.revocations import Revocations
+from rmb_peer.protocol.working_keys import with_new_key, with_new_root, without_keys
+from tests.support.hosted_registry import record, signer
+
+ROOT, WORKER = signer("root"), signer("worker")
+BEFORE = record("root", 7).twin
+TWIN = with_new_key(BEFORE, WORKER, 1000, 2000)
+
+
+@pytest.mark.parametrize(
+    ("changed", "at_once", "later"),
+    [
+        (BEFORE, [], ["worker"]),
+        (without_keys(TWIN, {WORKER.account}, 1000), ["worker"], []),
+        (with_new_root(TWIN, ROOT, bytes(32), b"", 1000), ["root"], ["worker"]),
+    ],
+)
+def test_who_has_to_go(changed, at_once, later):
+    sessions = Revocations()
+    sessions.add("root", TWIN, ROOT.account)
+    sessions.add("worker", TWIN, WORKER.account)
+    assert sessions.take_revoked(1000) == []
+    sessions.changed(changed)
+    assert (sessions.take_revoked(1999), sessions.take_revoked(2000)) == (at_once, later)

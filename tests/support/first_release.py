@@ -1,0 +1,22 @@
+"""The programs of the first release, out of the repository's history."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+COMMIT = "74f9a51"
+ROOT = Path(__file__).parents[2]
+
+
+def first_release(folder: Path) -> dict[str, str]:
+    """The environment in which `python -m rmb_peer` and `python -m relay` are those. Skips without history."""
+    try:
+        archive = subprocess.run(
+            ["git", "archive", COMMIT, "rmb_peer", "relay"], cwd=ROOT, capture_output=True, check=True
+        )
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip(f"commit {COMMIT} is not here")
+    folder.mkdir()
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    return {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
