@@ -63,7 +63,9 @@ class Rmb2(LinkProtocol):
     def for_client(cls, connection: Connection, session: ClientSession, common: Common) -> "Rmb2":
         """Prepare to speak with a client that signed in; its session gets a handover."""
         exchange = common.exchange
-        link: Link[OnLink] = Link(WINDOW, source_twin, envelope_bytes_max=frame_bytes_max(common.message_bytes_max))
+        link: Link[OnLink] = Link(
+            WINDOW, source_twin, envelope_bytes_max=frame_bytes_max(common.message_bytes_max), keeps_body=True
+        )
         frames = Frames(link, exchange.metrics, connection.socket.send)
         session.handover = handover = Handover(
             session.owner,

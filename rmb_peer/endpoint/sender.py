@@ -336,7 +336,10 @@ class Sender:
                 format=sealed_format,
                 bytes=len(data),
             )
-        draft.step(partial(self._pool.send, self._outgoing(draft, receiver, data)))
+        outgoing = self._outgoing(draft, receiver, data)
+        if draft.shared is not None and draft.shared.sealed is not None and sealed_format > 1:
+            outgoing.body = draft.shared.sealed[0].sealed
+        draft.step(partial(self._pool.send, outgoing))
 
     def _outgoing(self, draft: Draft, receiver: Twin, data: bytes) -> OutgoingEnvelope:
         envelope = draft.envelope

@@ -34,6 +34,7 @@ class OutgoingEnvelope:
         tried: whether a connection has taken it.
         places: the relays that have it, or that it waits for, as bits; the pool's.
         ended: whether a callback has been called; the pool's.
+        body: the end of `data`, if other envelopes have it, too.
     """
 
     data: bytes
@@ -48,6 +49,7 @@ class OutgoingEnvelope:
     tried: bool = False
     places: int = 0
     ended: bool = False
+    body: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,7 +54,10 @@ class Rmb2(Speaker):
         rhythm = replace(around.rhythm, gap_s=PING_GAP_S)
         self.pulse: Pulse[None] = Pulse(socket, rhythm, around.clock, lambda frames: None)
         self._link: Link[OutgoingEnvelope] = Link(
-            WINDOW, destination_twin, envelope_bytes_max=frame_bytes_max(around.message_bytes_max)
+            WINDOW,
+            destination_twin,
+            envelope_bytes_max=frame_bytes_max(around.message_bytes_max),
+            body_of=lambda parcel: parcel.body,
         )
         self.understood = False
         self._soon = SingleWaiterEvent()

@@ -49,6 +49,7 @@ class Contact:
         offered: whether our prekey went to it beside a message of format 1.
         offer_at_s: from when on that is done again.
         offer: its own, as it last came in that way.
+        in_doubt: whether it has written in format 1 without one since it was last asked.
     """
 
     address: Address
@@ -62,6 +63,7 @@ class Contact:
     offered: bool = False
     offer_at_s: int = 0
     offer: bytes = b""
+    in_doubt: bool = False
 
 
 class _SentKey(NamedTuple):
@@ -180,7 +182,7 @@ class Keyring:
                     self._learn_unless_older(contact, read_prekey(offer, sender, source.session, now_s), now_s)
                     contact.offer = offer
         elif contact.prekey is not None:  # it may have gone back to an older program
-            contact.ask_at_s = contact.pause_until_s
+            contact.in_doubt, contact.ask_at_s = True, contact.pause_until_s
         elif contact.offered:
             contact.offered, contact.offer_at_s = False, now_s + OLD_FORMAT_S
 
@@ -196,12 +198,18 @@ class Keyring:
         if contact.prekey is None:
             return
         is_over = now_s >= contact.prekey.until_s
+        was_in_doubt, contact.in_doubt = contact.in_doubt, False
+        # Clients of other makes answer nothing to what they cannot verify. A session has no pins after a restart, so
+        # a relay that brings this about gains no more than at a first meeting.
+        may_be_another = was_in_doubt and not answered and (is_over or contact.address.session is not None)
+        if may_be_another and self.lift_pin(contact, now_s):
+            return
         if is_over or not answered:
             contact.pause_until_s = now_s + ASK_AGAIN_S
         contact.ask_at_s = max(contact.prekey.until_s, contact.pause_until_s)
 
     def lift_pin(self, contact: Contact, now_s: int) -> bool:
-        """It has proven that it speaks format 1 only; whether that counts. A valid prekey may forbid it."""
+        """It speaks format 1 only; whether that counts. A valid prekey may forbid it."""
         pin = contact.pin
         if pin is None or pin.lifted or (pin.prekey.least_format > 1 and now_s < pin.prekey.until_s):
             return False

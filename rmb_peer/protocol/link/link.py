@@ -5,12 +5,14 @@ Pure: the driver moves the frames, one binary WebSocket message each. Whenever i
 not ended then is the caller's again, and goes out on the next one.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
+from rmb_peer.protocol.link.bodies import KeptBody, SentBody
 from rmb_peer.protocol.link.incoming import Incoming
 from rmb_peer.protocol.link.outcomes import REASON_BYTES_MAX, LinkBroken, LinkOutcome, OutcomeCode, Run, Window
 from rmb_peer.protocol.link.outgoing import Outgoing, announced
@@ -25,6 +27,9 @@ FRAME_MESSAGES_MAX = 256
 FRAME_BYTES_MAX = 256 * 1024
 """A frame ends before the envelope that would exceed this; a larger one travels alone. That is a few milliseconds of
 a good line, so that acknowledgements are not held up behind."""
+
+BODY_BYTES_MIN = 2048
+"""Smaller envelopes are not asked whether they share their end."""
 
 RUNS_MAX = 128
 """Runs of endings in one frame."""
@@ -60,6 +65,8 @@ class Link(Generic[Entry]):
         *,
         answers: bool = True,
         envelope_bytes_max: int = MESSAGE_BYTES_MAX,
+        body_of: Callable[[Entry], bytes] | None = None,
+        keeps_body: bool = False,
     ) -> None:
         """Begin with a connection that was just made.
 
@@ -68,6 +75,8 @@ class Link(Generic[Entry]):
             conversation: see `parts`.
             answers: whether envelopes of ours go back, too, so that acknowledgements can wait for them.
             envelope_bytes_max: of larger ones that come in parts only the beginning is kept; it is larger than this.
+            body_of: the end of an envelope, the same object for all that share it; else empty. See `bodies`.
+            keeps_body: whether the other side may send such an end once.
         """
         self.outgoing: Outgoing[Entry] = Outgoing(conversation)
         self._joining = Joining(envelope_bytes_max)
@@ -76,6 +85,9 @@ class Link(Generic[Entry]):
         """Our window, until a frame has announced it."""
         self._heard_window = False
         self._part_went = False
+        self._body_of = body_of
+        self._sent_body: SentBody | None = None
+        self._kept_body = KeptBody() if keeps_body else None
 
     @property
     def unended(self) -> int:
@@ -145,6 +157,7 @@ class Link(Generic[Entry]):
             frame.window.messages = self._window.messages
             frame.window.size_bytes = self._window.size_bytes
             frame.window.parts = True
+            frame.window.keeps_body = self._kept_body is not None
             self._window = None
         endings = self._incoming.something_to_say
         frame.safe, runs = self._incoming.take_endings(RUNS_MAX)
@@ -159,16 +172,25 @@ class Link(Generic[Entry]):
             )
         # Parts and what goes past them take turns.
         if in_parts and not (queued and self._part_went):
-            frame.part = outgoing.take_part()
+            frame.part = outgoing.take_part(self._is_short)
             queued = outgoing.queued  # the end of it, when that is all that was left
         self._part_went = bool(frame.part)
         # A large envelope takes long to travel; the other side's window does not wait for it.
         if not self._part_went and queued and not (endings and outgoing.next_bytes > FRAME_BYTES_MAX):
             frame.first, envelopes = outgoing.take_run(FRAME_MESSAGES_MAX, FRAME_BYTES_MAX)
-            frame.envelopes.extend(envelopes)
             if frame.first <= outgoing.joined < frame.first + len(envelopes):
                 frame.joined, outgoing.joined = outgoing.joined, 0
+            if self._sent_body is not None and self._body_of is not None:
+                for number, data in enumerate(envelopes, frame.first):
+                    if len(data) > BODY_BYTES_MIN and (body := self._body_of(outgoing.entry_of(number))):
+                        envelopes[number - frame.first] = self._sent_body.shorten(frame, number, data, body)
+            frame.envelopes.extend(envelopes)
+        elif self._sent_body is not None and not outgoing.unended:
+            self._sent_body.forget(frame)
         return frame.SerializeToString()
+
+    def _is_short(self, entry: Entry) -> bool:
+        return bool(self._sent_body and self._body_of and self._sent_body.is_kept(self._body_of(entry)))
 
     def received(self, data: bytes) -> Heard[Entry]:
         """Read a frame.
@@ -184,6 +206,10 @@ class Link(Generic[Entry]):
         envelopes = list(frame.envelopes)
         if frame.part or frame.joined:
             self._join(frame, envelopes)
+        if frame.bodies or frame.forget_body:
+            if self._kept_body is None:
+                raise LinkBroken("no body is kept here")
+            self._kept_body.restore(frame, envelopes, FRAME_BYTES_MAX)
         self._incoming.arrived(frame.first, [len(envelope) for envelope in envelopes])
         ended = self.outgoing.end(map(_run, frame.outcomes), frame.safe)
         return Heard(list(enumerate(envelopes, frame.first)), ended)
@@ -203,6 +229,7 @@ class Link(Generic[Entry]):
         if frame.HasField("window"):
             self.outgoing.window = announced(frame.window.messages, frame.window.size_bytes)
             self.outgoing.takes_parts = frame.window.parts
+            self._sent_body = SentBody() if frame.window.keeps_body else None
             self._heard_window = True
 
 

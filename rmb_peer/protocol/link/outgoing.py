@@ -1,6 +1,6 @@
 """The sending direction of a link: what was numbered, and what has ended. Pure."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
 from rmb_peer.protocol.link.outcomes import FIRST_WINDOW, IS_SAFE, LinkBroken, LinkOutcome, Run, Window
@@ -81,15 +81,25 @@ class Outgoing(Generic[Entry]):
         """Whether parts are to be sent."""
         return self._aside_count > 0
 
-    def take_part(self) -> bytes:
-        """The next part; empty when its end, and what waited behind it, is in the queue now, or was there already."""
+    def entry_of(self, number: int) -> Entry:
+        """What was put with an envelope that has not ended."""
+        return self._unended[number][0]
+
+    def take_part(self, is_short: Callable[[Entry], bool] | None = None) -> bytes:
+        """The next part; empty when its end, and what waited behind it, is in the queue now, or was there already.
+
+        Args:
+            is_short: whether so little travels of an envelope that it needs no parts (`bodies`).
+        """
         aside = self._aside
         assert aside is not None
         if self.joined:
             return b""
-        part = aside.next_part()
+        whole = aside.next_whole
+        at_once = is_short is not None and whole is not None and is_short(whole)
+        part = b"" if at_once else aside.next_part()
         if not part:
-            self.joined = self._last + 1
+            self.joined = 0 if at_once else self._last + 1
             for entry, size_bytes, place, data in aside.released():
                 self._last += 1
                 self._unended[self._last] = (entry, size_bytes)

@@ -60,6 +60,11 @@ class PartQueue(Generic[Entry]):
         self._held[conversation] = self._held.get(conversation, 0) + 1
         return True
 
+    @property
+    def next_whole(self) -> Entry | None:
+        """The first one, unless a part of it has left."""
+        return None if self._sent_bytes else self._waiting[0][0]
+
     def next_part(self) -> bytes:
         """The next part of the first one; empty when only its end is left."""
         data, begin = self._waiting[0][1], self._sent_bytes

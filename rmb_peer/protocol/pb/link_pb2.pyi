@@ -17,7 +17,7 @@ AT_PEER: Ending
 REFUSED: Ending
 
 class Frame(_message.Message):
-    __slots__ = ("first", "envelopes", "safe", "outcomes", "window", "part", "joined")
+    __slots__ = ("first", "envelopes", "safe", "outcomes", "window", "part", "joined", "bodies", "forget_body")
     FIRST_FIELD_NUMBER: _ClassVar[int]
     ENVELOPES_FIELD_NUMBER: _ClassVar[int]
     SAFE_FIELD_NUMBER: _ClassVar[int]
@@ -25,6 +25,8 @@ class Frame(_message.Message):
     WINDOW_FIELD_NUMBER: _ClassVar[int]
     PART_FIELD_NUMBER: _ClassVar[int]
     JOINED_FIELD_NUMBER: _ClassVar[int]
+    BODIES_FIELD_NUMBER: _ClassVar[int]
+    FORGET_BODY_FIELD_NUMBER: _ClassVar[int]
     first: int
     envelopes: _containers.RepeatedScalarFieldContainer[bytes]
     safe: int
@@ -32,7 +34,17 @@ class Frame(_message.Message):
     window: Window
     part: bytes
     joined: int
-    def __init__(self, first: _Optional[int] = ..., envelopes: _Optional[_Iterable[bytes]] = ..., safe: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[Outcome, _Mapping]]] = ..., window: _Optional[_Union[Window, _Mapping]] = ..., part: _Optional[bytes] = ..., joined: _Optional[int] = ...) -> None: ...
+    bodies: _containers.RepeatedCompositeFieldContainer[Body]
+    forget_body: bool
+    def __init__(self, first: _Optional[int] = ..., envelopes: _Optional[_Iterable[bytes]] = ..., safe: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[Outcome, _Mapping]]] = ..., window: _Optional[_Union[Window, _Mapping]] = ..., part: _Optional[bytes] = ..., joined: _Optional[int] = ..., bodies: _Optional[_Iterable[_Union[Body, _Mapping]]] = ..., forget_body: _Optional[bool] = ...) -> None: ...
+
+class Body(_message.Message):
+    __slots__ = ("number", "keep_bytes")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    KEEP_BYTES_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    keep_bytes: int
+    def __init__(self, number: _Optional[int] = ..., keep_bytes: _Optional[int] = ...) -> None: ...
 
 class Outcome(_message.Message):
     __slots__ = ("first", "more", "ending", "code", "reason", "retry_after_ms")
@@ -51,11 +63,13 @@ class Outcome(_message.Message):
     def __init__(self, first: _Optional[int] = ..., more: _Optional[int] = ..., ending: _Optional[_Union[Ending, str]] = ..., code: _Optional[int] = ..., reason: _Optional[str] = ..., retry_after_ms: _Optional[int] = ...) -> None: ...
 
 class Window(_message.Message):
-    __slots__ = ("messages", "size_bytes", "parts")
+    __slots__ = ("messages", "size_bytes", "parts", "keeps_body")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
+    KEEPS_BODY_FIELD_NUMBER: _ClassVar[int]
     messages: int
     size_bytes: int
     parts: bool
-    def __init__(self, messages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., parts: _Optional[bool] = ...) -> None: ...
+    keeps_body: bool
+    def __init__(self, messages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., parts: _Optional[bool] = ..., keeps_body: _Optional[bool] = ...) -> None: ...

@@ -227,3 +227,17 @@ def test_strangers_do_not_push_out_pins():
         pins.put(address, FormatPin(account=b"a"))
     assert [name for name, value in stored.items() if value] == [b"1", b"4", b"5"]
     assert [twin for twin in range(1, 6) if pins.get(Address(twin))] == [1, 4, 5]
+
+
+@pytest.mark.parametrize(
+    ("session", "later_s", "wrote", "stays"),
+    [("web", 0, True, False), ("web", 2 * DAY, False, True), (None, DAY, True, True), (None, 2 * DAY, True, False)],
+)
+def test_a_silent_make_can_take_over_an_address(session, later_s, wrote, stays):
+    a, b = Side(1), Side(2)
+    contact = a.ring.contact(Address(2, session), b.twin, NOW)
+    a.ring.learn(contact, b.ring.own.current, NOW)
+    if wrote:
+        a.ring.heard_format_1(contact.address, b.twin, b"", NOW + later_s)
+    a.ring.asked(contact, NOW + later_s, answered=False)
+    assert contact.needs_format_2 == stays
