@@ -79,6 +79,7 @@ def build_parser() -> argparse.ArgumentParser:
         help=f"how long to wait, and how long the request lives (default {TIMEOUT_S_DEFAULT:g})",
     )
     parser.add_argument("--tag", metavar="TEXT", help="tag of the request; `fail-fast` asks relays not to store it")
+    parser.add_argument("--sign", action="store_true", help="give the service a proof for third parties")
     parser.add_argument(
         "--schema",
         metavar="TYPE",
@@ -108,7 +109,7 @@ def main(argv: list[str]) -> int:
     try:
         data = Payload(payload, arguments.schema)
         trace = os.environ.get("TRACEPARENT")  # as programs of OpenTelemetry hand it on
-        call = Call(arguments.twin, arguments.command, data, tag=arguments.tag, traceparent=trace)
+        call = Call(arguments.twin, arguments.command, data, tag=arguments.tag, traceparent=trace, sign=arguments.sign)
     except ValueError as error:
         complain(PROG, printable(str(error)))
         return EXIT_USAGE

@@ -58,7 +58,7 @@ class ReturnTo:
 @dataclass(frozen=True, slots=True)
 class Request:
     """What a service pops from `msgbus.<command>` (spec rmb 5.3). Times in seconds; `sealed` is `None` where the
-    gateway does not say it."""
+    gateway does not say it. `proof` is the whole entry, if its asker has signed it."""
 
     return_to: ReturnTo
     command: str
@@ -69,6 +69,7 @@ class Request:
     expiration_s: int
     sealed: bool | None = None
     traceparent: str | None = None
+    proof: bytes | None = None
 
     def expired(self, now_s: int) -> bool:
         """Whether its lifetime is over; the requester has received an error then."""
@@ -122,6 +123,7 @@ def request_json(
     reply_list: str,
     schema: str | None,
     traceparent: str | None = None,
+    sign: bool = False,
 ) -> bytes:
     """What a client pushes to `msgbus.system.local` (spec rmb 5.2). Its `now` is 0: the gateway's clock counts."""
     fields = {
@@ -136,6 +138,8 @@ def request_json(
         "shm": schema,
         "now": 0,
     }
+    if sign:
+        fields["sign"] = True
     return orjson.dumps(fields if traceparent is None else fields | {"traceparent": traceparent})
 
 
@@ -207,6 +211,7 @@ def read_request(entry: bytes) -> Request:
             timestamp_s=json_fields.integer(fields, "now", json_fields.U64_MAX),
             expiration_s=json_fields.integer(fields, "exp", json_fields.U64_MAX),
             sealed=sealed if isinstance(sealed := fields.get("sealed"), bool) else None,
+            proof=entry if "proof" in fields else None,
             traceparent=traceparent_of(fields.get("traceparent")),
         )
     except BadRequest as error:

@@ -71,7 +71,7 @@ class Call:
     make do not say which of them they are about.
     """
 
-    __slots__ = ("command", "payload", "session", "tag", "traceparent", "twins")
+    __slots__ = ("command", "payload", "session", "sign", "tag", "traceparent", "twins")
 
     def __init__(
         self,
@@ -82,6 +82,7 @@ class Call:
         tag: str | None = None,
         session: str | None = None,
         traceparent: str | None = None,
+        sign: bool = False,
     ) -> None:
         """Describe it.
 
@@ -92,6 +93,7 @@ class Call:
             tag: of the request; "fail-fast" asks relays not to store it for a twin that is away.
             session: one of several connections of the twin; only a direct client can address one (spec rmb 5.2).
             traceparent: the trace that this belongs to (W3C trace context); with OpenTelemetry the current one.
+            sign: give the service a proof for third parties (docs/keys.md).
 
         Raises:
             ValueError: no request can be like this; the text says why.
@@ -112,6 +114,7 @@ class Call:
         self.command = command
         self.payload = encode(payload)
         self.tag = tag
+        self.sign = sign
         self.session = session
         self.traceparent = traceparent_of(traceparent)
 

@@ -186,6 +186,7 @@ class _LoopClient(Asker):
             expiration_s=int(question.timeout_s) + 1,  # whole seconds, and not less than we wait
             payload=call.payload.data,
             tags=call.tag,
+            sign=call.sign,
             destinations=list(call.twins),
             reply_list=self._list,
             schema=call.payload.schema,

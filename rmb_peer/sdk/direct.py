@@ -21,7 +21,7 @@ from typing import Self
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
-from rmb_peer.endpoint.sender import Draft, LocalTwin
+from rmb_peer.endpoint.sender import Draft, LocalTwin, SharedPayload
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest, MessageExpired, RmbError
@@ -31,6 +31,7 @@ from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.queues.messages import incoming_request
 from rmb_peer.registry.base import Registry, RegistryRefused
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials
@@ -270,10 +271,12 @@ class DirectClient(Asker):
         if refusal := self._refusal():
             raise RelayUnavailable(refusal)
         for uid, question in asked.items():
-            for twin in question.awaited.call.twins:
-                self._endpoint.send(self._request(uid, question, twin))
+            twins = question.awaited.call.twins
+            shared = SharedPayload() if len(twins) > 1 else None
+            for twin in twins:
+                self._endpoint.send(self._request(uid, question, twin, shared))
 
-    def _request(self, uid: str, question: Question, twin: int) -> Draft:
+    def _request(self, uid: str, question: Question, twin: int, shared: SharedPayload | None) -> Draft:
         call = question.awaited.call
         envelope = Envelope(
             uid=uid,
@@ -291,7 +294,7 @@ class DirectClient(Asker):
         def failed(error: RmbError) -> None:
             question.heard("", b"", None, (error.code, str(error)), twin)
 
-        return Draft(envelope, failed=failed)
+        return Draft(envelope, failed=failed, signed=call.sign, shared=shared)
 
     async def _take_back(self, unanswered: Mapping[str, Question]) -> frozenset[str]:
         return frozenset()  # what a relay has read cannot be called back; an answer to it is thrown away
@@ -332,6 +335,7 @@ class DirectClient(Asker):
             uid=envelope.uid,
             ends_at_s=envelope.timestamp + envelope.expiration,
             sealed=arrival.sealed,
+            proof=_proof_of(arrival),
             traceparent=traceparent_of(envelope.traceparent),
         )
         self._handling += 1
@@ -346,3 +350,22 @@ class DirectClient(Asker):
             raise ErrorAnswer(*result.error)
         once = os.urandom(ONCE_BYTES)
         return Answer(result.payload.data, result.payload.schema, once=once, traceparent=result.traceparent)
+
+
+def _proof_of(arrival: Arrival) -> bytes | None:
+    """A signed request as a gateway would push it."""
+    if arrival.proof is None:
+        return None
+    envelope = arrival.envelope
+    return incoming_request(
+        uid=envelope.uid,
+        source=arrival.source,
+        command=envelope.request.command,
+        expiration_s=envelope.expiration,
+        payload=arrival.payload,
+        tags=envelope.tags or None,
+        schema=envelope.schema or None,
+        timestamp_s=envelope.timestamp,
+        sealed=True,
+        proof=arrival.proof,
+    )

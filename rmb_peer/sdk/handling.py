@@ -46,6 +46,7 @@ class Request:
         ends_at_s: Unix time after which nobody waits for the answer.
         sealed: whether the payload was encrypted on its way; `None` where the gateway does not say it.
         traceparent: the trace that the asker named (W3C trace context); give it to calls that this request causes.
+        proof: if the asker signed it: the request as JSON, which `rmb-peer keys verify` checks.
     """
 
     source: str
@@ -57,6 +58,7 @@ class Request:
     ends_at_s: int
     sealed: bool | None = None
     traceparent: str | None = None
+    proof: bytes | None = None
 
     @property
     def twin(self) -> int:

@@ -253,6 +253,7 @@ def _request(entry: Entry) -> Request:
         uid=entry.return_to.reference,
         ends_at_s=entry.timestamp_s + entry.expiration_s,
         sealed=entry.sealed,
+        proof=entry.proof,
         traceparent=entry.traceparent,
     )
 

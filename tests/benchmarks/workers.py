@@ -71,7 +71,7 @@ async def measure(flags: argparse.Namespace, folder: Path) -> list[Case]:
     async with AsyncExitStack() as stack:
         cases: list[Case] = []
         for count in flags.workers:
-            words = ("--key-type", flags.key_type, "--workers", str(count))
+            words = ("--key-type", flags.key_type, "--workers", str(count), "--most-format", "1")
             net = await stack.enter_async_context(network(folder / str(count), words, words))
             near, far = net.sites
             await stack.enter_async_context(helper(PROGRAMS, "answer", str(far.store.port), COMMAND))

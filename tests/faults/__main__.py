@@ -44,7 +44,7 @@ def main() -> int:
         type=int,
         default=0,
         metavar="N",
-        help="processes for signatures that each gateway has (default: %(default)s)",
+        help="processes for signatures that each gateway has; then they speak format 1 (default: %(default)s)",
     )
     parser.add_argument("--data", type=Path, metavar="FOLDER", help="keep what the parts wrote here")
     parser.add_argument("--json", action="store_true", help="the figures as JSON")

@@ -143,7 +143,7 @@ class Campaign:
                 here.target = ports[f"relay {number}"]
             relays = [word for here in mine for word in ("--relay", f"ws://localhost:{here.port}")]
             flags = ["--redis", _url(ports[name]), "--registry", twins.as_uri(), "--no-update", "--log-format", "json"]
-            flags += ["--workers", str(self.plan.workers)]
+            flags += ["--workers", str(self.plan.workers), "--most-format", "1" if self.plan.workers else "2"]
             self._parts.append(Part(f"gateway {name}", python("rmb_peer", *flags, *relays), {"RMB_MNEMONIC": secret}))
             self._parts.append(Part(f"service {name}", python("tests.faults.worker", _url(ports[name]))))
             self.sides.append(ProgramsSide(name, ports[name]))

@@ -11,7 +11,8 @@ from itertools import permutations
 import pytest
 
 from rmb_peer.queues import keys
-from rmb_peer.sdk import DirectClient
+from rmb_peer.queues.program_side import read_request
+from rmb_peer.sdk import Call, Client, DirectClient
 from tests.support.first_release import ROOT, first_release
 from tests.support.hosted_registry import until
 from tests.support.programs import START_S, RelayProgram, network, new_secret, payload, running, site
@@ -106,8 +107,12 @@ async def test_rotate_revoke_and_change_the_root(tmp_path):
         await leave_at_relay(b, a, tag="for the key before", ret="unread")
         await restart(a, RMB_MNEMONIC=(tmp_path / "first").read_text())
         assert (a.twin, (await a.pop(ECHO))["tag"]) == (twin, "for the key before")
-        request = await round_trip(a, b, sign=True)
-        assert (await command(root, "verify", given=json.dumps(request).encode()))["key"] == first["key"]
+        async with Client(a.store.url) as asker:
+            asking = asyncio.create_task(asker.call_many([Call(b.twin, "test.echo", sign=True)], timeout_s=60))
+            await b.respond(request := await b.pop(ECHO))
+            await asking
+        proof = read_request(json.dumps(request).encode()).proof
+        assert (await command(root, "verify", given=proof))["key"] == first["key"]
 
         await command(root, "root", "--out", "root")
         root = (tmp_path / "root").read_text()

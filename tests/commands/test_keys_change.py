@@ -1,0 +1,80 @@
+"""`keys rotate`, `revoke`, `root` and `verify`; as processes in tests/integration/test_sealed_format.py."""
+
+import asyncio
+import io
+import json
+import time
+from pathlib import Path
+
+import pytest
+
+from rmb_peer.cli import main
+from rmb_peer.registry.relay_hosted import RelayHostedRegistry
+from rmb_peer.sdk import Call, DirectClient
+from tests.support.gateways import new_identity
+from tests.support.hosted_registry import hosted
+from tests.support.scripted_relay import scripted_relay
+from tests.support.services import emptied
+
+ROOT = new_identity("sr25519")
+
+
+@pytest.fixture
+async def keys(store_of_worker, tmp_path, monkeypatch, capsys):
+    async def run(*words, given=b""):
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(given)))
+        code = await asyncio.to_thread(main, ["keys", *words])
+        return code, *capsys.readouterr()
+
+    async with emptied(store_of_worker) as redis, hosted(redis) as url:
+        monkeypatch.chdir(tmp_path)
+        monkeypatch.setenv("RMB_REGISTRY", url)
+        monkeypatch.setenv("RMB_MNEMONIC", "0x" + ROOT.mini.hex())
+        run.registry = RelayHostedRegistry(url)
+        await run.registry.put(ROOT.signer, frozenset(), ROOT.public_key)
+        yield run
+        await run.registry.close()
+
+
+async def test_earlier_keys_end_in_a_day_unless_they_are_kept(keys):
+    await keys("rotate", "--out", "a")
+    await keys("rotate", "--out", "b", "--days", "30")
+    code, out, err = await keys("rotate", "--out", "c", "--keep", "--json")
+    assert [round((key["until"] - time.time()) / 86400) for key in json.loads(out)["working_keys"]] == [1, 30, 365]
+    assert (code, Path("c").stat().st_mode & 0o777, Path("c").read_text().strip() in out + err) == (0, 0o600, False)
+    await keys("revoke", "--all")
+    assert (await keys.registry.get(1)).keys == ()
+
+
+async def test_mistakes_change_nothing(keys):
+    await keys("rotate", "--out", "worker")
+    before = await keys.registry.get(1)
+    for words, code, said in [
+        (["root", "--out", "worker"], 1, "File exists"),
+        (["rotate", "--out", "x", "--mnemonic-file", "worker"], 1, "give the mnemonic of its root"),
+        (["rotate", "--out", "x", "-k", "ed25519"], 1, "check --key-type"),
+        (["revoke"], 2, "or give --all; twin 1 has 5"),
+        (["revoke", "11" * 32], 2, "is no working key"),
+        (["revoke", ROOT.account.hex()], 2, "keys root"),
+    ]:
+        result = await keys(*words)
+        assert (result[0], said in result[2]) == (code, True), result
+    assert (await keys.registry.get(1), Path("x").exists()) == (before, False)
+
+
+async def test_a_proof_holds_for_that_very_request(keys):
+    await keys("rotate", "--out", "worker")
+    async with (
+        scripted_relay() as relay,
+        DirectClient(Path("worker").read_text().strip(), [relay.url], registry=keys.registry) as client,
+    ):
+        client.command("order")(lambda request: request.proof)
+        [answer] = await client.call_many([Call(1, "order", 7, session=client.session, sign=True)], timeout_s=60)
+    assert "twin 1 signed this request for order" in (await keys("verify", given=answer.payload))[1]
+    changes = {"cmd": "other", "dat": "OA==", "src": "2", "now": 5, "exp": 5, "tag": "x", "shm": None, "ref": "x"}
+    for name, value in changes.items():
+        assert (await keys("verify", given=json.dumps(answer.json() | {name: value}).encode()))[0] == 1
+    for junk in (b"", b"[]", b'{"proof": {}}', answer.payload.replace(b'"key":"', b'"key":"x')):
+        assert (await keys("verify", given=junk))[0] == 2
+    await keys("revoke", "--all")
+    assert "does not list that key" in (await keys("verify", given=answer.payload))[2]
