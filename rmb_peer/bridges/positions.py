@@ -1,7 +1,9 @@
 """Where positions are kept: in the gateway's store, or in a small file."""
 
+import asyncio
 import json
 import os
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -84,6 +86,7 @@ class FilePositions:
         """
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._path = path
+        self._writing = threading.Lock()
         self._all: dict[str, str] = {}
         if path.exists():
             try:
@@ -98,9 +101,13 @@ class FilePositions:
     async def save(self, name: str, text: str) -> None:
         """See `Positions`."""
         self._all[name] = text
+        await asyncio.to_thread(self._write)  # a disk that is busy with objects can take seconds
+
+    def _write(self) -> None:
         beside = self._path.with_suffix(".new")
-        with beside.open("w", encoding="utf-8") as file:
-            json.dump(self._all, file, indent=1, sort_keys=True)
-            file.flush()
-            os.fsync(file.fileno())
-        beside.replace(self._path)
+        with self._writing:
+            with beside.open("w", encoding="utf-8") as file:
+                json.dump(self._all.copy(), file, indent=1, sort_keys=True)
+                file.flush()
+                os.fsync(file.fileno())
+            beside.replace(self._path)

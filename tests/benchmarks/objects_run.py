@@ -138,6 +138,7 @@ async def measure(a, b, bucket, name, size):
 
 
 async def main():
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # ends the servers
     with tempfile.TemporaryDirectory(prefix="rmb-objects-") as folder:
         async with clusters(Path(folder), "warm") as (a, b):
             numbers = count()

@@ -223,7 +223,10 @@ class BucketFollower:
                 if content is None:
                     break
                 got.append((one, bytes(content)))
-            stored = await asyncio.gather(*(self._store_small(one, content, twin) for one, content in got))
+            trees = await asyncio.to_thread(_trees, [content for _, content in got])
+            stored = await asyncio.gather(
+                *(self._store_small(*one, *tree, twin) for one, tree in zip(got, trees, strict=True))
+            )
             await self._held([made for made in stored if made is not None], "fetched")
             to_ask = to_ask[len(got) :]
 
@@ -231,8 +234,9 @@ class BucketFollower:
         await self._line.pace.take(sum(piece.length for piece in pieces))
         return await self.sources.pieces(pieces)
 
-    async def _store_small(self, one: Wanted, content: bytes, twin: int) -> tuple[Wanted, str] | None:
-        root, outboard = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
+    async def _store_small(
+        self, one: Wanted, content: bytes, root: bytes, outboard: bytes, twin: int
+    ) -> tuple[Wanted, str] | None:
         if root != one.root:
             self.sources.sent_wrong(twin)
             self._failed(f"twin {twin} sent something else as the content of {one.key}")
@@ -340,3 +344,8 @@ class BucketFollower:
         if why != self.last_error:
             event(_LOG, logging.WARNING, "objects do not come", bucket=self.subscription.remote, reason=why)
         self.last_error = why
+
+
+def _trees(contents: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
+    """Root and outboard of each; in one go, because messages need the same few threads."""
+    return [encode_outboard(content, engine=small_engine()) for content in contents]

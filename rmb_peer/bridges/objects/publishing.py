@@ -27,7 +27,7 @@ SMALL_BYTES = 1024 * 1024
 """Objects up to this size are read at once, several at a time; larger ones one after the other."""
 
 WORKERS = 12
-CACHE_BYTES, CACHE_OBJECTS = 8 * 1024 * 1024, 4096
+CACHE_BYTES, CACHE_OBJECTS = 4 * 1024 * 1024, 4096
 """Contents of small objects that are kept for those who will ask for them now."""
 
 LISTING_SHARE = 4

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from rmb_peer.bridges.core.object_questions import BYTES, BytesQuestion, Piece, read_bytes_answer
 from rmb_peer.protocol.errors import RmbError
 
-DIRECT_BYTES = 4 * 1024 * 1024
+DIRECT_BYTES = 2 * 1024 * 1024
 """Of a piece over a direct link, at most."""
 
 RELAYED_BYTES = 256 * 1024
