@@ -15,7 +15,8 @@ import asyncio
 import logging
 import random
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -25,7 +26,7 @@ from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX, BadFrame, Question, 
 from rmb_peer.direct.core.peers import peer_name, peer_of_key
 from rmb_peer.direct.errors import NoAnswerInTime, NoDirectLink
 from rmb_peer.direct.greeting import DIAL_S, Greeted, Greeter, Peers
-from rmb_peer.direct.quic import Incoming, Socket, Stream
+from rmb_peer.direct.quic import FrameWriter, Incoming, Socket, Stream
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
@@ -72,11 +73,13 @@ class _Link:
         of: who is at the other end.
         used_s: when a question last began or ended.
         under_way: questions in both directions.
+        writer: for `tell`.
     """
 
     of: Greeted
     used_s: float
     under_way: int = 0
+    writer: FrameWriter | None = None
 
 
 @dataclass(eq=False)
@@ -101,6 +104,7 @@ class Links:
 
     Attributes:
         counts: questions asked and answered, and what went wrong.
+        told: set it before `run` to take what others `tell`. An `RmbError` that it raises ends the link.
     """
 
     def __init__(
@@ -125,6 +129,7 @@ class Links:
         self._all: set[_Link] = set()
         self._attempts: dict[int, _Attempt] = {}
         self._greetings = 0
+        self.told: Callable[[int, bytes], None] | None = None
         self._answering = Answering()
         self.counts: Counter[str] = self._answering.counts
 
@@ -183,6 +188,21 @@ class Links:
     async def ask_key(self, key: bytes, command: str, payload: bytes = b"", timeout_s: float = 30) -> bytes:
         """As `ask`, for a peer who is known by its public key."""
         return await self.ask(peer_of_key(key), command, payload, timeout_s)
+
+    async def tell(self, peer: int, frames: Sequence[bytes]) -> None:
+        """Send frames that nobody answers, far cheaper than questions. One call at a time for each peer.
+
+        Only a question shows that a link has died, and keeps it from being closed as unused.
+
+        Raises:
+            NoDirectLink: there is none, or it broke.
+        """
+        link = self._current.get(peer)
+        if link is None:
+            raise NoDirectLink(f"no direct link to {peer_name(peer)}")
+        if link.writer is None:
+            link.writer = await link.of.connection.open_frames()
+        await link.writer.write(frames)
 
     async def _ask(self, link: _Link, question: bytes) -> Reply:
         self._begin(link)
@@ -268,6 +288,8 @@ class Links:
             self._current[peer] = link
         self._all.add(link)
         self._tasks.create_task(self._serve(link))
+        if self.told is not None:
+            self._tasks.create_task(self._hear(link, self.told))
         attempt = self._attempts.get(peer)
         if attempt is not None:
             attempt.pauses.reset()
@@ -299,6 +321,12 @@ class Links:
                 self._current.update((other.of.peer, other) for other in self._all if other.of.peer == link.of.peer)
             for task in answering:
                 task.cancel()
+
+    async def _hear(self, link: _Link, told: Callable[[int, bytes], None]) -> None:
+        with suppress(RmbError):
+            async for frame in link.of.connection.frames():
+                told(link.of.peer, frame)
+        link.of.connection.close()
 
     async def _answer(self, link: _Link, stream: Stream, question: bytes) -> None:
         self._begin(link)

@@ -1,67 +1,15 @@
-"""Connections with one-way streams, as nodes of iroh-gossip use them. A frame is a length and a body."""
+"""Connections with one-way streams, as nodes of iroh-gossip use them."""
 
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.errors import NoDirectLink
-from rmb_peer.direct.quic import open_endpoint, told
+from rmb_peer.direct.quic import FrameReader, FrameWriter, open_endpoint, told
 
-LENGTH_BYTES = 4
 STREAMS_MAX = 256
 """Streams that one peer may have open."""
-
-READ_BYTES = 32 * 1024
-"""Read at a time: a call into the package costs more than many frames."""
-
-
-class Outgoing:
-    """A stream to a peer."""
-
-    def __init__(self, stream: Any) -> None:
-        self._stream = stream
-
-    async def write(self, bodies: Iterable[bytes]) -> None:
-        """Write frames.
-
-        Raises:
-            NoDirectLink: the connection is gone.
-        """
-        with told():
-            await self._stream.write_all(b"".join(len(body).to_bytes(LENGTH_BYTES) + body for body in bodies))
-
-    async def finish(self) -> None:
-        """Write no more, and wait until the peer has everything.
-
-        Raises:
-            NoDirectLink: it will not.
-        """
-        with told():
-            await self._stream.finish()
-            await self._stream.stopped()
-
-
-class Incoming:
-    """A stream from a peer."""
-
-    def __init__(self, stream: Any) -> None:
-        self._stream = stream
-
-    async def frames(self, bytes_max: int) -> AsyncIterator[bytes]:
-        """Bodies until the stream ends, or a frame is too large."""
-        unread = bytearray()
-        with suppress(NoDirectLink), told():
-            while more := await self._stream.read(READ_BYTES):
-                unread += more
-                while len(unread) >= LENGTH_BYTES:
-                    end = LENGTH_BYTES + int.from_bytes(unread[:LENGTH_BYTES])
-                    if end > LENGTH_BYTES + bytes_max:
-                        return
-                    if end > len(unread):
-                        break
-                    yield bytes(unread[LENGTH_BYTES:end])
-                    del unread[:end]
 
 
 class Connection:
@@ -77,21 +25,21 @@ class Connection:
         connection.set_max_concurrent_uni_streams(STREAMS_MAX)
         connection.set_max_concurrent_bi_streams(0)
 
-    async def open(self) -> Outgoing:
+    async def open(self) -> FrameWriter:
         """Open a stream.
 
         Raises:
             NoDirectLink: the connection is gone.
         """
         with told():
-            return Outgoing(await self._connection.open_uni())
+            return FrameWriter(await self._connection.open_uni())
 
-    async def streams(self) -> AsyncIterator[Incoming]:
+    async def streams(self) -> AsyncIterator[FrameReader]:
         """Streams of the other side, until the connection ends."""
         with suppress(NoDirectLink):
             while True:
                 with told():
-                    stream = Incoming(await self._connection.accept_uni())
+                    stream = FrameReader(await self._connection.accept_uni())
                 yield stream
 
     def close(self) -> None:

@@ -5,7 +5,7 @@ Only this file knows the package. It is an extra, and is imported when a socket 
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from io import BytesIO
 from ipaddress import IPv6Address, ip_address
@@ -23,6 +23,11 @@ QUESTIONS_MAX = 512
 
 PIECE_BYTES = 256 * 1024
 """How much of an answer is copied at a time. Longer ones are copied in another thread."""
+
+LENGTH_BYTES = 4
+
+READ_BYTES = 64 * 1024
+"""Frames are read so many bytes at a time: a call into the package costs more than many of them."""
 
 STALLED_S = 60.0
 """The other side may take this long for a question, and for each piece of an answer."""
@@ -93,6 +98,54 @@ async def _read(receive: Any, size_bytes: int) -> bytes:
     return payload.getvalue()
 
 
+class FrameWriter:
+    """A one-way stream to a peer. A frame is a length and a body."""
+
+    def __init__(self, stream: Any) -> None:
+        self._stream = stream
+
+    async def write(self, bodies: Iterable[bytes]) -> None:
+        """Write frames.
+
+        Raises:
+            NoDirectLink: the connection is gone.
+        """
+        with told():
+            await self._stream.write_all(b"".join(len(body).to_bytes(LENGTH_BYTES) + body for body in bodies))
+
+    async def finish(self) -> None:
+        """Write no more, and wait until the peer has everything.
+
+        Raises:
+            NoDirectLink: it will not.
+        """
+        with told():
+            await self._stream.finish()
+            await self._stream.stopped()
+
+
+class FrameReader:
+    """A one-way stream from a peer."""
+
+    def __init__(self, stream: Any) -> None:
+        self._stream = stream
+
+    async def frames(self, bytes_max: int) -> AsyncIterator[bytes]:
+        """Bodies until the stream ends, or a frame is too large."""
+        unread = bytearray()
+        with suppress(NoDirectLink), told():
+            while more := await self._stream.read(READ_BYTES):
+                unread += more
+                while len(unread) >= LENGTH_BYTES:
+                    end = LENGTH_BYTES + int.from_bytes(unread[:LENGTH_BYTES])
+                    if end > LENGTH_BYTES + bytes_max:
+                        return
+                    if end > len(unread):
+                        break
+                    yield bytes(unread[LENGTH_BYTES:end])
+                    del unread[:end]
+
+
 class Connection:
     """An encrypted connection.
 
@@ -154,6 +207,27 @@ class Connection:
         """
         with told():
             return Stream(await self._connection.accept_bi())
+
+    async def open_frames(self) -> FrameWriter:
+        """Open the one stream of frames to the other side; it has to ask for them with `frames`.
+
+        Raises:
+            NoDirectLink: the link is closed.
+        """
+        with told():
+            return FrameWriter(await self._connection.open_uni())
+
+    async def frames(self) -> AsyncIterator[bytes]:
+        """Let the other side open its stream, and read that.
+
+        Raises:
+            NoDirectLink: the link is closed.
+        """
+        with told():
+            self._connection.set_max_concurrent_uni_streams(1)
+            reader = FrameReader(await self._connection.accept_uni())
+        async for frame in reader.frames(QUESTION_BYTES_MAX):
+            yield frame
 
     def close(self, why: str = "") -> None:
         """Close it; the other side hears why."""

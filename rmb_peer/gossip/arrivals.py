@@ -6,18 +6,19 @@ being fetched from others.
 
 import asyncio
 import heapq
+from collections.abc import Callable
 from itertools import count
 from typing import NamedTuple, Protocol
 
 from rmb_peer.endpoint.allowance import Allowance
-from rmb_peer.gossip.core.messages import PeerId
+from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.core.publication import Publication
-from rmb_peer.gossip.large_data import LargeData
+from rmb_peer.gossip.large_data import PATIENCE_S, LargeData
 from rmb_peer.gossip.membership import Topic
 from rmb_peer.gossip.store import Position
 
 GAP_S = 20.0
-"""How long the first message after a restart waits for the next of those before it: as long as the core looks."""
+"""How long the first message after a restart waits for those before it, unless the core knows of them."""
 
 WAITING_MAX, WAITING_BYTES_MAX = 100_000, 64 * 1024 * 1024
 """Publications that wait, and their data. More are missed."""
@@ -58,8 +59,15 @@ class Give(Protocol):
 class Arrivals:
     """All that is on its way."""
 
-    def __init__(self, large: LargeData, give: Give, tasks: asyncio.TaskGroup) -> None:
-        """`tasks` owns what waits."""
+    def __init__(
+        self,
+        large: LargeData,
+        give: Give,
+        tasks: asyncio.TaskGroup,
+        lacks: Callable[[TopicId, PeerId], bool] = lambda topic, author: False,
+    ) -> None:
+        """`tasks` owns what waits; for `lacks` see `GossipNode`."""
+        self._lacks = lacks
         self._large, self._give, self._tasks = large, give, tasks
         self._waiting: dict[Lane, list[tuple[int, int, int, Arrival]]] = {}
         """Heaps, by epoch, number and order of arrival."""
@@ -84,12 +92,12 @@ class Arrivals:
         until_s = clock() + GAP_S
         while waiting:
             first = waiting[0][-1]
-            if _is_early(topic.positions.get(author), first) and clock() < until_s:
+            if _is_early(topic.positions.get(author), first) and (clock() < until_s or self._lacks(topic.id, author)):
                 await asyncio.sleep(0.05)
                 continue
             heapq.heappop(waiting)
             self._room.leave(len(first.publication.data))
-            publication = await self._large.fill(topic, first.publication, (first.via, author))
+            publication = await self._large.fill(topic, first.publication, (first.via, author), PATIENCE_S)
             if publication is not None:
                 self._hand_over(topic, author, first, publication)
                 until_s = clock() + GAP_S

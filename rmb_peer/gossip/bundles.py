@@ -14,7 +14,7 @@ PAUSE_S = 0.025
 """Between bundles to one peer, while messages keep coming. Measured."""
 
 BUNDLE_BYTES_MAX = 63 * 1024
-"""What a question on a direct link holds."""
+"""What a frame on a direct link holds."""
 
 WAITING_BYTES_MAX = 8 * 1024 * 1024
 """Bytes for one peer, waiting or on their way. More are dropped, and repair finds them."""

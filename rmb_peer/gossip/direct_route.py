@@ -1,14 +1,16 @@
 """Bundles over direct links to neighbors that offer them, and through relays while there is none."""
 
 import asyncio
-from collections.abc import Callable, Collection
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
-from rmb_peer.direct.errors import NoAnswerInTime, NoDirectLink
+from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.quic import Socket
 from rmb_peer.direct.twins import Twins
-from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
+from rmb_peer.endpoint.answers import Answer, UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gossip.core.messages import PeerId
@@ -17,9 +19,19 @@ from rmb_peer.gossip.large_data import COMMAND as DATA_COMMAND
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.protocol.errors import NotAllowed, RmbError
 from rmb_peer.protocol.names import TOPIC_COMMAND
+from rmb_peer.registry.cached import CachedRegistry, NotCached
 
 ADDRESS_COMMAND = "rmb.topic.direct"
 """Exchanges addresses. A rule for `rmb.topic*` covers it."""
+
+PROBE_EVERY_S, PROBE_S = 2.0, 10.0
+"""While bundles leave, a question shows this often that they arrive; how long its answer may take."""
+
+UNPROVEN_MAX = 64
+"""The last so many bundles are sent again when a link has died. They show the core what else is missing."""
+
+_PROBE = bytes(1500)
+"""More than a packet holds: some paths carry small ones only."""
 
 
 class DirectRoute:
@@ -29,6 +41,7 @@ class DirectRoute:
         self,
         socket: Socket,
         endpoint: Endpoint,
+        registry: CachedRegistry,
         relays: Envelopes,
         tasks: asyncio.TaskGroup,
         permits: Callable[[PeerId, str], bool],
@@ -39,20 +52,27 @@ class DirectRoute:
         Args:
             socket: where we dial and are dialled.
             endpoint: brings the addresses of others.
+            registry: knows which keys speak for them.
             relays: the way without a link. What comes over links goes where its bundles go.
             tasks: owner of what is under way.
             permits: whether the operator lets a twin ask for a command.
             neighbors: in all topics; nobody else is told where we are.
         """
         self._relays, self._tasks, self._permits = relays, tasks, permits
+        self._registry, self._renew = registry, endpoint.renew_record
+        self._vouched: dict[PeerId, set[bytes]] = {}
         self._twins = Twins(
             endpoint.who.twin_id,
             socket.address,
             socket.relays,
-            lambda twin, _, address, timeout_s: relays.ask(twin, ADDRESS_COMMAND, address, timeout_s),
+            self._ask_address,
             lambda twin: twin in neighbors(),
         )
         self.links = Links(socket, self._twins, tasks)
+        self.links.told = self._told
+        self._waiting: dict[PeerId, list[tuple[bytes, Callable[[], None]]]] = {}
+        self._unproven: dict[PeerId, deque[bytes]] = {}
+        """By peer that is being probed: the bundles that have left since the last probe began."""
         self._stopping = False
         endpoint.on_request(ADDRESS_COMMAND, self._told_address)
 
@@ -66,7 +86,6 @@ class DirectRoute:
                 return await large.serve(payload)
             if command != TOPIC_COMMAND:
                 raise UnknownCommand(command)
-            self._relays.arrived(peer, payload)
             return b""
 
         self.links.on_request(TOPIC_COMMAND, asked)
@@ -78,10 +97,15 @@ class DirectRoute:
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
         """See `Route`."""
-        if self.links.is_open(peer) and not self._stopping:
-            self._tasks.create_task(self._send(peer, bundle, ended))
-        else:
+        if self._stopping or not self.links.is_open(peer):
             self._relays.send(peer, bundle, ended)
+            return
+        if peer not in self._waiting:
+            self._tasks.create_task(self._write(peer))
+        self._waiting.setdefault(peer, []).append((bundle, ended))
+        if peer not in self._unproven:
+            self._tasks.create_task(self._probe(peer))
+        self._unproven.setdefault(peer, deque(maxlen=UNPROVEN_MAX)).append(bundle)
 
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
         """See `Route`."""
@@ -94,27 +118,77 @@ class DirectRoute:
         """See `Route`."""
         self._relays.forget(peer)
 
-    def distrust(self, peer: PeerId) -> None:
-        """End the link to a twin; the next one begins with its word through relays."""
-        self._twins.forget(peer)
-        self.links.close(peer)
-
-    async def _send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
-        try:
-            await self.links.ask(peer, TOPIC_COMMAND, bundle, LIFETIME_S)
-        except ErrorAnswer:
-            self._relays.lost(peer)
-        except RmbError as error:
-            if isinstance(error, NoAnswerInTime):  # a path that carries small packets only
+    def look_after(self, offering: Iterable[PeerId]) -> None:
+        """Make links to these neighbors, and end those that a key may have vouched for which counts no more."""
+        for peer, signers in list(self._vouched.items()):
+            now = self._signers(peer)
+            if self._twins.key_of(peer) is None or (now is not None and not signers <= now):
+                del self._vouched[peer]
+                self._twins.forget(peer)
                 self.links.close(peer)
-            self._relays.send(peer, bundle, ended)  # if it has arrived after all, it is a repeat
-            return
-        ended()
+            elif now is None and self.links.is_open(peer):
+                self._renew(peer)
+        for peer in offering:
+            self.links.reach(peer)
+
+    def _signers(self, peer: PeerId) -> set[bytes] | None:
+        twin = self._registry.peek(peer)
+        return None if isinstance(twin, NotCached) else set(twin.signers(int(time.time())) if twin else ())
+
+    def _vouches(self, peer: PeerId) -> None:
+        """A twin has named the key of its socket. If its record is not at hand, that is good until it is."""
+        self._vouched.setdefault(peer, set()).update(self._signers(peer) or {b""})
+
+    async def _ask_address(self, peer: PeerId, _command: str, own: bytes, timeout_s: float) -> bytes:
+        address = await self._relays.ask(peer, ADDRESS_COMMAND, own, timeout_s)
+        self._vouches(peer)
+        return address
+
+    async def _write(self, peer: PeerId) -> None:
+        while waiting := self._waiting[peer]:
+            self._waiting[peer] = []
+            try:
+                async with asyncio.timeout(LIFETIME_S):
+                    await self.links.tell(peer, [bundle for bundle, _ in waiting])
+            except (NoDirectLink, TimeoutError):
+                self.links.close(peer)
+            for _, ended in waiting:
+                ended()
+        del self._waiting[peer]
+
+    async def _probe(self, peer: PeerId) -> None:
+        """Close a link that carries nothing, and send through relays what went into it."""
+        later = self._unproven[peer]
+        while later:
+            before = list(later)
+            later.clear()
+            if await self._carries(peer):
+                await asyncio.sleep(PROBE_EVERY_S)
+                continue
+            for bundle in (*before, *later):
+                self._relays.send(peer, bundle, lambda: None)
+            later.clear()
+        del self._unproven[peer]
+
+    async def _carries(self, peer: PeerId) -> bool:
+        try:
+            return self.links.is_open(peer) and not await self.links.ask(peer, TOPIC_COMMAND, _PROBE, PROBE_S)
+        except NoDirectLink:
+            pass  # it has ended by itself
+        except RmbError:
+            self.links.close(peer)
+        return False
+
+    def _told(self, peer: PeerId, bundle: bytes) -> None:
+        if not self._permits(peer, TOPIC_COMMAND):
+            raise NotAllowed(peer, TOPIC_COMMAND)
+        self._relays.arrived(peer, bundle)
 
     async def _told_address(self, arrival: Arrival) -> Answer:
         peer = arrival.source.twin
         known = self._twins.key_of(peer)
         address, answer = self._twins.told(peer, arrival.payload)
+        self._vouches(peer)
         if known != address.key:
             self.links.close(peer)  # it was started anew
         if address.call_back:

@@ -16,6 +16,9 @@ LIFETIME_S = 20
 
 _FAIL_FAST = "fail-fast"
 
+_REFUSALS = (403, 404)
+"""Other errors of a peer, such as that an envelope came too late, only show that it lives."""
+
 
 class Envelopes:
     """The route that reaches every gateway; see `Route`.
@@ -62,7 +65,8 @@ class Envelopes:
     def _answered(self, peer: PeerId, arrival: Arrival) -> None:
         """Nothing but errors is answered."""
         arrival.settle()
-        if arrival.kind == "error" and arrival.source.twin in (0, peer):
+        refuses = arrival.source.twin == peer and arrival.envelope.error.code in _REFUSALS
+        if arrival.kind == "error" and (refuses or arrival.source.twin == 0):
             self.lost(peer)
 
     def _came(self, arrival: Arrival) -> None:

@@ -12,7 +12,8 @@ from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.peers import KEY_BYTES, peer_of_key
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.greeting import DIAL_S
-from rmb_peer.direct.one_way import Connection, Incoming, Knock, Outgoing, Socket
+from rmb_peer.direct.one_way import Connection, Knock, Socket
+from rmb_peer.direct.quic import FrameReader, FrameWriter
 from rmb_peer.gossip.core import postcard
 from rmb_peer.gossip.core.messages import TOPIC_BYTES, Message, PeerId, TopicId
 from rmb_peer.protocol.errors import InvalidPayloadData
@@ -169,7 +170,7 @@ class IrohNodes:
 
     async def _speak(self, peer: PeerId, link: _Link) -> None:
         """Send what is queued: a stream for each topic, which begins with the topic."""
-        streams: dict[tuple[Connection, TopicId], Outgoing] = {}
+        streams: dict[tuple[Connection, TopicId], FrameWriter] = {}
         if link.connection is None:
             await self._dial(peer, link)
         ends = False
@@ -213,7 +214,7 @@ class IrohNodes:
         if not self.is_neighbor(peer):
             self._drop(peer, link)
 
-    async def _read(self, peer: PeerId, stream: Incoming) -> None:
+    async def _read(self, peer: PeerId, stream: FrameReader) -> None:
         topic: TopicId | None = None
         async for frame in stream.frames(MESSAGE_BYTES_MAX):
             if topic is None:

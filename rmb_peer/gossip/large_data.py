@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import count
 
 import blake3
 
@@ -34,6 +35,9 @@ ANSWER_S = 20.0
 
 ROUNDS = 3
 """So often all peers are asked."""
+
+PATIENCE_S = 300.0
+"""And so long, for a new message, while one of them cannot be reached."""
 
 NOT_HERE = 404
 
@@ -69,7 +73,7 @@ class LargeData:
         """Whether somebody has fetched this from us."""
         return key in self._served
 
-    async def get(self, reference: Reference, peers: Iterable[PeerId]) -> bytes | None:
+    async def get(self, reference: Reference, peers: Iterable[PeerId], patience_s: float) -> bytes | None:
         """The data, if one of these peers has it."""
         key, size_bytes = reference
         if size_bytes > DATA_BYTES_MAX + SEAL_BYTES:
@@ -80,22 +84,33 @@ class LargeData:
             return self._kept[key][0]
         done = self._fetching[key] = asyncio.Event()
         try:
-            for peer in [*dict.fromkeys(peers)] * ROUNDS:
-                data = await self._ask(peer, reference)
-                if data is not None:
-                    self.keep(data)
-                    return data
+            asked, until_s = dict.fromkeys(peers), time.monotonic() + patience_s
+            for turn in count(1):
+                all_answered = True
+                for peer in asked:
+                    try:
+                        data = await self._ask(peer, reference)
+                    except RmbError as error:
+                        data, all_answered = None, all_answered and error.code == NOT_HERE
+                    if data is not None:
+                        self.keep(data)
+                        return data
+                if turn >= ROUNDS and (all_answered or time.monotonic() > until_s):
+                    break
+                await asyncio.sleep(min(turn / 4, 5.0))
             self.counts["not found"] += 1
             return None
         finally:
             del self._fetching[key]
             done.set()
 
-    async def fill(self, topic: Topic, publication: Publication, peers: Iterable[PeerId]) -> Publication | None:
+    async def fill(
+        self, topic: Topic, publication: Publication, peers: Iterable[PeerId], patience_s: float = 0.0
+    ) -> Publication | None:
         """A publication with its data in it; nothing if nobody has that."""
         if publication.reference is None:
             return publication
-        data = await self.get(publication.reference, (*peers, *topic.neighbors))
+        data = await self.get(publication.reference, (*peers, *topic.neighbors), patience_s)
         try:
             return None if data is None else publication._replace(data=topic.open(data), reference=None)
         except InvalidPayloadData:
@@ -108,11 +123,7 @@ class LargeData:
             self._forget(next(iter(self._kept)))
 
     async def _ask(self, peer: PeerId, reference: Reference) -> bytes | None:
-        try:
-            data = await self._route.ask(peer, COMMAND, reference.blake3, ANSWER_S)
-        except RmbError:
-            await asyncio.sleep(0.1)
-            return None
+        data = await self._route.ask(peer, COMMAND, reference.blake3, ANSWER_S)
         if len(data) == reference.size_bytes and blake3.blake3(data).digest() == reference.blake3:
             self.counts["fetched"] += 1
             return data
@@ -131,7 +142,7 @@ class LargeData:
         """
         if key in self._fetching:
             with suppress(TimeoutError):
-                async with asyncio.timeout(ANSWER_S / 2):
+                async with asyncio.timeout(ANSWER_S / 10):
                     await self._fetching[key].wait()
         if key not in self._kept:
             raise ErrorAnswer(NOT_HERE, "this data is not here")

@@ -60,6 +60,11 @@ class Topic:
     positions: dict[PeerId, Position] = field(default_factory=dict)
     counts: Counter[str] = field(default_factory=Counter)
 
+    @property
+    def said(self) -> int:
+        """Publications of all authors since we take part."""
+        return self.counts["published"] + self.counts["received"]
+
     def seal(self, content: bytes) -> bytes:
         """Content as it travels: encrypted, if the topic has a ticket."""
         return content if self.keys is None else self.keys.seal(content, os.urandom(NONCE_BYTES))
@@ -107,6 +112,10 @@ class Membership:
         """Read neighbors and positions of an earlier run."""
         self._known = await self._store.neighbors()
         self._positions = await self._store.positions()
+
+    def resume(self, name: str) -> None:
+        """Before a topic is joined: fetch what was said meanwhile, also if the last run has not noted a position."""
+        self._positions.setdefault(name, {})
 
     def is_full(self, name: str) -> bool:
         """Whether this would be one topic too many."""

@@ -13,8 +13,9 @@ from rmb_peer.gossip.membership import KEPT_S, Topic
 from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.swarm import Swarm
 
-PAUSE_S = 0.05
-"""Between batches, while publications keep coming. Every member checks a signature for each batch. Measured."""
+PAUSE_S_MIN, PAUSE_S_MAX, BUSY_PER_S = 0.02, 0.1, 400
+"""Between batches, while publications keep coming. Every member checks a signature for each batch, so the pause grows
+with what all authors say, up to this rate. Measured."""
 
 WINDOW_BYTES = 4 * 1024 * 1024
 """How far we run ahead of the fastest neighbor: a quarter of what neighbors keep for each other."""
@@ -47,7 +48,8 @@ class Outbox:
         """Begin empty."""
         self.topic = topic
         self._swarm, self._large = swarm, large
-        self._pacer = Pacer(PAUSE_S, self.flush)
+        self._pacer = Pacer(PAUSE_S_MIN, self.flush)
+        self._flushed_at_s, self._said = time.monotonic(), topic.said
         self._unsent: list[Publication] = []
         self._sent: deque[_Sent] = deque()
         self._done: list[int] = []
@@ -68,6 +70,7 @@ class Outbox:
 
     def flush(self) -> None:
         """Send what waits, now."""
+        self._adapt_pause()
         unsent, self._unsent = self._unsent, []
         for batch in batches(unsent):
             light = list(self._without_large_data(batch))
@@ -103,10 +106,16 @@ class Outbox:
         while self._size_bytes > WINDOW_BYTES and (self.topic.neighbors or self.topic.search.is_looking):
             if began_s < self._patient_from_s:
                 return
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(PAUSE_S_MIN)
             self._settle()
             if time.monotonic() > began_s + PATIENCE_S:
                 self._patient_from_s = time.monotonic() + IMPATIENT_S
+
+    def _adapt_pause(self) -> None:
+        now_s = time.monotonic()
+        per_s = (self.topic.said - self._said) / max(now_s - self._flushed_at_s, PAUSE_S_MIN)
+        self._flushed_at_s, self._said = now_s, self.topic.said
+        self._pacer.pause_s = max(PAUSE_S_MIN, PAUSE_S_MAX * min(1.0, per_s / BUSY_PER_S))
 
     def _without_large_data(self, batch: list[Publication]) -> Iterator[Publication]:
         for each in batch:

@@ -11,8 +11,8 @@ class Pacer:
     """A token bucket in front of a function."""
 
     def __init__(self, pause_s: float, work: Callable[[], None]) -> None:
-        """In the long run `work` is called once in `pause_s` at most."""
-        self._pause_s, self._work = pause_s, work
+        """In the long run `work` is called once in `pause_s` at most; that may be changed."""
+        self.pause_s, self._work = pause_s, work
         self._loop = asyncio.get_running_loop()
         self._next_s = float("-inf")
         self._planned = False
@@ -23,7 +23,7 @@ class Pacer:
             return
         self._planned = True
         now_s = self._loop.time()
-        self._next_s = max(self._next_s, now_s - BURST * self._pause_s) + self._pause_s
+        self._next_s = max(self._next_s, now_s - BURST * self.pause_s) + self.pause_s
         self._loop.call_later(max(0.0, self._next_s - now_s), self._run)
 
     def _run(self) -> None:

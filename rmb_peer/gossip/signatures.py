@@ -1,8 +1,10 @@
 """Checks the signatures of authors. The core cannot wait, so messages wait here until their author is looked up."""
 
 import asyncio
+import time
 from collections import Counter, deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from rmb_peer.gossip.core.messages import Gossip, Message, PeerId, Stamp
 from rmb_peer.protocol.errors import InvalidSignature
@@ -54,13 +56,13 @@ class Signatures:
         """Whether an author has signed this."""
         if self._author is None or self._author.id != author:
             return False
-        try:
-            verify(signature, signed, self._author.account)
-        except InvalidSignature:
-            self._counts["forged"] += 1
-            self._renew(author)  # if it has a new key, repair brings the message again
-            return False
-        return True
+        for key in reversed(self._author.signers(int(time.time()))):
+            with suppress(InvalidSignature):
+                verify(signature, signed, key)
+                return True
+        self._counts["forged"] += 1
+        self._renew(author)  # if it has a new key, repair brings the message again
+        return False
 
     async def _look_up(self, peer: PeerId) -> None:
         held = self._held[peer]

@@ -63,10 +63,15 @@ class Subscriptions:
 
     async def recall(self) -> None:
         """Go on with the subscriptions of an earlier run."""
+        subscribers = []
         for value in (await self._store.subscribers()).values():
             fields = orjson.loads(value)
             wants = read_subscription(orjson.dumps(fields["wants"]))
-            self._begin(Subscriber(wants, fields["since_s"], fields["ends_at_s"]), 0)
+            subscribers.append(Subscriber(wants, fields["since_s"], fields["ends_at_s"]))
+            if wants.durable:
+                self._membership.resume(wants.topic)
+        for subscriber in subscribers:
+            self._begin(subscriber, 0)
 
     async def run(self) -> None:
         """Work until cancelled."""

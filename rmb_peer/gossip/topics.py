@@ -116,7 +116,7 @@ class Topics:
         if socket is not None:
             from rmb_peer.gossip.direct_route import DirectRoute
 
-            self._direct = DirectRoute(socket, endpoint, relays, tasks, permits, self._neighbors)
+            self._direct = DirectRoute(socket, endpoint, registry, relays, tasks, permits, self._neighbors)
         self._bundles = Bundles(self._direct or relays)
         self._large = LargeData(endpoint, self._direct or relays)
         self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts)
@@ -134,7 +134,7 @@ class Topics:
         parts = (me, self._membership, swarm, self._large, queues, store)
         self._subscriptions = Subscriptions(*parts, wall_clock)
         self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock)
-        self._arrivals = Arrivals(self._large, self._subscriptions.give, tasks)
+        self._arrivals = Arrivals(self._large, self._subscriptions.give, tasks, node.lacks)
         relays.arrived, relays.lost, self._signatures.received = carrier.arrived, swarm.lost, swarm.received
         if self._direct is not None:
             swarm.reachable_at(OFFERS_DIRECT)
@@ -177,7 +177,7 @@ class Topics:
                 "subscribers": len(topic.subscribers),
                 "neighbors": list(topic.neighbors),
                 "direct": [peer for peer in topic.neighbors if self._direct and self._direct.links.is_open(peer)],
-                "per_s": round((_said(topic) - before.get(topic, 0)) / span_s, 1),
+                "per_s": round((topic.said - before.get(topic, 0)) / span_s, 1),
                 **{name: topic.counts[name] for name in ("published", "received", "duplicates", "missed")},
             }
             for topic in self._membership.topics.values()
@@ -234,14 +234,11 @@ class Topics:
     async def _look_after(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
-            self._samples.append(
-                (time.monotonic(), {topic: _said(topic) for topic in self._membership.topics.values()})
-            )
+            self._samples.append((time.monotonic(), {topic: topic.said for topic in self._membership.topics.values()}))
             self._large.sweep()
             self._bundles.sweep()
             if self._direct is not None:
-                for peer in filter(self._offers.get, self._neighbors()):
-                    self._direct.links.reach(peer)
+                self._direct.look_after(filter(self._offers.get, self._neighbors()))
             await self._subscriptions.look_after()
             self._membership.leave_unused()
             await self._membership.remember_neighbors()
@@ -250,7 +247,3 @@ class Topics:
             await self._membership.remember_positions(positions)
             if done:
                 await self._store.left(done)
-
-
-def _said(topic: Topic) -> int:
-    return topic.counts["published"] + topic.counts["received"]

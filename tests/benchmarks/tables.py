@@ -178,6 +178,19 @@ SHAPES = {
         ),
         "Start: with all that history on its disk.",
     ),
+    "topics": Shape(
+        "One topic among ten gateways",
+        "messages of 500 B",
+        (
+            ("deliveries per s", "per_s"),
+            ("µs each", "cpu_us"),
+            ("x one request", "by_request"),
+            ("redundancy", "redundancy"),
+            ("a lone one, ms", "lone_ms"),
+        ),
+        "µs: processor time of all gateways, stores and the relay. Redundancy: payloads too many for each that was "
+        "needed. A lone one: until the last gateway has it.",
+    ),
     "failover": Shape(
         "A relay that fails",
         "the relay is",

@@ -21,6 +21,7 @@ BY_FEW_MIN = 0.9
 HELD_UP_MS_MAX = 50.0
 BY_COPY_MIN, BRIDGE_MIB_MAX = 0.5, 150.0
 BY_ENCODE_MIN, BY_QUIET_MAX = 0.9, 2.0
+DELIVERED_S_MIN, DELIVERY_BY_REQUEST_MAX, REDUNDANCY_MAX = 5000, 1.0, 0.25
 BRIDGED_S_MIN = 10_000
 PX_TARGETS = (  # what, case, the case that it is divided by, figure, bound
     ("messages a second, at least", "px/px, 4800 open", "", "per_s", 20_000),
@@ -188,6 +189,16 @@ def _px(result: Result) -> Iterator[Verdict]:
             yield Verdict(f"px: {target} {bound:,g}", number(value), (value >= bound) == target.endswith("at least"))
 
 
+def _topics(result: Result) -> Iterator[Verdict]:
+    if cases := [entry.figures for entry in result.group("topics")]:
+        per_s = min(case["per_s"] for case in cases)
+        yield Verdict(f"a topic: {DELIVERED_S_MIN:,} deliveries a second", number(per_s), per_s >= DELIVERED_S_MIN)
+        ratio = max(case["by_request"] for case in cases)
+        yield Verdict("a delivery costs less than a request", f"{number(ratio)} x", ratio < DELIVERY_BY_REQUEST_MAX)
+        mean = sum(case["redundancy"] for case in cases) / len(cases)
+        yield Verdict(f"mean redundancy of payloads below {REDUNDANCY_MAX}", number(mean), mean < REDUNDANCY_MAX)
+
+
 def _routes(result: Result, in_flight: int) -> Iterator[tuple[str, list[Entry]]]:
     """Cases with so many in flight, by "key protocol"."""
     entries = [entry for entry in result.group("requests") if entry.figures["in_flight"] == in_flight]
@@ -209,5 +220,6 @@ _JUDGES: tuple[Callable[[Result], Iterator[Verdict]], ...] = (
     _large,
     _bridges,
     _objects,
+    _topics,
     _px,
 )

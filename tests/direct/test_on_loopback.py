@@ -1,6 +1,7 @@
 """Runs the files of `loopback/` in a network of their own; see `tests/support/own_network.py`."""
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -8,17 +9,44 @@ from pathlib import Path
 import pytest
 
 from tests.support import own_network
+from tests.support.iroh_nodes import RUST_NODE_VARIABLE
 
 FOLDER = Path(__file__).parent / "loopback"
 
 
-def test_in_a_network_of_their_own():
+@pytest.mark.parametrize(
+    ("chosen", "limit_s"),
+    [
+        pytest.param("not slow and not long_simulation", 280, id="ordinary"),
+        pytest.param("slow", 280, marks=pytest.mark.slow),
+        pytest.param("long_simulation", 3500, marks=[pytest.mark.long_simulation, pytest.mark.timeout(3600)]),
+    ],
+)
+def test_in_a_network_of_their_own(chosen, limit_s):
     """All of them pass, in one process: its start costs more than most tests."""
+    run_alone(FOLDER, chosen, limit_s)
+
+
+@pytest.mark.long_simulation
+@pytest.mark.timeout(3600)
+def test_with_nodes_in_rust(tmp_path):
+    """Their build takes minutes, unless CARGO_TARGET_DIR holds an earlier one."""
+    source = shutil.copytree(FOLDER.parent / "rust_node", tmp_path / "source")
+    usual = {name: value for name, value in os.environ.items() if value != os.devnull}  # with certificate authorities
+    if not shutil.which("cargo") or subprocess.run(["cargo", "fetch"], cwd=source, env=usual, check=False).returncode:
+        pytest.skip("needs cargo, and the crate iroh-gossip")
+    target = Path(os.environ.get("CARGO_TARGET_DIR", tmp_path)).absolute()
+    subprocess.run(["cargo", "build", "--target-dir", target], cwd=source, env=usual, check=True)
+    program = {RUST_NODE_VARIABLE: str(target / "debug" / "gossip-node")}
+    run_alone(FOLDER / "test_rust_nodes.py", "long_simulation", 1800, **program)
+
+
+def run_alone(tests, chosen, limit_s, **variables):
     pytest.importorskip("iroh")
     if not own_network.is_possible():
         pytest.skip("this machine gives no network namespace (unshare --net)")
-    inner = own_network.command(sys.executable, "-m", "pytest", "-n0", "-q", "--no-header", str(FOLDER))
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    ended = subprocess.run(inner, capture_output=True, text=True, check=False, timeout=280, env=environment)
+    inner = own_network.command(sys.executable, "-m", "pytest", "-n0", "-q", "--no-header", "-m", chosen, str(tests))
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")} | variables
+    ended = subprocess.run(inner, capture_output=True, text=True, check=False, timeout=limit_s, env=environment)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert " passed" in ended.stdout

@@ -28,7 +28,7 @@ class Subscribers:
         self.given.append(publication.number)
         self.changed.set()
 
-    async def fill(self, topic: Topic, publication: Publication, peers: Any) -> Publication | None:
+    async def fill(self, topic: Topic, publication: Publication, peers: Any, patience_s: float) -> Publication | None:
         if publication.reference is None:
             return publication
         await self.there.wait()

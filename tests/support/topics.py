@@ -1,14 +1,26 @@
 """What programs do with topics, on a site of real processes."""
 
+import asyncio
 import base64
 import json
+import re
+from collections import Counter
+from collections.abc import Callable
 from typing import Any
+
+from aiohttp import ClientSession
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.topic_messages import NewPublication, Subscription, write_publication, write_subscription
 from tests.support.programs import Site
 
 LIST = "my-news"
+
+HTTP = ("--http", "127.0.0.1:0")
+DIRECT = ("--direct-listen", "127.0.0.1:0")
+"""Only in a network of its own: see `own_network`."""
+
+_SAMPLE = re.compile(r'^rmb_gateway_topic_(?:messages_total\{event=")?([a-z_ ]+)(?:"\})? (\S+)$', re.MULTILINE)
 
 
 async def subscribe(place: Site, topic: str, list_name: str = LIST, **wishes: Any) -> None:
@@ -45,3 +57,28 @@ async def lists_for(place: Site, topic: str) -> list[str]:
     """The lists that are subscribed to a topic."""
     pairs = map(json.loads, await place.redis.hkeys(keys.TOPIC_SUBSCRIBERS))
     return [name for name, subscribed in pairs if subscribed == topic]
+
+
+async def counted(*places: Site) -> Counter[str]:
+    """The sum of the metrics of gateways with `HTTP`: `neighbors`, `direct_neighbors`, and messages by event."""
+    total: Counter[str] = Counter()
+    async with ClientSession() as session:
+        for place in places:
+            address = (await place.gateway.event("http listening"))["address"]
+            async with session.get(f"http://{address}/metrics") as answer:
+                total.update({name: int(float(value)) for name, value in _SAMPLE.findall(await answer.text())})
+    return total
+
+
+async def until_counted(condition: Callable[[Counter[str]], object], *places: Site) -> None:
+    """Wait until their metrics say something."""
+    until_s = asyncio.get_running_loop().time() + 90
+    while not condition(counts := await counted(*places)):
+        assert asyncio.get_running_loop().time() < until_s, counts
+        await asyncio.sleep(0.1)
+
+
+async def all_direct(*places: Site) -> None:
+    """Wait until each has neighbors, and a direct link to all of them."""
+    for place in places:
+        await until_counted(lambda counts: counts["neighbors"] == counts["direct_neighbors"] > 0, place)

@@ -125,6 +125,9 @@ class TreeConfig:
         prune_quiet_rtts: after that, duplicates mean nothing for so long: they were sent before. Measured.
         graft_every: while the tree works for other messages, one of so many Grafts is one; the others only fetch.
         graft_tries: Grafts for one payload before repair has to find it.
+        patience_s: for drivers whose links queue up under load. While the tree brings other messages, one that is
+            missing is waited for so long, up to twice that; and what was sent before a Prune does not undo it.
+            Measured.
     """
 
     eager_at_start: int = 5
@@ -138,6 +141,7 @@ class TreeConfig:
     wait_max_s: float = 3.0
     graft_tries: int = 12
     graft_every: int = 16
+    patience_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +155,9 @@ class RepairConfig:
         wait_s: a gap is left to the tree for this long, or for three of the longest round trips. Estimate.
         tries: fetches for a gap before it is given up as lost.
         give_up_s: and at least this long.
+        persist_s: and this long, unless neighbors say that they keep only later ones: an overloaded network answers
+            late. Estimate.
+        backoff_max: waits between fetches without result double up to this factor.
         fetch_max: messages asked for at once.
         serve_per_s: messages sent on request per second and neighbor; more is dropped. Estimate.
         history_max: most messages of a `HistoryRequest` that are served.
@@ -164,6 +171,8 @@ class RepairConfig:
     wait_s: float = 0.3
     tries: int = 8
     give_up_s: float = 20.0
+    persist_s: float = 0.0
+    backoff_max: int = 1
     fetch_max: int = 64
     serve_per_s: float = 500.0
     history_max: int = 256
@@ -245,8 +254,12 @@ class Profile:
         """
         return Profile(
             "gateways",
+            membership=MembershipConfig(neighbor_timeout_s=3.0),
             links=LinkConfig(rtt_min_s=0.15),
-            repair=RepairConfig(fetch_max=256, serve_per_s=1000.0, look_back=256),
+            tree=TreeConfig(patience_s=2.0, graft_tries=1),
+            repair=RepairConfig(
+                fetch_max=256, serve_per_s=1000.0, look_back=256, tries=4, persist_s=300.0, backoff_max=16
+            ),
             limits=Limits(message_bytes_max=GATEWAY_MESSAGE_BYTES_MAX, ahead=4096, payloads=16384),
         )
 

@@ -159,6 +159,10 @@ class GossipNode:
         """Whether a message would be a duplicate."""
         return topic in self._topics and self._topics[topic].memory.seen(key)
 
+    def lacks(self, topic: TopicId, author: PeerId) -> bool:
+        """Whether something of an author is still being looked for."""
+        return topic in self._topics and self._topics[topic].lacks(author)
+
     def last_stamp(self, topic: TopicId) -> Stamp | None:
         """The identity of our latest broadcast; None if this node takes no part in the topic."""
         state = self._topics.get(topic)

@@ -115,6 +115,9 @@ class Broadcaster:
         self._suspects: dict[PeerId, None] = {}
         self._quiet_until_s = 0.0
         self._fetched = 0
+        self._grafted_at_s = self._brought_at_s = -math.inf
+        self._brought: dict[PeerId, float] = {}
+        """By author: when the tree has last brought a message, if that is recent."""
         self._latest_s = self._second_latest_s = -math.inf
         self._initialised = False
         self._evict_at_s = 0.0
@@ -179,6 +182,9 @@ class Broadcaster:
         missing = self.missing.get(key)
         if missing is None or self._memory.seen(key):
             return
+        if type(key) is Stamp and self.is_queued(key.author, missing.since_s, now_s):
+            out.append(SetTimer(self._graft_first_s(), GraftDue(self._topic, key)))
+            return
         missing.timed = False
         if not missing.announcers:
             if not missing.asked or missing.tries >= self._tree.graft_tries:
@@ -190,19 +196,32 @@ class Broadcaster:
         missing.tries += 1
         missing.timed = True
         body: Graft | Fetch = Graft(key, hops)
-        if isinstance(key, Stamp) and self._only_slow(now_s):
+        if isinstance(key, Stamp) and self._only_slow(key.author, now_s):
             body = Fetch((Wanted(*key[:2], key.number, key.number),))
         else:
+            self._grafted_at_s = now_s
             self._to_eager(peer)
         out.append(Send(peer, Message(self._topic, body)))
         out.append(SetTimer(self._graft_next_s(peer), GraftDue(self._topic, key)))
 
-    def _only_slow(self, now_s: float) -> bool:
+    def is_queued(self, author: PeerId, since_s: float, now_s: float) -> bool:
+        """Whether what has been missing of an author since then probably waits in the tree, behind other messages.
+
+        Each node has another patience, so that one mends a cut tree and the others need not.
+        """
+        patience_s = self._tree.patience_s * (1 + self._me * 5 % 13 / 13)
+        if now_s < self._brought.get(author, -math.inf) + patience_s:
+            return now_s < since_s + 4 * patience_s
+        return now_s < since_s + patience_s and now_s < self._brought_at_s + 2 * self._graft_first_s()
+
+    def _only_slow(self, author: PeerId, now_s: float) -> bool:
         """Whether what is missing is more likely late than cut off (W11): the tree works, for other messages.
 
         Then it is fetched without a new link, which would bring every message twice. Now and then the link is still
         made, in case that only a part of the tree works.
         """
+        if self._tree.patience_s:
+            return now_s < max(self._grafted_at_s, self._brought.get(author, -math.inf)) + self._tree.patience_s
         self._fetched += 1
         return self._busy(now_s) and self._fetched % self._tree.graft_every != 0
 
@@ -226,6 +245,9 @@ class Broadcaster:
             return  # a timer from before we left this topic and came back
         self._evict_at_s = now_s + self._config.evict_interval_s
         self._memory.sweep(now_s)
+        if self._brought:
+            before_s = now_s - 2 * self._tree.patience_s
+            self._brought = {author: at_s for author, at_s in self._brought.items() if at_s > before_s}
         out.append(SetTimer(self._config.evict_interval_s, EvictDue(self._topic)))
 
     # --- messages -----------------------------------------------------------------------------------------------------
@@ -240,10 +262,13 @@ class Broadcaster:
             out.append(Emit(self._topic, Delivered(body.content, sender, None, body.id)))  # never passed on
             return
         if known:
-            if not body.repair:
+            first = self._memory.held(key)
+            if not (body.repair or (first is not None and first.repair)):  # else it shows no circle in the tree
                 self._prune(sender, key, now_s, out)
             return
-        forwarded = body._replace(round=min(body.round + 1, ROUND_MAX), repair=False)
+        forwarded = body._replace(
+            round=min(body.round + 1, ROUND_MAX), repair=body.repair and self._tree.patience_s > 0
+        )
         self._memory.remember(forwarded, now_s)
         self._passed(key, now_s, out)
         wrapped = Message(self._topic, forwarded)
@@ -254,7 +279,10 @@ class Broadcaster:
         out += [Send(peer, wrapped) for peer in sorted(self.eager) if peer not in have]
         self._announce(key, forwarded.round or 0, have, out)
         if not body.repair:
-            self._to_eager(sender)
+            if now_s >= self._pruned_at_s.get(sender, -math.inf) + 4 * self._tree.patience_s:
+                self._to_eager(sender)
+            if self._tree.patience_s and type(key) is Stamp:
+                self._brought[key.author] = self._brought_at_s = now_s
             self.highest_round = max(self.highest_round, body.round)
         out.append(Emit(self._topic, Delivered(body.content, sender, body.round, key, body.repair)))
 

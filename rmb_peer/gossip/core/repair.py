@@ -47,9 +47,11 @@ class Gap:
         tries: how often we asked.
         upto: what was complete when it was looked at last; progress begins the count anew.
         kept_from: the first number that a neighbor has last said it can send.
+        backoff: factor of the next wait.
+        beyond: how many later messages were there at the last try; many more show that fetching works.
     """
 
-    __slots__ = ("ask_at_s", "kept_from", "since_s", "source", "tries", "upto")
+    __slots__ = ("ask_at_s", "backoff", "beyond", "kept_from", "since_s", "source", "tries", "upto")
 
     def __init__(self, now_s: float, ask_at_s: float, source: PeerId | None, upto: int) -> None:
         self.since_s = now_s
@@ -58,6 +60,8 @@ class Gap:
         self.tries = 0
         self.upto = upto
         self.kept_from = 0
+        self.backoff = 1
+        self.beyond = 0
 
 
 class Allowance:
@@ -84,6 +88,7 @@ class Repair:
     Attributes:
         history: messages that the application wants from before its time, until they are granted.
         entries_max: entries that fit into one Digest, Summary or Fetch.
+        is_queued: see `Broadcaster.is_queued`.
     """
 
     def __init__(
@@ -96,6 +101,7 @@ class Repair:
         self._rng = rng
         self.entries_max = entries_max
         self.history = 0
+        self.is_queued: Callable[[PeerId, float, float], bool] = lambda author, since_s, now_s: False
         self._history_asked: PeerId | None = None
         self._history_asked_at_s = 0.0
         self._history_tries = 0
@@ -198,17 +204,25 @@ class Repair:
                 self._gaps[life] = Gap(now_s, now_s + self._wait_s(), None, log.upto)
                 continue
             if log.upto > gap.upto:
-                gap.upto, gap.since_s, gap.tries = log.upto, now_s, 0
+                gap.upto, gap.since_s, gap.tries, gap.backoff = log.upto, now_s, 0, 1
             if gap.ask_at_s > now_s or not active or left <= 0:
                 continue
-            if gap.tries >= self._config.tries and now_s >= gap.since_s + self._config.give_up_s:
+            if not log.beyond and self.is_queued(life[0], gap.since_s, now_s):
+                gap.ask_at_s = now_s + self._wait_s()
+                continue
+            may_be_kept = bool(log.beyond) and gap.kept_from <= log.upto + 1
+            give_up_s = max(self._config.give_up_s, self._config.persist_s if may_be_kept else 0.0)
+            if gap.tries >= self._config.tries and now_s >= gap.since_s + give_up_s:
                 memory.give_up(life)
                 del self._gaps[life]
                 continue
             source = gap.source if gap.source in active else self._rng.choice(list(active))
             gap.source = None  # if it has nothing, another one is asked
+            if len(log.beyond) > gap.beyond + self._config.fetch_max // 2:
+                gap.backoff = 1
             gap.tries += 1
-            gap.ask_at_s = now_s + self._wait_s()
+            gap.ask_at_s = now_s + self._wait_s() * gap.backoff
+            gap.beyond, gap.backoff = len(log.beyond), min(2 * gap.backoff, self._config.backoff_max)
             ranges = wanted.setdefault(source, [])
             # What nobody keeps any more must not stand in the way of the rest.
             for first, last in log.missing(left, 0 if gap.tries % 2 else gap.kept_from):

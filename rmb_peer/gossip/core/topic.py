@@ -104,6 +104,7 @@ class Topic:
         self._ordering: Ordering | None = None
         if self._authors is not None:
             self.repair = Repair(topic, profile, self._authors, self.links, rng, limits.ranges)
+            self.repair.is_queued = self.broadcaster.is_queued
         self._maintained = False
         self._maintain_at_s = 0.0
         self._busy_until_s = 0.0
@@ -166,6 +167,10 @@ class Topic:
     def update_my_data(self, data: bytes) -> None:
         """How we can be reached has changed."""
         self.membership.update_my_data(data)
+
+    def lacks(self, author: PeerId) -> bool:
+        """Whether something of an author is still being looked for."""
+        return self._authors is not None and any(life[0] == author for life in self._authors.holes)
 
     def last_stamp(self) -> Stamp:
         """The identity of our latest broadcast to everybody."""

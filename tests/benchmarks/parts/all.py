@@ -13,6 +13,7 @@ from tests.benchmarks.parts import (
     px,
     relay,
     sessions,
+    topics,
 )
 
 PARTS = {
@@ -28,6 +29,7 @@ PARTS = {
         objects.PART,
         *px.PARTS,
         order.PART,
+        topics.PART,
         curves.PART,
         failover.PART,
     )

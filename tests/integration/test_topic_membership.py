@@ -1,0 +1,150 @@
+"""Who takes part in a topic, among real gateways: coming, going, coming back, and topics that are closed."""
+
+import os
+import signal
+
+import pytest
+import pytest_asyncio
+
+from rmb_peer.commands import topic as topic_command
+from rmb_peer.queues import keys
+from rmb_peer.queues.topic_messages import Subscription, write_subscription
+from rmb_peer.sdk import Client
+from tests.support.processes import run_here
+from tests.support.programs import network
+from tests.support.topics import HTTP, LIST, counted, heard, joined, publish, subscribe, until_counted
+
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory):
+    """The configuration of each gateway."""
+    folder = tmp_path_factory.mktemp("members")
+    for name in "abc":
+        (folder / name).touch()
+    return [folder / name for name in "abc"]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def sites(files):
+    async with network(files[0].parent, *[(*HTTP, "--config", str(file)) for file in files]) as net:
+        yield net.sites
+
+
+async def configure(place, file, text):
+    file.write_text(text)
+    place.gateway.events[:] = [each for each in place.gateway.events if each["event"] != "configuration reloaded"]
+    os.kill(place.gateway.pid, signal.SIGHUP)
+    await place.gateway.event("configuration reloaded")
+
+
+async def unsubscribe(place, topic, list_name=LIST):
+    await place.redis.lpush(keys.SUBSCRIPTIONS, write_subscription(Subscription(None, topic, list_name, lives_s=0)))
+
+
+async def neighbors(place, count):
+    await until_counted(lambda counts: counts["neighbors"] == count, place)
+
+
+async def texts(place, count, list_name=LIST):
+    return [text for _, _, text in await heard(place, count, list_name)]
+
+
+async def test_a_topic_is_left_with_its_last_subscription(sites):
+    """The other side sees its neighbor go only then, and come back with the next subscription."""
+    a, b, _ = sites
+    before = (await counted(a))["neighbors"]
+    await subscribe(a, "handles")
+    for name in ("first", "second"):
+        await subscribe(b, "handles", name)
+    await unsubscribe(b, "handles", "first")
+    await publish(a, "handles", "still there")
+    assert await texts(b, 1, "second") == await texts(a, 1) == ["still there"]
+    await neighbors(a, before + 1)
+    await unsubscribe(b, "handles", "second")
+    await neighbors(a, before)
+    await subscribe(b, "handles", "third")
+    await neighbors(a, before + 1)
+
+
+async def test_a_chain_of_three(sites):
+    """Each names the one before it. The ends meet through the swarm, and what the first says reaches both others."""
+    a, b, c = sites
+    before = (await counted(c))["neighbors"]
+    await subscribe(a, "chain")
+    await subscribe(b, "chain", via=(a.twin,))
+    await publish(a, "chain", "0")
+    assert await texts(a, 1) == await texts(b, 1) == ["0"]
+    await subscribe(c, "chain", via=(b.twin,))
+    await neighbors(c, before + 2)
+    await publish(a, "chain", "1", "2")
+    for place in sites:
+        assert await texts(place, 2) == ["1", "2"]
+
+
+async def test_a_speaker_that_ends_leaves_the_listener(sites):
+    """Both use one gateway."""
+    a, b, _ = sites
+    async with Client(a.store.url) as client, client.topic("halves") as listener:
+        speaker = client.topic("halves")
+        assert await speaker.say_all([b"mine"] * 300) == list(range(1, 301))
+        await speaker.close()
+        await publish(b, "halves", "theirs")
+        messages = aiter(listener)
+        assert [(await anext(messages)).payload for _ in range(301)] == [b"mine"] * 300 + [b"theirs"]
+
+
+async def test_who_was_killed_comes_back_and_catches_up(sites):
+    """It is heard again, and a durable subscription gets more batches than a newcomer would."""
+    a, b, c = sites
+    for place in sites:
+        await subscribe(place, "back", durable=True)
+    await joined(*sites, topic="back")
+    await b.gateway.kill()
+    said = [str(number).ljust(8000) for number in range(300)]
+    await publish(a, "back", *said)
+    assert await texts(a, 300) == await texts(c, 300) == said
+    await b.gateway.start()
+    assert await texts(b, 300) == said
+    await joined(*sites, topic="back")
+
+
+async def test_a_ticket(sites, files, tmp_path):
+    """Its holders hear each other, large data too; a new ticket shuts out who does not get it."""
+    a, b, c = sites
+    tickets = tmp_path / "tickets"
+    for members in (sites, (a, b)):
+        assert (await run_here(topic_command.main, "ticket", "payroll", "--out", str(tickets))).code == 0
+        for place, file in zip(members, files, strict=False):
+            await configure(place, file, f'topic-ticket-file = "{tickets}"')
+            await subscribe(place, "payroll")
+        await joined(*members, topic="payroll")
+    await assert_outside(c, a, b, "payroll")
+    await configure(c, files[2], "")
+    await assert_outside(c, a, b, "payroll")
+    assert tickets.stat().st_mode & 0o777 == 0o600
+
+
+async def test_a_list(sites, files):
+    """It also holds for somebody who is a neighbor already."""
+    a, b, c = sites
+    for place in sites:
+        await subscribe(place, "the board")
+    await joined(*sites, topic="the board")
+    for place, file in zip((a, b), files, strict=False):
+        await configure(place, file, f'{file.read_text()}\n[topic-members]\n"the board" = [{a.twin}, {b.twin}]')
+    await assert_outside(c, a, b, "the board")
+    await until_counted(lambda counts: counts["refused"], a, b)
+
+
+async def assert_outside(outsider, a, b, topic):
+    """Nothing crosses, in the time in which all three join an open topic and hear each other there."""
+    await publish(outsider, topic, "let me in", via=(a.twin, b.twin))
+    await publish(a, topic, "secret", "s" * 2**20)
+    assert await texts(a, 2) == await texts(b, 2) == ["secret", "s" * 2**20]
+    assert await texts(outsider, 1) == ["let me in"]
+    another = os.urandom(8).hex()
+    for place in (a, b, outsider):
+        await subscribe(place, another)
+    await joined(a, b, outsider, topic=another)

@@ -1,0 +1,65 @@
+"""Members of a swarm of iroh-gossip as processes: `rmb-peer topic join`, and the program in tests/direct/rust_node."""
+
+import asyncio
+import sys
+from asyncio.subprocess import PIPE, STDOUT
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+
+from rmb_peer.runtime.tasks import end_tasks
+from tests.support.processes import background
+from tests.support.programs import Site
+from tests.support.topics import DIRECT
+
+RUST_NODE_VARIABLE = "RMB_RUST_GOSSIP_NODE"
+"""Names the Rust program, built."""
+
+
+class Node:
+    """A process and what it has printed."""
+
+    def __init__(self, process: asyncio.subprocess.Process) -> None:
+        self.process = process
+        self.ticket = ""
+        self.neighbors: set[str] = set()
+        self.heard: list[str] = []
+        self.other: list[str] = []
+
+    async def read(self) -> None:
+        async for line in self.process.stdout:
+            match line.decode().strip().split(" ", 2):
+                case ["heard", *words]:
+                    self.heard.append(" ".join(words))
+                case ["up", peer] | ["neighbor", "up:", peer]:
+                    self.neighbors.add(peer)
+                case ["down", peer] | ["neighbor", "down:", peer]:
+                    self.neighbors.discard(peer)
+                case ["ticket", ticket] | [ticket] if len(ticket) > 100:
+                    self.ticket = ticket
+                case _:
+                    self.other.append(line.decode())
+
+    def say(self, *texts: str) -> None:
+        self.process.stdin.write("".join(f"{text}\n" for text in texts).encode())
+
+    async def until(self, condition: Callable[["Node"], object]) -> None:
+        until_s = asyncio.get_running_loop().time() + 90
+        while not condition(self):
+            in_time = asyncio.get_running_loop().time() < until_s and self.process.returncode is None
+            assert in_time, (len(self.heard), self.neighbors, self.other)
+            await asyncio.sleep(0.02)
+
+
+async def start_node(stack: AsyncExitStack, *words: str) -> Node:
+    """Run until the stack is closed."""
+    node = Node(await asyncio.create_subprocess_exec(*words, stdin=PIPE, stdout=PIPE, stderr=STDOUT))
+    await stack.enter_async_context(background(node.process))
+    stack.push_async_callback(end_tasks, [asyncio.create_task(node.read())])
+    await node.until(lambda node: node.ticket)
+    return node
+
+
+async def start_join(stack: AsyncExitStack, place: Site, topic: str, *flags: str) -> Node:
+    """`rmb-peer topic join` beside a gateway."""
+    command = (sys.executable, "-m", "rmb_peer", "topic", "join", topic)
+    return await start_node(stack, *command, "--redis", place.store.url, *DIRECT, *flags)
