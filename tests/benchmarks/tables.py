@@ -144,7 +144,8 @@ SHAPES = {
         "From one S3 server to another",
         "objects",
         (("s", "took_s"), ("plain copy, s", "plain_s"), ("x plain copy", "by_plain"), ("MiB", "peak_mib")),
-        "By two bridges over a direct link, and by boto3 with as many requests open. MiB: of the larger bridge.",
+        "By two bridges over a direct link, and by boto3 with as many requests open. MiB: of the larger bridge. The "
+        "large object is hashed before, the small ones on the way; their sidecars follow later.",
     ),
     "order": Shape(
         "One order at three sites",
@@ -190,6 +191,18 @@ SHAPES = {
         ),
         "µs: processor time of all gateways, stores and the relay. Redundancy: payloads too many for each that was "
         "needed. A lone one: until the last gateway has it.",
+    ),
+    "objects: hashing": Shape(
+        "Hashing an object in S3",
+        "objects",
+        (("MiB/s", "hash_mib_s"), ("x encode, piped from S3", "by_piped"), ("x encode of a local file", "by_file")),
+        "Beside `rmb-peer bao encode` with the same engine on one thread, less the time of its start.",
+    ),
+    "objects: messages": Shape(
+        "A live message beside a transfer, p50 in ms",
+        "objects",
+        (("none", "quiet_ms"), ("10 MiB/s", "throttled_ms"), ("full speed", "busy_ms"), ("plain copy", "plain_ms")),
+        "Over the same bridges and link. The plain copy touches neither: it shows what the busy machine alone costs.",
     ),
     "failover": Shape(
         "A relay that fails",
