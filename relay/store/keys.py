@@ -229,9 +229,6 @@ AGREED_POSITION = _REGISTRY + "px"
 """Hash, where these keys are a copy of an agreed registry: `number` of the last entry applied, `whole`, and the
 `socket` of the px member."""
 
-AGREED_EARLIER = ":earlier"
-"""Behind the name of a key of the registry: what it held before the copy began, until that is in the log."""
-
 
 def agreed_outcome(feed: str, number: int) -> str:
     """String, for a minute: how an entry of the log ended."""

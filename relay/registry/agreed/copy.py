@@ -26,6 +26,9 @@ LOADING_S = 3600
 PIECE = 500
 """Elements of a key in one piece of a checkpoint."""
 
+EARLIER = ":earlier"
+"""Behind the name of a key of the registry: what it held before the copy began, until that is in the log."""
+
 DATA_KEYS = sorted(
     (key for name, key in vars(keys).items() if name.startswith("REGISTRY_") and key != keys.REGISTRY_FEED),
     key=lambda key: key != keys.REGISTRY_ACCOUNTS,
@@ -93,8 +96,8 @@ class Copy(RegistryStore):
         return run
 
     async def begin(self) -> None:
-        """Begin empty; the keys that were here get `keys.AGREED_EARLIER` behind their names."""
-        names = [keys.AGREED_POSITION, keys.REGISTRY_FEED, *_beside(keys.AGREED_EARLIER)]
+        """Begin empty; the keys that were here get `EARLIER` behind their names."""
+        names = [keys.AGREED_POSITION, keys.REGISTRY_FEED, *_beside(EARLIER)]
         await answer_of(self._begin(keys=names, args=[self._feed]))
 
     async def mark_whole(self, number: int) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import orjson
 
 from relay.registry.agreed import entries
-from relay.registry.agreed.copy import DATA_KEYS, PIECE, pages
+from relay.registry.agreed.copy import DATA_KEYS, EARLIER, PIECE, pages
 from relay.registry.store import RegistryStore, answer_of
 from relay.store import keys
 from rmb_peer.protocol.address import TWIN_ID_MAX
@@ -40,14 +40,14 @@ async def bring_in_earlier(
 
     now_s, lacking = time.time(), await _lacking_accounts(redis)
     adopted = [entries.Adopt(twin_id, account, now_s) for twin_id, account in lacking]
-    last_id = int(await answer_of(redis.get(keys.REGISTRY_LAST_ID + keys.AGREED_EARLIER)) or 0)
+    last_id = int(await answer_of(redis.get(keys.REGISTRY_LAST_ID + EARLIER)) or 0)
     if last_id > int(await answer_of(redis.get(keys.REGISTRY_LAST_ID)) or 0):
         adopted.append(entries.Adopt(last_id, None, now_s))
     if lacking:
         event(_LOG, logging.INFO, "twins of this store are brought into the agreed registry", twins=len(lacking))
     for at in range(0, len(adopted), PIECE):
         await agree(adopted[at : at + PIECE])
-    async for page in pages(redis.hscan, keys.REGISTRY_RECORDS + keys.AGREED_EARLIER):
+    async for page in pages(redis.hscan, keys.REGISTRY_RECORDS + EARLIER):
         records = [record for twin_id, stored in page if (record := _readable(twin_id, stored))]
         copied = await RegistryStore(redis).many([record.twin.id for record in records])
         versions = {record.twin.id: record.twin.version for record in copied}
@@ -58,13 +58,13 @@ async def bring_in_earlier(
     for twin_id, account in await _lacking_accounts(redis):
         text = "an account has not kept its id in the agreed registry"
         event(_LOG, logging.WARNING, text, twin=twin_id, account=encode_account(account))
-    await answer_of(redis.unlink(*(key + keys.AGREED_EARLIER for key in DATA_KEYS)))
+    await answer_of(redis.unlink(*(key + EARLIER for key in DATA_KEYS)))
 
 
 async def _lacking_accounts(redis: Any) -> list[tuple[int, bytes]]:
     """Earlier ids with their accounts, where the copy says something else; by id."""
     lacking = []
-    async for page in pages(redis.hscan, keys.REGISTRY_ACCOUNTS + keys.AGREED_EARLIER):
+    async for page in pages(redis.hscan, keys.REGISTRY_ACCOUNTS + EARLIER):
         copied = await answer_of(redis.hmget(keys.REGISTRY_ACCOUNTS, [account for account, _ in page]))
         for (account, twin_id), now in zip(page, copied, strict=True):
             if twin_id != now:

@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Never, TypeVar
 
 from relay.registry.agreed import entries
 from relay.registry.agreed.copy import position_of
-from relay.registry.store import WATCH_POLL_S, Changes, Claimed, RegistryStore, answer_of
+from relay.registry.store import WATCH_POLL_S, Changes, Claimed, RegistryStore, StoreScript, answer_of
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
 from relay.store.client import Store
@@ -52,6 +52,12 @@ class AgreedRegistry(RegistryStore):
         self._rounds: set[asyncio.Task[Any]] = set()
         self._one_round = asyncio.Lock()
 
+    def _script(self, source: str) -> StoreScript:
+        def refuse(**_: Any) -> Never:
+            raise NotImplementedError("a write to an agreed registry needs its kind of entry in the log")
+
+        return refuse
+
     async def claim(self, account: bytes, *, may_be_new: bool = True) -> Claimed:
         return Claimed(**await self._agree(entries.Claim(account, may_be_new, self._clock(), self._twins_max)))
 
@@ -62,6 +68,7 @@ class AgreedRegistry(RegistryStore):
         return bool(first)
 
     async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
+        await self.catch_up()  # another relay may just have taken the key that signed it
         if await self._with_prekey(twin_id, prekey) is not None:  # keeps forgeries and repeats out of the log
             await self._agree(entries.NewPrekey(twin_id, prekey, self._clock()))
             self.stir()

@@ -1,0 +1,41 @@
+"""Prekeys, working keys and new roots go through the log."""
+
+import inspect
+
+import pytest
+
+from relay.registry.agreed.copy import DATA_KEYS
+from relay.store import keys
+from tests.registry import test_changing_keys as hosted
+from tests.support import hosted_registry
+from tests.support.agreed_registry import agreed
+from tests.support.px_members import cluster_files
+
+redis, client, twin = hosted.redis, hosted.client, hosted.twin
+
+
+@pytest.fixture(autouse=True)
+async def store(redis, monkeypatch):
+    with cluster_files() as [config]:
+        async with agreed(redis, config) as found:
+            monkeypatch.setattr(hosted_registry, "RegistryStore", lambda _: found)
+            yield found
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        hosted.test_only_a_newer_prekey_of_the_twin_is_shown,
+        hosted.test_a_working_key_is_its_twin_until_it_is_revoked,
+        hosted.test_a_replaced_root_can_do_nothing,
+    ],
+)
+async def test_the_log_alone_builds_the_same(rule, store, client, twin, redis) -> None:
+    """After what a hosted registry is held to, an empty store gets the same records, accounts and keys."""
+    await rule(*(client, twin, redis)[: len(inspect.signature(rule).parameters)])
+    names = (keys.REGISTRY_RECORDS, keys.REGISTRY_ACCOUNTS, keys.REGISTRY_KEYS)
+    before = [await redis.hgetall(name) for name in names]
+    await redis.flushall()
+    await store.catch_up()
+    assert [await redis.hgetall(name) for name in names] == before
+    assert set(names) <= set(DATA_KEYS)
