@@ -7,9 +7,11 @@ from contextlib import AsyncExitStack, contextmanager
 
 import pytest
 
+from rmb_peer.commands import keys
 from tests.faults.topics import check_campaign
 from tests.support.iroh_nodes import start_join
 from tests.support.own_network import is_alone
+from tests.support.processes import run_here
 from tests.support.shared_network import shared_network, tidy_network
 from tests.support.topics import DIRECT, HTTP, all_direct, heard, joined, publish, subscribe, until_counted
 
@@ -62,6 +64,29 @@ async def test_joining_by_ticket(net, tmp_path):
             await second.process.wait()
         assert second.process.returncode == 0, second.other
         await first.until(lambda node: not node.neighbors)
+
+
+@pytest.mark.slow
+async def test_keys_that_rotate(net, tmp_path):
+    """An author with a working key is heard under its old id; when that key is revoked, its direct link ends."""
+    a, b = net.sites
+    await linked(net, "keys")
+    key, with_root = str(tmp_path / "key"), a.gateway.arguments
+
+    async def change(*words):
+        ended = await run_here(keys.main, *words, "--relay", net.relay.url, env=a.gateway._env)
+        assert ended.code == 0, ended.err
+
+    await change("rotate", "--out", key)
+    await a.gateway.stop()
+    a.gateway.arguments += ("--mnemonic-file", key)
+    await a.gateway.start()
+    a.gateway.arguments = with_root
+    await joined(a, b, topic="keys")
+    await all_direct(a, b)
+    await change("revoke", "--all")
+    await until_counted(lambda counts: not counts["direct_neighbors"], b)
+    await a.gateway.kill()
 
 
 @pytest.mark.slow
