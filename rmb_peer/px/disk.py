@@ -26,8 +26,8 @@ RESERVE_BYTES = 64 << 20
 """Left free on the disk, for promises and snapshots."""
 
 BACKLOG_BYTES_MAX = 32 << 20
-QUICK_S = 0.002
-"""A disk that syncs so fast is written from the event loop: the way to a thread and back would take longer."""
+QUICK_S = 0.01
+"""A disk that syncs so fast is written from the event loop: the way to a thread and back costs a tenth more."""
 
 SEAL_S = 0.01
 """When nothing follows for so long, an empty block shows that the last one was complete."""

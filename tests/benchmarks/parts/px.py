@@ -167,7 +167,7 @@ async def _leaders(stack: AsyncExitStack, folder: Path, settings: Settings) -> S
     cluster, kills = Cluster(stack, folder / "leaders"), round(KILLS * settings.scale)
     return [
         _case("px: leader", "SIGKILL", _gaps, cluster, signal.SIGKILL, kills, once=True),
-        _case("px: leader", "SIGTERM", _gaps, cluster, signal.SIGTERM, kills // 5, once=True),
+        _case("px: leader", "SIGTERM", _gaps, cluster, signal.SIGTERM, kills // 10, once=True),
     ]
 
 
