@@ -61,18 +61,21 @@ def trust(members, *roots: Root) -> None:
     members[0].config.with_name("root.pem").write_bytes(b"".join(root.pem for root in roots))
 
 
-async def takes_part(member) -> bool:
-    """Start it, and wait until it gets an answer from the cluster, or it or another says why not."""
+async def start_and_expect(member, takes_part: bool | None) -> None:
+    """It gets an answer from the cluster; or it gets none, and a log says why. `None`: one of the two."""
     logs = {path: path.stat().st_size for path in member.config.parent.glob("*.log")}
     await member.start()
 
-    async def outcome() -> str:
-        if "number" in await member.ask({"read": True}):
-            return "yes"
-        said = b"".join(path.read_bytes()[size:] for path, size in logs.items()).lower()
-        return "no" if b"certificate" in said and "number" not in await member.ask({"read": True}) else ""
+    async def is_answered() -> bool:
+        return "number" in await member.ask({"read": True})
 
-    return await eventually(outcome) == "yes"
+    async def is_decided() -> bool:
+        said = b"".join(path.read_bytes()[size:] for path, size in logs.items()).lower()
+        has_tried = member.process.returncode is not None or await member.ask({"status": True})
+        return await is_answered() or (has_tried and b"certificate" in said)
+
+    await eventually(is_answered if takes_part else is_decided)
+    assert takes_part is not False or not await is_answered()
 
 
 async def test_each_kind_of_certificate(carrier: str) -> None:
@@ -99,7 +102,7 @@ async def test_each_kind_of_certificate(carrier: str) -> None:
             print(row)
             await members[2].kill()
             issuer.issue(members[2], **profile)
-            assert expected in (await takes_part(members[2]), None), row
+            await start_and_expect(members[2], expected)
 
 
 async def test_a_certificate_ends_while_its_member_runs(carrier: str) -> None:
@@ -147,6 +150,6 @@ async def test_a_new_root_without_a_stop(carrier: str) -> None:
                 await late.kill()
                 late.configure(me=me)
                 issuer.issue(late)
-                assert await takes_part(late) == (issuer is new)
+                await start_and_expect(late, issuer is new)
         await writers.judge(members)
         assert [member.life for member in members] == [1, 1, 3]

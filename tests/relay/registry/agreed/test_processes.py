@@ -39,6 +39,12 @@ async def command(relay: RelayProgram, *words: str):
     return await run_here(twins.main, *words, "--data", str(relay.folder))
 
 
+async def is_echoed(asker, service) -> bool:
+    """Not while the relays look for a leader, which takes long on a busy machine."""
+    await asker.push(service.twin, cmd="echo", dat="aGk=", exp=20)
+    return payload(await asker.pop()) == b"hi"
+
+
 @pytest.mark.slow
 async def test_the_registry_outlives_the_relay_that_gave_the_id(tmp_path) -> None:
     """A gateway whose first relay is killed answers a twin that registers afterwards, at a third one."""
@@ -48,11 +54,11 @@ async def test_the_registry_outlives_the_relay_that_gave_the_id(tmp_path) -> Non
         await get(first, "/registry/v1/twins?fresh=1")
         old = await stack.enter_async_context(site(tmp_path / "old", [first.url, second.url]))
         old.serve("echo")
+        await eventually(lambda: is_echoed(old, old))
         await first.kill()
         new = await stack.enter_async_context(site(tmp_path / "new", [third.url]))
-        await new.push(old.twin, cmd="echo", dat="aGk=")
-        answer = await new.pop()
-        assert (old.twin, new.twin, answer["err"], payload(answer)) == (1, 2, None, b"hi")
+        await eventually(lambda: is_echoed(new, old))
+        assert (old.twin, new.twin) == (1, 2)
         await first.start()
         assert '"id":2' in await get(first, "/registry/v1/twins?fresh=1")
         assert "relay_registry_majority " in await get(first, "/metrics")
