@@ -280,3 +280,10 @@ def test_any_settings(values):
     """They can be used, or the reason is one that the command shows."""
     with suppress(BadSetting):
         toml_settings.read(values)
+
+
+def test_relay_bytes_for_all_buckets():
+    """That of `[bridge]`, which `--relay-bytes` sets, holds where a subscription names none."""
+    buckets = [{"twin": 1, "bucket": "one"}, {"twin": 1, "bucket": "two", "relay-bytes": "2MiB"}]
+    read = toml_settings.read({"bridge": {"relay-bytes": "1MiB", "subscribe": {"buckets": buckets}}})
+    assert [one.relay_bytes for one in read.buckets.subscribe] == [1 << 20, 2 << 20]
