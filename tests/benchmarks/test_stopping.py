@@ -7,7 +7,11 @@ import sys
 import uuid
 from pathlib import Path
 
+import pytest
+
 from tests.benchmarks.__main__ import EXIT_STOPPED
+
+pytestmark = pytest.mark.slow
 
 MARK = "RMB_BENCHMARK_TEST"
 

@@ -58,6 +58,7 @@ async def test_a_stream_is_shared_by_a_few_lines_on_each_side(clusters):
 
 
 @pytest.mark.parametrize("count", [1500, pytest.param(20_000, marks=pytest.mark.long_simulation)])
+@pytest.mark.slow
 async def test_everything_is_killed_in_turn(clusters, count):
     """Relay, both bridges and both NATS servers: all messages arrive, once and in order."""
     relay, a, b = clusters

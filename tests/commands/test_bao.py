@@ -88,6 +88,7 @@ def test_every_engine_and_any_threads_give_the_same(
             assert (checked["good"], checked["size"], checked["damage"]) == (True, size, [])
 
 
+@pytest.mark.slow
 async def test_streams(content: Path, root: str, tmp_path: Path) -> None:
     """Standard input and output everywhere: encode -, hash -, a combined encoding through a pipe, a slice."""
     data = content.read_bytes()

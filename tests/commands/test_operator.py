@@ -124,6 +124,7 @@ async def test_an_orderly_stop_is_seen_at_once(net: Network) -> None:
     assert (ended.code, objects(ended)[0]["live"]["state"]) == (1, "stopped")
 
 
+@pytest.mark.slow
 async def test_the_port_for_metrics_and_health(tmp_path: Path) -> None:
     """Ready means that a message went to the relay and back and the store takes writes; alive is alive."""
     async with network(tmp_path, (*ED25519, "--http", "127.0.0.1:0")) as net, aiohttp.ClientSession() as http:
@@ -182,6 +183,7 @@ async def test_the_port_for_metrics_and_health(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.slow
 async def test_a_port_that_is_taken_is_one_clear_line(net: Network) -> None:
     """Exit code 1, and the flag."""
     a, _ = net.sites

@@ -210,6 +210,7 @@ async def test_an_embedded_store(relay: RelayProgram, tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.slow
 async def test_a_changed_file_counts_after_sighup(relay: RelayProgram, tmp_path: Path) -> None:
     """Who may ask what changes at once; a broken file changes nothing; what needs a restart is named."""
     file = tmp_path / "gateway.toml"

@@ -3,6 +3,7 @@
 import asyncio
 from pathlib import Path
 
+import pytest
 from redis.asyncio import Redis
 
 from relay.cli import main as relay_main
@@ -10,6 +11,8 @@ from rmb_peer.cli import main
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from tests.support.processes import run_here
 from tests.support.programs import GatewayProgram, Program, RelayProgram, Site, new_secret, payload, running, site
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_network_moves_to_other_folders(tmp_path: Path) -> None:

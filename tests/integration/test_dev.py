@@ -164,6 +164,7 @@ async def test_a_folder_that_cannot_be_used_is_explained(tmp_path: Path) -> None
     assert "cannot use the folder" in ended.err
 
 
+@pytest.mark.slow
 async def test_bridges_carry_a_message_and_an_object(folder: Path) -> None:
     """--bridges: two more servers and a bridge on each side; both cross, and nothing is left behind."""
     ended = await run_peer("dev", "--once", "--json", "--bridges", env={"TMPDIR": str(folder)}, timeout_s=120)

@@ -37,6 +37,7 @@ async def all_endings(place: Site, count: int) -> list[dict[str, Any]]:
     return answers
 
 
+@pytest.mark.slow
 async def test_killed_around_the_deadline_each_destination_ends_once(net: Network) -> None:
     """SIGKILL again and again while deadlines pass and answers come: one ending for each destination, by either."""
     chance = random.Random(7)
@@ -100,6 +101,7 @@ async def test_a_second_gateway_on_one_redis_is_refused(net: Network) -> None:
     assert await second.stop() == 0
 
 
+@pytest.mark.slow
 async def test_a_gateway_that_finds_itself_second_ends(net: Network) -> None:
     """Its connections were cut, and another one came in between: it gives way, and says so."""
     a, _ = net.sites

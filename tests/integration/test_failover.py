@@ -2,7 +2,11 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.benchmarks.failover import KILLED, STOPPED, measure
+
+pytestmark = pytest.mark.slow
 
 REQUESTS = 250
 

@@ -42,6 +42,7 @@ async def restart(net: Network, times: int, period_s: float, ended: asyncio.Even
     ("times", "period_s"),
     [(2, 0.5), pytest.param(10, 6.0, marks=[pytest.mark.long_simulation, pytest.mark.timeout(300)])],
 )
+@pytest.mark.slow
 async def test_every_request_is_answered_once(tmp_path: Path, times: int, period_s: float) -> None:
     """One gateway speaks rmb.2 with the relay, the other rmb.1, and each asks the other."""
     async with network(tmp_path, ED25519, ED25519, protocols=("rmb.2", "rmb.1")) as net:

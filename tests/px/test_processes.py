@@ -49,6 +49,7 @@ def test_lines_come_out_once_whoever_is_killed(trial: Trial) -> None:
     assert same_everywhere(trial, 2002) == ["one", "two", *(f"line {n}" for n in range(2000))]
 
 
+@pytest.mark.slow
 def test_a_member_with_an_empty_folder_gets_everything_again(trial: Trial) -> None:
     """Without a command; and then the cluster survives the loss of another one."""
     px("send", trial.config("alpha"), "kept")
@@ -71,6 +72,7 @@ def test_a_read_sees_what_was_confirmed_elsewhere(trial: Trial) -> None:
             assert json.loads(answers.readline()) == {"number": number}
 
 
+@pytest.mark.slow
 def test_voters_change_by_command(trial: Trial) -> None:
     """At any member. Who is removed ends; started again, it follows and can be let in."""
     assert px("members", trial.config("beta"), "remove", "gamma").stdout == "alpha, beta vote\n"

@@ -13,6 +13,8 @@ from tests.benchmarks.sessions import IdleClients
 from tests.support.hosted_registry import signer
 from tests.support.relay import DOMAIN, Directory, relay, until
 
+pytestmark = pytest.mark.slow
+
 SESSIONS = 200
 
 

@@ -4,11 +4,14 @@ import os
 import signal
 from pathlib import Path
 
+import pytest
+
 from tests.support.programs import Program, RelayProgram, network, running
 
 REQUESTS = 500
 
 
+@pytest.mark.slow
 async def test_a_restart_under_load_is_noticed_by_nobody(tmp_path: Path) -> None:
     """500 requests while the relay reloads its configuration, stops and starts again: each is answered, once."""
     file = tmp_path / "relay.toml"

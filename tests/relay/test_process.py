@@ -97,6 +97,7 @@ async def test_nothing_is_lost_when_it_is_killed(tmp_path: Path, registry: str) 
             assert await relay.stop() == 0
 
 
+@pytest.mark.slow
 async def test_a_burst_goes_through(tmp_path: Path, registry: str) -> None:
     """More messages than a mailbox holds, as fast as they can be sent, to a client that reads: all arrive, in order."""
     relay = await RelayProcess.start(tmp_path / "data", "--domain", "relay.test", "--registry", registry)

@@ -149,6 +149,7 @@ async def test_an_answer_that_is_too_large_is_cut_and_marked(tmp_path: Path) -> 
 # --- late joiners -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_late_joiner_with_and_without_durable(tmp_path: Path) -> None:
     """A kept message is found as often as it is asked for; without --durable on both sides it is not."""
     async with nats(tmp_path) as server:
@@ -202,6 +203,7 @@ async def test_a_kept_message_can_be_answered(tmp_path: Path) -> None:
     assert (ended.code, ended.out) == (0, f"{B},0,late ping\n".encode())
 
 
+@pytest.mark.slow
 async def test_a_durable_receiver_handles_each_message_once_over_restarts(tmp_path: Path) -> None:
     """A receiver that goes on for ever gets what it missed, and after a restart not what it has handled."""
     async with nats(tmp_path) as server:
@@ -357,6 +359,7 @@ async def test_the_time_is_told_without_running_anything(tmp_path: Path) -> None
 # --- connections ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_server_that_is_killed_and_comes_back(tmp_path: Path) -> None:
     """Receiver, requester and responder find each other again; a sender waits for the server."""
     async with nats(tmp_path) as server:
@@ -462,6 +465,7 @@ async def a_time_limit_ends_receiver_and_command(tmp_path: Path) -> None:
     assert "ERROR: signal: killed" in ended.err
 
 
+@pytest.mark.slow
 async def test_time_passes(tmp_path: Path) -> None:
     """Each story above that waits for time to pass, with a server of its own; they are told at once."""
     stories = (

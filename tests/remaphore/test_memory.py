@@ -7,10 +7,13 @@ import time
 from pathlib import Path
 
 import nats as nats_library
+import pytest
 
 from rmb_peer.remaphore.core.configuration import show
 from tests.support.processes import Ended
 from tests.support.remaphore import Nodes, Running, nats, open_gate
+
+pytestmark = pytest.mark.slow
 
 
 async def start(nodes: Nodes, node: str, command: str, *arguments: str) -> Running:

@@ -121,6 +121,7 @@ async def test_a_killed_server_is_read_on_from_the_same_place(nats):
     assert [one.payload for one in await read_all(again)] == [b"\x01", b"\x02", b"\x03"]
 
 
+@pytest.mark.slow
 async def test_a_deleted_stream_is_named(nats):
     _, connection = nats
     cursor = Cursor(connection, "PLANT", (), 0)

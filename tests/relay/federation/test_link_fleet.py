@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 from aiohttp import web
 from redis.asyncio import Redis
 
@@ -97,6 +98,7 @@ async def test_a_speaker_and_a_real_relay(tmp_path: Path) -> None:
         await link.close()
 
 
+@pytest.mark.slow
 async def test_the_far_relay_is_killed_in_the_middle(tmp_path: Path) -> None:
     """What was accepted is in its store; the rest goes to the one that takes its place: nothing is lost, and the order
     is kept."""

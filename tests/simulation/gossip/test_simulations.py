@@ -24,12 +24,14 @@ def test_nothing_is_missed_with_either_wire(name: str, seeds: int) -> None:
     assert broken(run(scenario("anchor", name, seeds=seeds))) == []
 
 
+@pytest.mark.slow
 def test_nothing_is_missed_when_all_send() -> None:
     """The same for GossipAll, with fewer rounds."""
     assert broken(run(scenario("anchor", "GossipAll-n20-r30", seeds=4, steps=(Bootstrap(), Rounds(6, "all"))))) == []
 
 
 @pytest.mark.parametrize("name", ["membership", "multiple-senders", "single-sender"])
+@pytest.mark.slow
 def test_what_iroh_gossip_asserts_holds_for_both_wires(name: str) -> None:
     """Nobody isolated, nothing missed, bounded hops and redundancy."""
     assert broken(run(scenario("assertions", name, seeds=1))) == []
