@@ -152,12 +152,14 @@ class Bridge:
                 self._nats = NatsConnection(self.settings.nats)
                 if self.settings.http is not None:
                     await stack.enter_async_context(self._http(self.settings.http))
-                for work in (self._keep_status(positions), self._apply(positions, tasks)):
-                    tasks.create_task(work)
+                telling = tasks.create_task(self._keep_status(positions))
+                tasks.create_task(self._apply(positions, tasks))
                 twin = None if carrier.twin is None else carrier.twin.id
                 event(_LOG, logging.INFO, "bridge runs", twin=twin, author=self.author.hex())
                 tell(READY)
                 await self._stop.wait()
+                await end_tasks([telling])
+                await self._withdraw_status(positions)
                 await end_tasks(one.task for one in self._following.values() if one.task is not None)
                 if self._server is not None:
                     await self._server.close()
@@ -270,6 +272,11 @@ class Bridge:
         while True:
             await positions.save(STATUS, json.dumps(self.status()))
             await asyncio.sleep(STATUS_EVERY_S)
+
+    async def _withdraw_status(self, positions: Positions) -> None:
+        """So that nobody takes us for running. If the store is away, the last status grows old by itself."""
+        saving = asyncio.wait_for(positions.save(STATUS, json.dumps({"time_s": 0})), STATUS_EVERY_S)
+        await asyncio.gather(saving, return_exceptions=True)
 
     def status(self, clock: Callable[[], float] = time.time) -> dict[str, Any]:
         """Each publication and subscription: position, lag, last error."""

@@ -5,7 +5,9 @@ import random
 import pytest
 from nacl.signing import SigningKey
 
+from rmb_peer.bridges.core.sidecars import meta_key
 from tests.support.bridge_programs import SEEDS, program, says
+from tests.support.bucket_clusters import clusters
 from tests.support.objects import until
 from tests.support.s3 import contents, s3_server, s3_store
 
@@ -53,3 +55,24 @@ async def test_rhio_brings_an_object_although_both_are_killed(tmp_path):
                 return await contents(store, "into") == {"k": content}
 
             await until(is_there)
+
+
+@pytest.mark.long_simulation
+async def test_sync_ends_when_all_is_done(tmp_path):
+    """As a program: objects with their sidecars the first time, a deletion the second."""
+    async with clusters(tmp_path, "out") as (a, b):
+        wanted = {"small": b"1", "large": random.Random(4).randbytes(1 << 20)}
+        for key, content in wanted.items():
+            await a.store.put("out", key, content)
+        a.configure("out")
+        b.configure("out")
+        await a.start()
+        for _ in range(2):
+            await a.until("out", lambda one: one["objects"] == len(wanted))
+            words = "rmb_peer", "bridge", "sync", "--config", "gateway.toml", "--relay-bytes", "1KiB"
+            async with program(*words, cwd=b.side.folder) as process:
+                _, said = await process.communicate()
+                assert process.returncode == 0, said
+            assert await contents(b.store, "out") == wanted
+            await b.store.head("out", meta_key("small"))
+            await a.store.delete("out", wanted.popitem()[0])
