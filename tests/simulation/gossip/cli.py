@@ -51,7 +51,11 @@ def parser() -> argparse.ArgumentParser:
         "--only", metavar="PATTERN", action="append", default=[], help="scenarios by name, * and ? allowed"
     )
     made.add_argument(
-        "--profile", action="append", default=[], metavar="NAME", help="ours or iroh (default: as the file says)"
+        "--profile",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="ours, iroh or gateways (default: as the file says)",
     )
     made.add_argument("--seeds", type=int, metavar="N", help="how many seeds instead of what the file says")
     made.add_argument("--first-seed", type=int, metavar="N", help="where to begin counting them")

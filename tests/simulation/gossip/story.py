@@ -19,7 +19,7 @@ from tests.simulation.gossip.overlay import look
 from tests.simulation.gossip.referee import Message, Referee, Round, summary
 from tests.simulation.gossip.scenario import Scenario, ScenarioError
 
-PROFILES: dict[str, Callable[[], Profile]] = {"ours": Profile.ours, "iroh": Profile.iroh}
+PROFILES: dict[str, Callable[[], Profile]] = {"ours": Profile.ours, "iroh": Profile.iroh, "gateways": Profile.gateways}
 SCOPES = {"swarm": Scope.SWARM, "neighbors": Scope.NEIGHBORS}
 SET_TRIPS = 7  # of the first nodes before the others come
 ARRIVAL_CONTACTS = 2  # how many bootstrap peers a late node knows; an estimate of what people configure
