@@ -17,7 +17,7 @@ from rmb_peer.gossip.large_data import PATIENCE_S, LargeData
 from rmb_peer.gossip.membership import Topic
 from rmb_peer.gossip.store import Position
 
-GAP_S = 20.0
+GAP_S = 60.0
 """How long the first message after a restart waits for those before it, unless the core knows of them."""
 
 WAITING_MAX, WAITING_BYTES_MAX = 100_000, 64 * 1024 * 1024
@@ -89,18 +89,22 @@ class Arrivals:
     async def _in_turn(self, topic: Topic, author: PeerId) -> None:
         waiting = self._waiting[topic, author]
         clock = asyncio.get_running_loop().time
-        until_s = clock() + GAP_S
+        moved_s = clock()
         while waiting:
             first = waiting[0][-1]
-            if _is_early(topic.positions.get(author), first) and (clock() < until_s or self._lacks(topic.id, author)):
+            if _is_early(topic.positions.get(author), first) and (
+                clock() < moved_s + GAP_S or self._lacks(topic.id, author)
+            ):
                 await asyncio.sleep(0.05)
                 continue
             heapq.heappop(waiting)
             self._room.leave(len(first.publication.data))
-            publication = await self._large.fill(topic, first.publication, (first.via, author), PATIENCE_S)
+            publication = await self._large.fill(
+                topic, first.publication, (first.via, author), moved_s + PATIENCE_S - clock()
+            )
             if publication is not None:
                 self._hand_over(topic, author, first, publication)
-                until_s = clock() + GAP_S
+                moved_s = clock()
         del self._waiting[topic, author]
 
     def _hand_over(self, topic: Topic, author: PeerId, arrival: Arrival, publication: Publication) -> None:

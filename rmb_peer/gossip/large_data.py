@@ -37,9 +37,9 @@ ROUNDS = 3
 """So often all peers are asked."""
 
 PATIENCE_S = 300.0
-"""And so long, for a new message, while one of them cannot be reached."""
+"""And so long, for a new message, while one of them cannot be reached or is still fetching it."""
 
-NOT_HERE = 404
+NOT_HERE, NOT_YET = 404, 503
 
 
 class LargeData:
@@ -145,7 +145,7 @@ class LargeData:
                 async with asyncio.timeout(ANSWER_S / 10):
                     await self._fetching[key].wait()
         if key not in self._kept:
-            raise ErrorAnswer(NOT_HERE, "this data is not here")
+            raise ErrorAnswer(NOT_YET if key in self._fetching else NOT_HERE, "this data is not here")
         self.counts["sent"] += 1
         self._served.add(key)
         return self._kept[key][0]

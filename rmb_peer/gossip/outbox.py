@@ -29,6 +29,9 @@ PATIENCE_S, IMPATIENT_S = 10.0, 60.0
 FETCHED_WITHIN_S = 60.0
 """A neighbor that has not asked for large data by then has it from elsewhere."""
 
+LINGER_S = 60.0
+"""The store keeps up to a window of what a neighbor has for so much longer: that one may be killed, too."""
+
 _OVERHEAD_BYTES = 64
 
 
@@ -52,7 +55,9 @@ class Outbox:
         self._flushed_at_s, self._said = time.monotonic(), topic.said
         self._unsent: list[Publication] = []
         self._sent: deque[_Sent] = deque()
-        self._done: list[int] = []
+        self._done: deque[tuple[int, int, float]] = deque()
+        """Number, weight, and since when."""
+        self._done_bytes = 0
         self._confirmed = 0, 0
         self._size_bytes = 0
         self._patient_from_s = 0.0
@@ -97,7 +102,11 @@ class Outbox:
     def take_done(self) -> list[int]:
         """The numbers of publications that others have by now, or that are too old."""
         self._settle()
-        done, self._done = self._done, []
+        done, before_s = [], time.monotonic() - LINGER_S
+        while self._done and (self._done[0][2] <= before_s or self._done_bytes > WINDOW_BYTES):
+            number, weight, _ = self._done.popleft()
+            self._done_bytes -= weight
+            done.append(number)
         return done
 
     async def room(self) -> None:
@@ -127,8 +136,10 @@ class Outbox:
     def _settle(self) -> None:
         while self._sent and self._is_done(self._sent[0]):
             for publication in self._sent.popleft().publications:
-                self._size_bytes -= _weight(publication)
-                self._done.append(publication.number)
+                weight = _weight(publication)
+                self._size_bytes -= weight
+                self._done_bytes += weight
+                self._done.append((publication.number, weight, time.monotonic()))
 
     def _is_done(self, sent: _Sent) -> bool:
         age_s = time.monotonic() - sent.at_s

@@ -120,7 +120,7 @@ class Publisher:
         for new, publication in made:
             topic = self._membership.join(new.topic, new.via)
             topic.stays_until_s = time.monotonic() + KEPT_S
-            topic.counts["published"] += 1
+            topic.counts["published"] += not again
             if topic not in self._outboxes:
                 self._outboxes[topic] = Outbox(topic, self._swarm, self._large)
             self._outboxes[topic].add(publication)

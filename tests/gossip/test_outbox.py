@@ -4,6 +4,9 @@ import asyncio
 import random
 from types import SimpleNamespace
 
+import pytest
+
+from rmb_peer.gossip import outbox
 from rmb_peer.gossip.core.config import Profile
 from rmb_peer.gossip.core.messages import Held
 from rmb_peer.gossip.core.node import GossipNode
@@ -13,6 +16,11 @@ from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import Topic
 from rmb_peer.gossip.outbox import WINDOW_BYTES, Outbox
 from rmb_peer.gossip.swarm import Swarm
+
+
+@pytest.fixture(autouse=True)
+def _without_lingering(monkeypatch):
+    monkeypatch.setattr(outbox, "LINGER_S", 0)
 
 
 class Author:
@@ -65,3 +73,12 @@ async def test_an_author_waits_for_its_neighbors():
     author.confirm(1, 100)
     await room
     assert len(author.outbox.take_done()) == 100
+
+
+async def test_the_store_keeps_the_last_window_longer(monkeypatch):
+    """The only neighbor that has it may be killed with the author."""
+    monkeypatch.setattr(outbox, "LINGER_S", 3600)
+    count = WINDOW_BYTES // 8192 + 3
+    author = Author(*[8192 - 64] * count)
+    author.confirm(1, count)
+    assert author.outbox.take_done() == [1, 2, 3]

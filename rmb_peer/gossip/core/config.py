@@ -155,7 +155,7 @@ class RepairConfig:
         wait_s: a gap is left to the tree for this long, or for three of the longest round trips. Estimate.
         tries: fetches for a gap before it is given up as lost.
         give_up_s: and at least this long.
-        persist_s: and this long, unless neighbors say that they keep only later ones: an overloaded network answers
+        persist_s: and this long, unless all neighbors say that they keep only later ones: an overloaded network answers
             late. Estimate.
         backoff_max: waits between fetches without result double up to this factor.
         fetch_max: messages asked for at once.

@@ -46,7 +46,7 @@ class Gap:
         source: who said that it exists, if somebody did.
         tries: how often we asked.
         upto: what was complete when it was looked at last; progress begins the count anew.
-        kept_from: the first number that a neighbor has last said it can send.
+        kept_from: by neighbor, the first missing number that it has said it can send; 0 for none.
         backoff: factor of the next wait.
         beyond: how many later messages were there at the last try; many more show that fetching works.
     """
@@ -59,7 +59,7 @@ class Gap:
         self.source = source
         self.tries = 0
         self.upto = upto
-        self.kept_from = 0
+        self.kept_from: dict[PeerId, int] = {}
         self.backoff = 1
         self.beyond = 0
 
@@ -149,6 +149,7 @@ class Repair:
         if self._history_asked == peer:
             self._history_asked = None
         for gap in self._gaps.values():
+            gap.kept_from.pop(peer, None)
             if gap.source == peer:
                 gap.source = None
 
@@ -210,13 +211,17 @@ class Repair:
             if not log.beyond and self.is_queued(life[0], gap.since_s, now_s):
                 gap.ask_at_s = now_s + self._wait_s()
                 continue
-            may_be_kept = bool(log.beyond) and gap.kept_from <= log.upto + 1
+            holders = [peer for peer in active if 0 < gap.kept_from.get(peer, 0) <= log.upto + 1]
+            is_too_old = len(gap.kept_from) == len(active) and any(gap.kept_from.values())
+            may_be_kept = holders or (log.beyond and not is_too_old)
             give_up_s = max(self._config.give_up_s, self._config.persist_s if may_be_kept else 0.0)
             if gap.tries >= self._config.tries and now_s >= gap.since_s + give_up_s:
                 memory.give_up(life)
                 del self._gaps[life]
                 continue
             source = gap.source if gap.source in active else self._rng.choice(list(active))
+            if self._config.persist_s and holders and source not in holders and gap.tries % 2 == 0:
+                source = self._rng.choice(holders)
             gap.source = None  # if it has nothing, another one is asked
             if len(log.beyond) > gap.beyond + self._config.fetch_max // 2:
                 gap.backoff = 1
@@ -225,7 +230,7 @@ class Repair:
             gap.beyond, gap.backoff = len(log.beyond), min(2 * gap.backoff, self._config.backoff_max)
             ranges = wanted.setdefault(source, [])
             # What nobody keeps any more must not stand in the way of the rest.
-            for first, last in log.missing(left, 0 if gap.tries % 2 else gap.kept_from):
+            for first, last in log.missing(left, gap.kept_from.get(source, 0)):
                 if len(ranges) < self.entries_max:
                     ranges.append(Wanted(*life, first, last))
                     left -= last - first + 1
@@ -284,16 +289,17 @@ class Repair:
                 if gap is None:
                     self._forget_closed_gaps()
                     ask_at_s = now_s + self._wait_s()
-                    gap = self._gaps[life] = Gap(now_s, ask_at_s, sender, memory.logs[life].upto)
+                    self._gaps[life] = Gap(now_s, ask_at_s, sender, memory.logs[life].upto)
                     self._wake(now_s, self._wait_s(), out)
                 elif gap.source is None:
                     gap.source = sender
-                if entry.first <= entry.upto:
-                    gap.kept_from = entry.first
             elif not body.answer and life not in memory.news:
                 ours = memory.state_of(life)
                 if ours is not None and ours.upto > entry.upto:
                     behind.append(life)
+            if life in self._gaps and life in memory.logs:
+                first = max(entry.first, memory.logs[life].upto + 1)
+                self._gaps[life].kept_from[sender] = first if first <= entry.upto else 0
         if behind:
             self._send(sender, Digest(tuple(self._entries(behind)), answer=True), out)
 

@@ -59,8 +59,8 @@ def test_a_tree_forms_under_a_stream_and_holds_under_a_burst(seed: int) -> None:
 
 
 def test_what_a_neighbor_keeps_is_not_given_up() -> None:
-    """For two minutes no answer comes through; it is asked for less and less often."""
-    swarm = Swarm(2, Profile.gateways())
+    """For two minutes no answer comes through; a neighbor that keeps only later ones does not decide."""
+    swarm = Swarm(3, Profile.gateways())
     swarm.join(0)
     swarm.join(1, [0])
     swarm.pass_s(5)
@@ -73,6 +73,11 @@ def test_what_a_neighbor_keeps_is_not_given_up() -> None:
     swarm._later = all_but_the_second
     for text in (b"1", b"2", b"3"):
         swarm.broadcast(0, text)
+    swarm.pass_s(5)
+    swarm.feed(
+        2,
+        Command(TOPIC, JoinTopic((0, 1), ordered=True, resume=(swarm.nodes[0].last_stamp(TOPIC)._replace(number=2),))),
+    )
     swarm.pass_s(120)
     assert sum(type(message.body) is Fetch for *_, message in swarm.log) < 25
     swarm._later = carry
