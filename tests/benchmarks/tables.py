@@ -147,6 +147,12 @@ SHAPES = {
         "By two bridges over a direct link, and by boto3 with as many requests open. MiB: of the larger bridge. The "
         "large object is hashed before, the small ones on the way; their sidecars follow later.",
     ),
+    "sealing": Shape(
+        "Sealing and opening",
+        "one message",
+        [(f"{step} {number} µs", f"{step}_{number}_us") for step in ("seal", "open") for number in (1, 2)],
+        "Processor time in formats 1 and 2, with sr25519, from an envelope to its bytes and back.",
+    ),
     "order": Shape(
         "One order at three sites",
         "messages of 200 B",

@@ -12,6 +12,7 @@ from tests.benchmarks.parts import (
     order,
     px,
     relay,
+    sealing,
     sessions,
     topics,
 )
@@ -25,6 +26,7 @@ PARTS = {
         sessions.PART,
         federation.PART,
         large.PART,
+        sealing.PART,
         bridges.PART,
         objects.PART,
         *px.PARTS,
