@@ -234,7 +234,8 @@ class Sender:
         if (now_s < contact.ask_at_s and not is_held) or draft.envelope.uid.startswith(QUESTION_UID_PREFIX):
             self._enqueue(draft, receiver, contact)
         elif is_held or contact.prekey is not None or _needs_format_2(draft, contact):
-            negotiation.ask_prekey(contact, partial(self._choose_format, draft, contact))
+            answer_bytes = None if draft.envelope.HasField("request") else draft.payload_bytes
+            negotiation.ask_prekey(contact, partial(self._choose_format, draft, contact), answer_bytes)
         else:
             self._choose_format(draft, contact, "")
 

@@ -39,6 +39,9 @@ LOCKED_MAX, LOCKED_BYTES_MAX = 512, 16 * 1024 * 1024
 LOCKED_OF_ONE_MAX = 256
 """Those of one sender."""
 
+HELD_MAX, HELD_BYTES_MAX = 1024, 16 * 1024 * 1024
+"""Answers that wait for a prekey. Strangers can cause them, so they get a quarter of what a gateway has under way."""
+
 _LOG = get_logger("gateway")
 
 Exchange = Callable[[Envelope, float], Awaitable[Arrival]]
@@ -59,11 +62,12 @@ class Negotiation:
     ) -> None:
         """Set up; `connected` is set while a relay is."""
         self.keyring = keyring
-        self.held: dict[Address, list[Callable[[str], None]]] = {}
+        self.held: dict[Address, list[tuple[Callable[[str], None], int | None]]] = {}
         self.locked: dict[Hashable, deque[Arrival]] = {}
         self._exchange = exchange
         self._connected = connected
         self._tasks = tasks
+        self._held_room = Allowance(HELD_MAX, HELD_BYTES_MAX)
         self._room = Allowance(LOCKED_MAX, LOCKED_BYTES_MAX)
 
     async def answer(self, request: Arrival) -> Answer:
@@ -81,12 +85,28 @@ class Negotiation:
                 return Answer(key, lifetime_s=LIFETIME_S)
         raise ErrorAnswer(404, "no such epoch is known here")
 
-    def ask_prekey(self, contact: Contact, then: Callable[[str], None]) -> None:
-        """Ask, unless a question is under way; steps for one address are done in the order of the calls."""
+    def ask_prekey(self, contact: Contact, then: Callable[[str], None], answer_bytes: int | None) -> None:
+        """Ask, unless a question is under way; steps for one address are done in the order of the calls.
+
+        Args:
+            contact: who is asked.
+            then: sends a message with what is known by then.
+            answer_bytes: its size, unless it is a request.
+        """
         if contact.address not in self.held:
             self.held[contact.address] = []
             self._tasks.create_task(self._ask_prekey(contact))
-        self.held[contact.address].append(then)
+        has_room = answer_bytes is None or self._held_room.enter(answer_bytes)
+        self.held[contact.address].append((then, answer_bytes if has_room else None))
+        if not has_room:
+            steps, self.held[contact.address] = self.held[contact.address], []
+            self._release(steps, "too many messages wait for one")
+
+    def _release(self, steps: list[tuple[Callable[[str], None], int | None]], trouble: str) -> None:
+        for step, answer_bytes in steps:
+            if answer_bytes is not None:
+                self._held_room.leave(answer_bytes)
+            step(trouble)
 
     async def _ask_prekey(self, contact: Contact) -> None:
         await self._connected.wait()
@@ -103,8 +123,7 @@ class Negotiation:
                 if self.keyring.lift_pin(contact, int(time.time())):
                     event(_LOG, logging.WARNING, "a twin has gone back to format 1", twin=str(contact.address))
         self.keyring.asked(contact, int(time.time()), answered=answered)
-        for step in self.held.pop(contact.address):
-            step(trouble)
+        self._release(self.held.pop(contact.address), trouble)
 
     def unlock(self, arrival: Arrival, then: Callable[[Arrival], None]) -> None:
         """Pass an arrival on after earlier ones of its source, when its epoch has a key or there is no hope of one."""

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from rmb_peer.endpoint.sealing import negotiation
+from rmb_peer.endpoint.sealing import negotiation, own_prekeys
 from rmb_peer.endpoint.workers.pool import open_workers
 from rmb_peer.gateway.access import Access
 from rmb_peer.protocol.envelope import Envelope, relay_error
@@ -197,3 +197,19 @@ async def test_format_2_does_not_overtake_what_workers_have(node, relay):
         assert [(await b.popped(ECHO))["tag"] for _ in range(2)] == ["first", "second"]
         await end_tasks([working])
     assert formats(relay) == [1, 2]
+
+
+async def test_who_ignores_our_question_cannot_make_many_answers_wait(node, relay, monkeypatch):
+    monkeypatch.setattr(negotiation, "ANSWER_S_MAX", 600)
+    monkeypatch.setattr(negotiation, "HELD_MAX", 3)
+    monkeypatch.setattr(own_prekeys, "VALID_S", 0)
+    relay.swallow = lambda envelope: envelope.uid.startswith("rmb-prekey-")
+    async with node() as a, node() as stranger:
+        for number in range(4):
+            stranger.request(a.twin.id, ref=str(number))
+            a.respond(await a.popped(ECHO))
+        assert [(await stranger.popped("my-ret"))["ref"] for _ in range(4)] == list("0123")
+        await relay.until(lambda: any(map(relay.swallow, relay.received)))
+        [question] = filter(relay.swallow, relay.received)
+        await relay.deliver(a.twin.id, relay_error(question.uid, "gone", now_s(), None))
+        await a.until(lambda: question.uid not in a.endpoint._expected)
