@@ -65,7 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     elif "against" in names:
         parser.error("the part `against` needs --against FOLDER")
     result = Result(
-        command=shlex.join(["python", "-m", "tests.benchmarks", *words]),
+        command=shlex.join(["python", "-m", "tests.benchmarks", *_without_paths(words, flags)]),
         began=time.strftime("%d %B %Y, %H:%M UTC", time.gmtime()),
         machine=description(),
         rounds=settings.rounds,
@@ -90,6 +90,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if drawn is not None and flags.picture is not None:
             print(f"curves: {flags.picture}")
     return EXIT_FAILED if result.failed else EXIT_OK
+
+
+def _without_paths(words: Sequence[str], flags: argparse.Namespace) -> list[str]:
+    """The arguments as the report shows them."""
+    shown = {flags.out: "run.json", flags.against: "FOLDER"}
+    return [shown.get(Path(word), word) for word in words]
 
 
 def _parser() -> argparse.ArgumentParser:

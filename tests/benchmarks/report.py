@@ -46,7 +46,7 @@ def main(arguments: list[str] | None = None) -> int:
     flags = parser.parse_args(arguments)
     try:
         result = Result.from_json(json.loads(flags.file.read_bytes()))
-        text = report(result)
+        text = report(result, packages=not flags.place)
         if flags.print:
             print(text)
             return 0
@@ -60,9 +60,9 @@ def main(arguments: list[str] | None = None) -> int:
     return 0
 
 
-def report(result: Result) -> str:
+def report(result: Result, *, packages: bool = True) -> str:
     """Machine, command, verdicts, tables."""
-    parts = [_wrapped(heading(result)), f"    {result.command}"]
+    parts = [_wrapped(heading(result, packages=packages)), f"    {result.command}"]
     found = verdicts(result)
     if found:
         parts.append(_section(verdict_table(found), numbers=False))

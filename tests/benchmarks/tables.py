@@ -40,7 +40,7 @@ class Table:
     note: str
 
 
-PROCESSOR = "µs: processor time for one request and its response. The floor is their cryptography alone."
+PROCESSOR = "µs: processor time for one request and its response. The floor is their cryptography in format 1."
 REQUESTS = (
     ("per s", "per_s"),
     ("p50 ms", "p50_ms"),
@@ -261,13 +261,13 @@ def duration(seconds: float) -> str:
     return f"{seconds:.0f} s" if seconds < 100 else f"{seconds / 60:.0f} minutes"
 
 
-def heading(result: Result) -> str:
+def heading(result: Result, *, packages: bool = True) -> str:
     """Machine, command and date, in a paragraph."""
     about = result.machine
     known = ("processor", "cores", "system", "python")
-    versions = ", ".join(f"{name} {version}" for name, version in about.items() if name not in known)
+    versions = "".join(f", {name} {version}" for name, version in about.items() if packages and name not in known)
     return (
-        f"{result.began}; {about['processor']}, {about['cores']} cores, {about['system']}, Python {about['python']}; "
+        f"{result.began}; {about['processor']}, {about['cores']} cores, {about['system']}, Python {about['python']}"
         f"{versions}. Medians of {result.rounds} rounds that took turns, {result.seconds:g} s for each run of "
         f"requests; {duration(result.took_s)} in all; load {result.load_before:.2f} before."
     )
