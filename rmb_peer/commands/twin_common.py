@@ -154,7 +154,7 @@ def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PR
     import logging
 
     from rmb_peer.protocol.errors import BadRequest, BadSecret
-    from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable, TwinChanged
+    from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavailable, TwinChanged
     from rmb_peer.registry.tfchain.errors import OutcomeUnknown
 
     log = logging.getLogger("rmb.chain")
@@ -174,7 +174,7 @@ def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PR
     except OutcomeUnknown as error:
         complain(prog, printable(error.detail))
         return EXIT_TIMEOUT
-    except TwinChanged as error:
+    except (TwinChanged, NotAdmitted) as error:
         complain(prog, printable(error.detail))
         return EXIT_FAILED
     except RegistryUnavailable as error:

@@ -20,6 +20,10 @@ class TwinChanged(RegistryUnavailable):
     """What the registry says of a twin contradicts what was known. The text says what to do if it is right."""
 
 
+class NotAdmitted(RegistryUnavailable):
+    """The registry takes us for a stranger. A ticket may still come, or the operator may list us."""
+
+
 class RegistryRefused(OtherError):
     """The registry answered no. Trying the same again will not help; the text says what would."""
 

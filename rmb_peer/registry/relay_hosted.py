@@ -20,7 +20,7 @@ from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
 from rmb_peer.protocol.working_keys import why_not_valid
-from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable, TwinChanged
+from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.hosts import STRANGER, Hosts
@@ -316,7 +316,8 @@ class RelayHostedRegistry(Registry):
 
     def _unusable(self, reply: Reply) -> RegistryUnavailable:
         words = reply.error or "no registry seems to be there: check its URL"
-        return RegistryUnavailable(f"{self.hosts.base} answered {reply.status}: {words}")
+        kind = NotAdmitted if reply.status == STRANGER else RegistryUnavailable
+        return kind(f"{self.hosts.base} answered {reply.status}: {words}")
 
     def _parse(self, value: Any) -> SignedTwin:
         try:

@@ -175,7 +175,8 @@ async def test_commands_and_bridges_show_who_they_are(host, tmp_path):
     relay, ticket = ("--relay", host.url), ("--relay-ticket-file", str(tmp_path / "ticket"))
     key = ("-k", "ed25519", "-m", "0x" + "01" * 32)
     assert (await run_here(main, "twin", "create", *relay, *ticket, *key)).code == 0
-    assert "only members may read" in (await run_here(main, "twin", "show", "1", *relay)).err
+    refused = await run_here(main, "twin", "show", "1", *relay)
+    assert refused.code == 1 and "only members may read" in refused.err
     assert (await run_here(main, "twin", "show", "1", *relay, *ticket)).code == 0
     await host.invite("guest", 1)
     assert "is over" in (await run_here(main, "twin", "show", "1", *relay, *ticket)).err
