@@ -55,7 +55,9 @@ def main() -> int:
     plan = Plan(arguments.requests, arguments.faults, arguments.gap, seed, arguments.workers)
     begin_s = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="rmb-faults-") as folder:
-        report = asyncio.run(run(plan, arguments.data or Path(folder), _progress(plan)))
+        data = arguments.data or Path(folder)
+        data.mkdir(parents=True, exist_ok=True)
+        report = asyncio.run(run(plan, data, _progress(plan)))
     took_s = time.monotonic() - begin_s
     if arguments.json:
         print(json.dumps(_figures(plan, report, took_s)))

@@ -20,7 +20,7 @@ async def ask(place: Site, destination: int, ended: asyncio.Event) -> list[str]:
     references: list[str] = []
     while not ended.is_set():
         references.append(f"{place.twin}-{len(references)}")
-        request = request_json(destination, ref=references[-1], exp=30)
+        request = request_json(destination, ref=references[-1], exp=300)
         await place.redis.lpush("msgbus.system.local", request)
         await asyncio.sleep(PAUSE_S)
     return references
