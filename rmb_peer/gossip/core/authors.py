@@ -206,6 +206,8 @@ class AuthorMemory(Memory):
             floor = max(1, entry.first)
             if not self.synced:
                 floor = max(min(floor, entry.upto + 1), entry.upto + 1 - self._look_back)
+            elif self._look_back and entry.author in self._newest:
+                floor = 1  # an author that we follow is back; others may keep more of it than this neighbor
             log = self.logs[life] = self._begin(life, floor)
         log.highest = max(log.highest, min(entry.upto, log.upto + self._limits.ahead))
         if log.highest > log.upto:

@@ -6,9 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from rmb_peer.gossip.core.authors import AuthorMemory
 from rmb_peer.gossip.core.config import Profile
 from rmb_peer.gossip.core.events import Command, Delivered, Event, JoinTopic, Missed, Received
-from rmb_peer.gossip.core.messages import Fetch, Gossip
+from rmb_peer.gossip.core.messages import Fetch, Gossip, Held, Stamp
 from tests.support.gossip_swarm import TOPIC, Swarm
 
 NODES = 10
@@ -97,3 +98,12 @@ def test_who_resumes_gets_all_that_is_still_kept() -> None:
     swarm.pass_s(40)
     assert [event[2:] for event in swarm.events[1] if type(event) is Missed] == [(11, 400)]
     assert [int(event.payload) for event in swarm.events[1] if type(event) is Delivered] == list(range(401, 1001))
+
+
+def test_the_next_life_of_an_author_is_wanted_from_its_start() -> None:
+    """Also when the first neighbor to tell of it has been restarted, and keeps only the end."""
+    profile = Profile.gateways()
+    memory = AuthorMemory(1, profile.limits, 600, profile.repair.look_back)
+    memory.resume((Stamp(7, 1, 30),))
+    assert memory.exists(Held(7, 2, 5, 9))
+    assert memory.logs[7, 2].missing(100) == [(1, 9)]
