@@ -38,7 +38,9 @@ local function limit(box, size, present, payers)
     if box.count == 0 and box.name ~= 'm' and twin.mailboxes >= mailboxes_max then return 'mailboxes' end
   end
   -- What waits for sessions that are away must not cut off connected ones: these have an eighth more.
-  if sums_bytes + size > store_room + (present and math.floor(store_max / 8) or 0) then return 'store' end
+  -- Half of that is for those that keep up: errors for clients that confirm nothing are in nobody's share.
+  local part = box.bytes > math.max(store_max / 1024, 4096) and 16 or 8
+  if sums_bytes + size > store_room + (present and math.floor(store_max / part) or 0) then return 'store' end
   for _, payer in ipairs(payers) do
     local weight = payer.weight
     if not present then

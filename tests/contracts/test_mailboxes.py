@@ -315,6 +315,15 @@ async def test_many_strangers_do_not_fill_the_store(opened: Open) -> None:
         await boxes.append(A, bytes(1000), 300, connected=True)
 
 
+async def test_errors_that_pile_up_cut_off_no_session_that_reads(opened: Open) -> None:
+    """The relay's own errors have no payer, and a client that floods it confirms none."""
+    boxes, _ = await opened(Retention(stored_bytes=80_000))
+    with pytest.raises(MailboxFull, match="this relay is full"):
+        for _ in range(100):
+            await boxes.append(Address(1), bytes(1000), 300, connected=True)
+    await boxes.append(Address(2), bytes(1000), 300, connected=True)
+
+
 async def test_all_may_be_for_one_sender(opened: Open) -> None:
     """If the operator says so."""
     boxes, _ = await opened(Retention(count=4, sender_share=100))

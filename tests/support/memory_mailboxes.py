@@ -160,7 +160,8 @@ class MemoryMailboxes:
                 return "twin_bytes"
             if not mailbox.entries and owner.session is not None and mailboxes >= limits.twin_mailboxes:
                 return "mailboxes"
-        most = limits.stored_bytes + (limits.stored_bytes // 8 if connected else 0)
+        part = 16 if mailbox.bytes > max(limits.stored_bytes / 1024, 4096) else 8
+        most = limits.stored_bytes + (limits.stored_bytes // part if connected else 0)
         if sum(each.bytes for each in self._mailboxes.values()) + size > most:
             return "store"
         return None
