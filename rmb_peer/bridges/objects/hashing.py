@@ -21,7 +21,7 @@ from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, Version
 
 READ_BYTES = 4 * 1024 * 1024
-READ_AHEAD = 1
+READ_AHEAD = 2
 """Pieces that are on their way while another one is hashed."""
 
 STEP_BYTES = 256 * 1024 * 1024

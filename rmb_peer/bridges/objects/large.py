@@ -30,7 +30,7 @@ from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
 from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
 
 PARTS_UNDER_WAY = 3
-PIECES_UNDER_WAY = 4
+PIECES_UNDER_WAY = 3
 WRONG_MAX = 5
 """How often one piece may come wrong before the object is left for later."""
 
