@@ -306,7 +306,7 @@ def _refused(parcel: OutgoingEnvelope, why: LinkOutcome) -> None:
 class _OneWay(Inbox):
     """Takes nothing: the other relay has a link of its own for what goes to us."""
 
-    async def put(self, frame: Received) -> None:
+    def offer(self, frame: Received) -> bool:
         raise LinkBroken("an envelope on a link that only carries them the other way")
 
 
