@@ -30,6 +30,9 @@ NO_END = -1
 
 SCAN_COUNT = 1000
 
+_ROUNDING_S = 1e-6
+"""A life that was added to the clock and taken from it again can have grown by a hair."""
+
 _OWN_LISTS = keys.SYSTEM_PREFIX.encode()
 
 
@@ -74,7 +77,7 @@ class ServiceLists:
         now_s = time.monotonic()
         until_s = math.inf if request.stays else now_s + request.ttl_s
         life_s = self._waiting.add(name, request.sender, size_bytes, until_s, now_s)
-        return max(1, math.ceil(life_s)) if life_s < math.inf else NO_END
+        return max(1, math.ceil(life_s - _ROUNDING_S)) if life_s < math.inf else NO_END
 
     async def _look_again(self, refused: Sequence[Delivery]) -> list[bool]:
         """Whether these are repeats. Also measures lists, of which services may have taken something."""
