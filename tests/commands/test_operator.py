@@ -50,6 +50,7 @@ net = tidy_network()
 
 
 @pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.slow
 async def test_where_a_message_is_on_both_sides_and_after_a_kill(net: Network) -> None:
     """Exit codes 3, 0, 1 and 4; by reference on the asking side, by uid on both; the same after a SIGKILL."""
     a, b = net.sites

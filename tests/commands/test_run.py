@@ -185,6 +185,7 @@ async def test_it_stops_even_if_its_registry_does_not_answer(relay: RelayProgram
             os.kill(relay.pid, signal.SIGCONT)
 
 
+@pytest.mark.slow
 async def test_a_gateway_waits_for_its_relay(tmp_path: Path) -> None:
     """Started before its relay, it says what it waits for, connects when it can, and can be stopped meanwhile."""
     relay = RelayProgram(tmp_path / "relay", port=free_port())

@@ -120,6 +120,7 @@ async def test_examples_work_secrets_stay_secret_and_ctrl_c_ends_everything(tmp_
     assert twins[0] == twins[1] == {1, 2}
 
 
+@pytest.mark.slow
 async def test_a_part_that_dies_ends_everything_with_its_last_words(folder: Path) -> None:
     """Exit code 1, the part's name and its last log lines on standard error, nothing left."""
     async with running_dev(folder=folder) as (process, shown):

@@ -86,6 +86,7 @@ async def test_a_deadline_that_passed_while_no_gateway_ran(net: Network) -> None
     assert not await a.redis.keys("rmb:backlog:*")
 
 
+@pytest.mark.slow
 async def test_a_second_gateway_on_one_redis_is_refused(net: Network) -> None:
     """It ends with code 1 and says why; the first one goes on; after a kill a successor starts at once."""
     a, _ = net.sites

@@ -20,6 +20,8 @@ from tests.support.processes import ROOT, Ended, background, environment
 from tests.support.schemas import faults
 from tests.support.services import emptied
 
+pytestmark = pytest.mark.slow
+
 PATIENCE_S = 120.0
 """bash takes two seconds of CPU for a large answer, which a busy machine makes long."""
 

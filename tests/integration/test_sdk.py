@@ -74,6 +74,7 @@ def path_with_redis_cli(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return f"{tmp_path / 'bin'}{os.pathsep}{os.environ['PATH']}"
 
 
+@pytest.mark.slow
 async def test_the_worker_in_bash_answers_and_may_be_killed(tmp_path: Path, path_with_redis_cli: str) -> None:
     """With plain Redis commands: answers once, and what it had when it was killed goes to the next one."""
     async with valkey(tmp_path / "store", port=0) as (server, _), patient(server.url) as redis:
@@ -113,6 +114,7 @@ net = tidy_network()
 
 
 @pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.slow
 async def test_the_examples_of_the_sdk(net: Network) -> None:
     """Client and service through two gateways, and a direct client that asks and answers."""
     a, b = net.sites

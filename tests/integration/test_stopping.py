@@ -8,6 +8,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.link.outcomes import IS_SAFE
 from rmb_peer.queues import keys
@@ -56,6 +58,7 @@ async def test_stopping_waits_for_the_relay(tmp_path: Path) -> None:
         assert gateway.events[-1]["event"] == "stopped"
 
 
+@pytest.mark.slow
 async def test_what_is_not_acknowledged_goes_out_at_the_next_start(tmp_path: Path) -> None:
     """After five seconds the gateway ends all the same; the message stays, and is sent again as the same one."""
     async with gateway_and_relay(tmp_path) as (gateway, relay, redis):

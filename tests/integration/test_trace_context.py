@@ -56,6 +56,7 @@ def _fail(request: Request) -> None:
     raise ServiceError(7, "no")
 
 
+@pytest.mark.slow
 async def test_calls_and_handlers_are_spans(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of one trace, each within the one that caused it, also in a thread; failures have their code."""
     trace = pytest.importorskip("opentelemetry.trace")

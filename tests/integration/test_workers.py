@@ -7,10 +7,13 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from aiohttp import ClientSession
 
 from rmb_peer.queues import keys
 from tests.support.programs import Site, network, payload
+
+pytestmark = pytest.mark.slow
 
 PATIENCE_S = 60.0
 COUNT = 300

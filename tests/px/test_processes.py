@@ -89,6 +89,7 @@ def test_voters_change_by_command(trial: Trial) -> None:
     assert (wrong.returncode, wrong.stderr) == (2, "px: delta cannot be reached\n")
 
 
+@pytest.mark.slow
 def test_a_fifo_outlives_its_writers(trial: Trial) -> None:
     """Each writer comes and goes; output goes to a file, and the journal is whole afterwards."""
     trial.kill("alpha")

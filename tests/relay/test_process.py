@@ -58,6 +58,7 @@ async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signal
     assert [line["level"] for line in relay.lines if line["level"] not in ("info", "debug")] == []
 
 
+@pytest.mark.slow
 async def test_nothing_is_lost_across_a_restart(tmp_path: Path, registry: str) -> None:
     """What waited before an orderly stop is delivered after the next start; what was read is not delivered again."""
     arguments = ("--domain", "relay.test", "--registry", registry)

@@ -43,6 +43,7 @@ async def told(program: Program, heard: socket.socket) -> AsyncIterator[None]:
         said.append(await next_of(heard))
 
 
+@pytest.mark.slow
 async def test_programs_tell_systemd(heard: socket.socket, tmp_path: Path) -> None:
     """One relay, one of several processes, and a gateway."""
     env = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": HALF_A_SECOND, "RMB_MNEMONIC": new_secret()}

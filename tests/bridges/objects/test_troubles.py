@@ -40,6 +40,7 @@ async def holds(follower, count):
     await until(lambda: follower.notes.totals().held == count)
 
 
+@pytest.mark.slow
 async def test_a_holder_stands_in_for_an_author_who_was_never_reached(store, three):
     """Objects, new versions and deletions; when the author is back, nothing crosses again."""
     a, b, c = three
@@ -181,6 +182,7 @@ async def test_sidecars_that_were_not_written_before_a_kill(store, three, monkey
         await until(are_written)
 
 
+@pytest.mark.slow
 async def test_a_huge_object_on_its_way(store, three, monkeypatch):
     """Others go past it, it keeps off relays when the link breaks, and a small successor leaves nothing of it."""
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)

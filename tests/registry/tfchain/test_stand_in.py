@@ -30,7 +30,7 @@ from tests.support.chain import (
 from tests.support.chain.node import MOVED_PALLET
 from tests.support.processes import background, environment
 
-pytestmark = needs_chain_data
+pytestmark = [pytest.mark.slow, needs_chain_data]
 
 T = TypeVar("T")
 PHRASE = "bottom drive obey lake curtain smoke basket hold race lonely fit walk"

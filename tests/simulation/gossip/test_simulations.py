@@ -19,6 +19,7 @@ from tests.simulation.gossip.story import play
         ("GossipMulti-n100-r30", 1),
     ],
 )
+@pytest.mark.slow
 def test_nothing_is_missed_with_either_wire(name: str, seeds: int) -> None:
     """The scenarios of iroh-gossip's simulator."""
     assert broken(run(scenario("anchor", name, seeds=seeds))) == []
