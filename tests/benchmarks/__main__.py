@@ -33,7 +33,7 @@ EXAMPLES = """examples:
   python -m tests.benchmarks
       everything; how long it takes is said at the beginning
   python -m tests.benchmarks --quick
-      a first look, about a minute
+      a first look, in some minutes
   python -m tests.benchmarks --parts relay --json
       the relay by itself, for a script
   python -m tests.benchmarks --against ../original
