@@ -21,6 +21,7 @@ def test_both_makes_are_measured(capsys):
 
 
 @needs_chain_data
+@pytest.mark.slow
 def test_a_program_that_ends_is_quoted(tmp_path, capsys):
     """Its last words are the reason."""
     for name in PROGRAMS:

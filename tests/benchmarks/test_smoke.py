@@ -32,6 +32,7 @@ def test_benchmark_measures(capsys: pytest.CaptureFixture[str]) -> None:
     assert figures["per_s"] > 0 and figures["cpu_by_floor"] > 0
 
 
+@pytest.mark.slow
 async def test_commands_and_frames_per_request_are_few(tmp_path) -> None:
     """For one of many, and for a lone one."""
     async with route(tmp_path, "ed25519", "rmb.2") as way:

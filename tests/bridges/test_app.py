@@ -60,6 +60,7 @@ async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monke
         await side.say("b.x")
 
 
+@pytest.mark.slow
 async def test_health_tells_when_nats_is_away(tmp_path, relay):
     """rhio says Running all the same; here a probe may believe it."""
     settings = BridgeSettings(

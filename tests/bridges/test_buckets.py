@@ -30,6 +30,7 @@ def settings(relay, server, folder, more):
     return toml_settings.read(tomllib.loads(text))
 
 
+@pytest.mark.slow
 async def test_an_object_crosses_a_relay(tmp_path, relay):
     """Put into a bucket here, it is in a bucket there; health, metrics and status know."""
     async with s3_server(tmp_path / "s3") as server, s3_store(server, "out", "into") as store:

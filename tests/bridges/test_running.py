@@ -92,6 +92,7 @@ async def test_everything_is_killed_in_turn(clusters, count):
     assert [int(one.payload) for one in await b.stored("PLANT")] == list(range(count))
 
 
+@pytest.mark.slow
 async def test_rhios_own_configuration(clusters):
     """The command `rhio`, its files, flags and ports; the author is found by its key."""
     relay, a, b = clusters

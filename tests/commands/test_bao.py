@@ -112,6 +112,7 @@ async def test_streams(content: Path, root: str, tmp_path: Path) -> None:
     assert "rmb-peer bao: standard input: hash mismatch at leaf (chunk " in ended.err
 
 
+@pytest.mark.slow
 def test_slices_of_every_kind(content: Path, root: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """From an outboard and from a combined encoding, by bytes and by chunks, in any group size: the same content."""
     data, combined, part, out = content.read_bytes(), tmp_path / "c", tmp_path / "part", tmp_path / "out"
@@ -223,6 +224,7 @@ def test_a_file_that_has_grown(content: Path, root: str, tmp_path: Path, capsys:
     assert content.read_bytes() == data
 
 
+@pytest.mark.slow
 async def test_a_damaged_file_is_repaired_by_fetching_only_what_is_damaged(
     content: Path, root: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -135,6 +135,7 @@ async def relay(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Relay
 
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.slow
 async def test_signals_stop_it_in_order(relay: RelayProgram, tmp_path: Path, number: signal.Signals) -> None:
     """Exit code 0, "stopped" as the last word, and the secret in no line."""
     secret = new_secret()
@@ -151,6 +152,7 @@ async def test_signals_stop_it_in_order(relay: RelayProgram, tmp_path: Path, num
 
 
 @pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.slow
 async def test_it_stops_even_if_its_store_is_gone(relay: RelayProgram, tmp_path: Path) -> None:
     """A store that died cannot hold up the end; what it holds goes out at the next start."""
     async with valkey(tmp_path / "store", port=0) as (store, _):
@@ -164,6 +166,7 @@ async def test_it_stops_even_if_its_store_is_gone(relay: RelayProgram, tmp_path:
 
 
 @pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.slow
 async def test_it_stops_even_if_its_registry_does_not_answer(relay: RelayProgram, tmp_path: Path) -> None:
     """A look-up under way is given up at the end; its message goes out at the next start."""
     async with valkey(tmp_path / "store", port=0) as (store, client):
@@ -202,6 +205,7 @@ async def test_a_gateway_waits_for_its_relay(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.slow
 async def test_an_embedded_store(relay: RelayProgram, tmp_path: Path) -> None:
     """`--redis embedded:0` needs no Redis; what was taken is still there after a kill and a new start."""
     gateway = GatewayProgram([relay.url], "embedded:0", new_secret(), "--data", str(tmp_path / "data"))

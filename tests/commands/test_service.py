@@ -62,6 +62,7 @@ def test_the_sandbox_holds(tmp_path: Path) -> None:
     assert float(said.split("Overall exposure level for rmb-peer.service:")[1].split()[0]) <= EXPOSURE_MAX
 
 
+@pytest.mark.slow
 def test_the_unit_runs_the_settings_that_were_checked(settings: Path) -> None:
     """As another user; homes are out of sight unless something lies there."""
     kind = service._KINDS["relay"]

@@ -44,6 +44,7 @@ def secret(tmp_path: Path) -> Path:
 CREATE = ("--relay", "wss://relay.test:4430", "--json")
 
 
+@pytest.mark.slow
 async def test_what_is_missing_is_said(node: StandIn, secret: Path) -> None:
     """No account, then no terms: exit code 1 and one line that says what to do."""
     for says in ("send it some TFT first", "--accept-terms LINK HASH"):
@@ -53,6 +54,7 @@ async def test_what_is_missing_is_said(node: StandIn, secret: Path) -> None:
         node.fund(bytes.fromhex(ED25519[0]))
 
 
+@pytest.mark.slow
 async def test_create(node: StandIn, secret: Path) -> None:
     """Terms and twin at once, over the second node of the list; the port is left out. A second twin is refused."""
     node.fund(bytes.fromhex(ED25519[0]))

@@ -17,8 +17,7 @@ FOLDER = Path(__file__).parent / "loopback"
 @pytest.mark.parametrize(
     ("chosen", "limit_s"),
     [
-        pytest.param("not slow and not long_simulation", 280, id="ordinary"),
-        pytest.param("slow", 280, marks=pytest.mark.slow),
+        pytest.param("not long_simulation", 580, id="slow", marks=[pytest.mark.slow, pytest.mark.timeout(600)]),
         pytest.param("long_simulation", 3500, marks=[pytest.mark.long_simulation, pytest.mark.timeout(3600)]),
     ],
 )

@@ -85,6 +85,7 @@ async def test_a_server_that_died_is_not_started_again_after_the_end(tmp_path: P
     assert await server._ask(b"PING") is None
 
 
+@pytest.mark.slow
 async def test_a_server_left_behind_is_stopped_first(tmp_path: Path) -> None:
     """The server of a program that was killed makes room for ours, with everything it was told."""
     program = f"""

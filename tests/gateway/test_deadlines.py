@@ -85,6 +85,7 @@ async def test_a_damaged_record_becomes_a_dead_letter() -> None:
     assert (letter.kind, letter.raw, letter.uid) == ("record", b"\xff", "u")
 
 
+@pytest.mark.slow
 async def test_silence_is_told_after_the_lifetime() -> None:
     """End to end: a service that never answers, in a request to two of which one does."""
     async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):

@@ -82,6 +82,7 @@ async def test_once_sends_a_message_shows_its_way_and_stops(folder: Path) -> Non
     assert list(folder.iterdir()) == []
 
 
+@pytest.mark.slow
 async def test_examples_work_secrets_stay_secret_and_ctrl_c_ends_everything(tmp_path: Path, folder: Path) -> None:
     """Each printed example gets its answer; mnemonics are in files of ours alone; Ctrl-C ends all with exit code 0."""
     from tests.commands.demo.test_examples import path_with_redis_cli, run_example
@@ -134,6 +135,7 @@ async def test_a_part_that_dies_ends_everything_with_its_last_words(folder: Path
         await until(lambda: processes_of(folder) == set())
 
 
+@pytest.mark.slow
 async def test_nothing_survives_a_killed_dev(folder: Path) -> None:
     """Even when dev itself is killed and cannot stop anything, no process is left."""
     async with running_dev(folder=folder) as (process, shown):

@@ -84,6 +84,7 @@ async def test_an_offline_receiver_gets_its_messages_when_it_comes_back(net: Net
 
 
 @pytest.mark.parametrize(("how", "one", "other"), [("stop", 0, 2), ("kill", 0, 1), ("kill", 1, 0)])
+@pytest.mark.slow
 async def test_a_relay_restart_in_the_middle_loses_nothing(net: Network, how: str, one: int, other: int) -> None:
     """Requests go on being pushed while the relay is stopped or killed and started again; all are answered."""
     a, b = net.sites[one], net.sites[other]
@@ -128,6 +129,7 @@ async def test_a_killed_gateway_finishes_what_it_had_taken(net: Network, one: in
 
 
 @WAYS
+@pytest.mark.slow
 async def test_a_killed_receiver_loses_nothing_and_doubles_nothing(net: Network, one: int, other: int) -> None:
     """SIGKILL of the receiving gateway, twice while messages pour in: each reaches its service exactly once."""
     a, b = net.sites[one], net.sites[other]

@@ -70,6 +70,7 @@ async def test_killed_around_the_deadline_each_destination_ends_once(net: Networ
     assert set(named.values()) == {1}
 
 
+@pytest.mark.slow
 async def test_a_deadline_that_passed_while_no_gateway_ran(net: Network) -> None:
     """It is told at the next start, and nothing is left of it."""
     a, b = net.sites
@@ -119,6 +120,7 @@ async def test_a_gateway_that_finds_itself_second_ends(net: Network) -> None:
         await rival.aclose()
 
 
+@pytest.mark.slow
 async def test_a_caller_that_has_gone_leaves_no_list(net: Network) -> None:
     """The list of a program that gave up holds one error, and goes by itself."""
     a, _ = net.sites

@@ -155,6 +155,7 @@ async def test_a_direct_client_beside_a_gateway(net: Network) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.slow
 async def test_the_gateway_looks_after_leases(net: Network) -> None:
     """No worker lives: the gateway's own janitor gives up the request, and its sender far away hears of it."""
     a, b = net.sites

@@ -70,6 +70,7 @@ async def test_who_comes_late(net: Network) -> None:
     assert {text for _, _, text in await heard(c, 2, "none")} == {"5", "6"}
 
 
+@pytest.mark.slow
 async def test_an_author_that_is_killed(net: Network) -> None:
     """What its programs pushed comes once to everybody, also what it had just taken."""
     a, b, c = net.sites
@@ -87,6 +88,7 @@ async def test_an_author_that_is_killed(net: Network) -> None:
         assert [(number, text) for _, number, text in await heard(place, 600)] == list(enumerate(texts, 2))
 
 
+@pytest.mark.slow
 async def test_a_durable_subscription(net: Network) -> None:
     """What was said while its gateway did not run comes when it is back."""
     a, b, c = net.sites

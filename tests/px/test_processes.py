@@ -61,6 +61,7 @@ def test_a_member_with_an_empty_folder_gets_everything_again(trial: Trial) -> No
     _wait(lambda: trial.output("gamma") == ["kept", "goes on"], "the output does not go on where it was")
 
 
+@pytest.mark.slow
 def test_a_read_sees_what_was_confirmed_elsewhere(trial: Trial) -> None:
     """At every member, at once, although two of them heard of the message later."""
     with socket.socket(socket.AF_UNIX) as line:

@@ -83,6 +83,7 @@ async def test_nothing_is_lost_across_a_restart(tmp_path: Path, registry: str) -
     assert await relay.stop() == 0
 
 
+@pytest.mark.slow
 async def test_nothing_is_lost_when_it_is_killed(tmp_path: Path, registry: str) -> None:
     """After SIGKILL, and a start in the same folder, what was stored is there."""
     arguments = ("--domain", "relay.test", "--registry", registry)

@@ -18,6 +18,7 @@ A, B = "com.example.us.a", "com.example.us.b"
 KEY, OTHER = b"k" * 32, b"o" * 32
 
 
+@pytest.mark.slow
 async def test_a_recorded_message_does_not_run_the_next_turn_of_a_loop(tmp_path: Path) -> None:
     """Receivers that run at the same time all get it; those that begin later get a replay."""
     async with nats(tmp_path) as server:

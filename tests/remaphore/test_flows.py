@@ -80,6 +80,7 @@ async def test_upload_and_download_word_for_word(tmp_path: Path) -> None:
         assert (tmp_path / f"{node}-files" / "bigfile").read_bytes() == b"big" * 1000
 
 
+@pytest.mark.slow
 async def test_eight_receivers_and_one_sender(tmp_path: Path) -> None:
     """All eight get the message, by name, by wildcard and by `**`."""
     names = [f"com.host.n{n}" for n in range(8)]
@@ -219,6 +220,7 @@ async def test_a_durable_receiver_handles_each_message_once_over_restarts(tmp_pa
     assert (tmp_path / "log").read_text().split() == ["missed0", "live0", "missed1", "live1"]
 
 
+@pytest.mark.slow
 async def test_a_store_cannot_make_old_messages_new(tmp_path: Path) -> None:
     """Whoever may write to the store can put an old message there again, but nobody believes it."""
     async with nats(tmp_path) as server:
@@ -402,6 +404,7 @@ async def test_a_refused_login_ends_at_once(tmp_path: Path, login: str) -> None:
         assert "wrong" not in end.err
 
 
+@pytest.mark.slow
 async def test_refused_publish_and_subscribe_are_errors(tmp_path: Path) -> None:
     """What the server does not permit ends with 3; an answer that is not permitted is logged."""
     settings = """authorization: { users: [

@@ -10,6 +10,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.queues import keys
@@ -143,6 +144,7 @@ async def test_a_paused_worker_gives_no_second_answer(tmp_path: Path, redis_url:
         assert (await answered(redis))["ref"] == "u-2"
 
 
+@pytest.mark.slow
 async def test_a_program_that_runs_long_keeps_its_lease(tmp_path: Path, redis_url: str, redis: Redis) -> None:
     """The heartbeat goes on while the program runs, and the program runs once."""
     worker = await serve(redis_url, tmp_path, "--lease", "6")

@@ -320,6 +320,7 @@ async def test_the_event_loop_is_free_meanwhile(network: Network) -> None:
     await chain.close()
 
 
+@pytest.mark.slow
 def test_the_library_is_not_loaded_for_help() -> None:
     """Neither the commands nor the connection import substrate-interface before a node is dialled."""
     import subprocess

@@ -87,6 +87,7 @@ async def followed(*nodes: StandIn, **options: Any) -> AsyncIterator[Heard]:
         await follower.stop()
 
 
+@pytest.mark.slow
 async def test_twins_are_told_as_they_are_created_and_changed() -> None:
     """The first head makes everything doubtful once; then each event is told, in order."""
     async with stand_in_node() as node:
@@ -137,6 +138,7 @@ async def test_a_reorganised_block() -> None:
         ]  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_moved_pallets() -> None:
     """After a new runtime events are read with its numbers, and those of the block before with the old ones."""
     async with stand_in_node() as node, followed(node) as heard:

@@ -87,6 +87,7 @@ json_noise = st.recursive(
 
 
 @given(st.one_of(json_noise, st.builds(lambda key, value: GOOD | {key: value}, st.sampled_from([*GOOD]), json_noise)))
+@pytest.mark.slow
 def test_noise_never_crashes(value: Any) -> None:
     """Noise is a header or `BadHeader`."""
     with contextlib.suppress(BadHeader):

@@ -214,6 +214,7 @@ async def test_another_chain_is_refused(node: StandIn) -> None:
         assert not isinstance(told.value, WrongChain)
 
 
+@pytest.mark.slow
 async def test_an_upgrade_moves_the_pallet(node: StandIn, registry: TfchainRegistry) -> None:
     """Numbers come from the metadata of the moment, so writing goes on after an upgrade."""
     me = new_identity("ed25519")
@@ -255,6 +256,7 @@ async def test_a_transaction_that_the_node_gives_up(
         await registry.put(me.signer, frozenset({"new.test"}), me.public_key)
 
 
+@pytest.mark.slow
 async def test_inclusion_is_enough_when_finality_does_not_come(node: StandIn) -> None:
     """A chain that includes and never finalises: the result is read from the block, after the time limit."""
     me = new_identity("ed25519")

@@ -325,6 +325,7 @@ async def test_a_client_that_takes_nothing_is_dropped(tmp_path: Path) -> None:
             assert [(await receive(client)).uid for _ in range(12)] == [f"m{n}" for n in range(12)]
 
 
+@pytest.mark.slow
 async def test_a_slow_link_is_not_a_dead_one(tmp_path: Path) -> None:
     """A client that keeps reading slowly, for several times the limit, keeps its connection."""
     async with relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed, bed.client(7) as sender:
@@ -341,6 +342,7 @@ async def test_a_slow_link_is_not_a_dead_one(tmp_path: Path) -> None:
         writer.close()
 
 
+@pytest.mark.slow
 async def test_a_slow_upload_is_not_a_dead_link(tmp_path: Path) -> None:
     """A large message that arrives for longer than the limit holds back the client's pongs: it is not dropped."""
     async with relay(tmp_path, Directory(7, 9), rhythm=QUICK) as bed, bed.client(7) as receiver:

@@ -344,6 +344,7 @@ async def test_nobody_gets_more_at_once_than_the_relay_wants_to_hold(bed: TestBe
         await b.settle(*range(1, len(b.got) + 1))
 
 
+@pytest.mark.slow
 async def test_mute_clients_are_dropped_and_lose_nothing(tmp_path: Path) -> None:
     """WebSocket pings are for liveness: without a pong the connection ends, and what it had comes again."""
     quick = Rhythm(idle_s=0.5, dead_s=4.0, gap_s=0.01)

@@ -231,6 +231,7 @@ async def test_what_cannot_be_stored_is_refused(tmp_path: Path) -> None:
         assert (await waiting_uids(bed))[-1] == f"m{n}"
 
 
+@pytest.mark.slow
 async def test_a_short_outage_of_the_store_is_waited_out(tmp_path: Path) -> None:
     """SAFE only once it is stored."""
     async with relay(tmp_path, Directory(7, 9), through=proxy) as bed, link_client(bed, 7) as a:

@@ -55,6 +55,7 @@ async def test_a_relay_down_and_back(tmp_path: Path) -> None:
         await until(lambda: a.waiting_is(b.name, 0))
 
 
+@pytest.mark.slow
 async def test_killed_in_the_middle(tmp_path: Path) -> None:
     """Another process on the store goes on where one died: everything arrives in order, and what had no end in the
     store comes again."""

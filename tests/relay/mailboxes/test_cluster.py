@@ -71,6 +71,7 @@ async def beds(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Beds]:
             yield Beds([first, second], nodes, store)
 
 
+@pytest.mark.slow
 async def test_it_is_recognised(beds: Beds) -> None:
     """A server of a cluster says so; one that does not answer is no cluster."""
     assert await detect_cluster(beds.urls[0], 30.0)
@@ -150,6 +151,7 @@ async def test_leases_are_kept_there(beds: Beds) -> None:
         await client.aclose()
 
 
+@pytest.mark.slow
 async def test_a_server_that_is_away_for_a_moment(beds: Beds) -> None:
     """What is for its twins waits and is stored; what is for others is not held up for ever."""
     boxes = beds.apps[0].mailboxes

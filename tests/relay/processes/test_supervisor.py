@@ -103,6 +103,7 @@ async def is_lost(receiver: ClientConnection) -> bool:
     return False
 
 
+@pytest.mark.slow
 async def test_a_port_that_is_taken(tmp_path: Path) -> None:
     """It is said at once, by the one that starts the others, even when the other relay shares its port."""
     relay = RelayProgram(tmp_path / "one", "--processes", "1")

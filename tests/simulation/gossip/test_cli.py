@@ -43,6 +43,7 @@ def small(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_table_json_markdown_and_picture(small: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """One run writes all four, and they agree."""
     names = [tmp_path / name for name in ("a.json", "a.md", "a.svg")]
@@ -77,6 +78,7 @@ def test_json_on_the_standard_output_is_alone(small: Path, capsys: pytest.Captur
     assert [(result["profile"], result["seeds"]) for result in document["results"]] == [("ours", [7, 8])]
 
 
+@pytest.mark.slow
 def test_several_processes_give_the_same_figures(small: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """The number of processes changes the time a run takes and nothing else."""
     figures = []
