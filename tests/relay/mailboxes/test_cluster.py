@@ -264,13 +264,13 @@ async def test_federation_starts_from_there(beds: Beds) -> None:
     """An envelope for a twin of another relay goes through an outbox on the cluster, and arrives."""
     directory = Directory(1)
     async with rmb_rs_relay() as far:
-        directory.add(9, relays=(far.name,))
+        directory.add(99, relays=(far.name,))  # none of `TWINS`: mail of other tests would follow it
         config = RelayConfig(redis_cluster=tuple(beds.urls), listen_host="127.0.0.1", listen_port=0)
         async with (
             RelayApp(config, lookup=directory) as app,
             connect(f"{app.url}/?{token(Address(1, 'far'))}", compression=None) as sender,
         ):
-            await send(sender, request("1:far", 9, "far away"))
+            await send(sender, request("1:far", 99, "far away"))
             await until(lambda: far.uids == ["far away"])
 
 
