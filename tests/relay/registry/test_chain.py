@@ -62,7 +62,7 @@ async def test_twins_of_the_chain_sign_in_and_move_away(tmp_path: Path) -> None:
                 await send(client, request(a.id, b.id))
                 assert "two.test" in await receive_error(client)
                 assert app.metrics.chain_reconnects > 0
-                assert not app.metrics.chain_reconnecting
+                await until(lambda: not app.metrics.chain_reconnecting)  # said after the blocks, by another thread
 
 
 async def test_a_relay_starts_without_its_chain(tmp_path: Path) -> None:
