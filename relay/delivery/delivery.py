@@ -73,6 +73,7 @@ class Delivery:
         self.gone: set[Address] = set()
         self._under_way: dict[Address, int] = {}
         """Appends whose result is not known yet, per mailbox; none is 0."""
+        self._unstored = 0
 
     def connected(self, owner: Address) -> bool:
         """Whether this session is connected to this process."""
@@ -99,6 +100,10 @@ class Delivery:
     def under_way(self, owner: Address) -> int:
         """Appends to this mailbox whose result is not known yet."""
         return self._under_way.get(owner, 0) if self._under_way else 0
+
+    def unstored(self) -> int:
+        """Appends to any mailbox whose result is not known yet."""
+        return self._unstored
 
     def appends_for(self, twin: int) -> bool:
         """Whether an append to any mailbox of this twin has no result yet."""
@@ -151,6 +156,7 @@ class Delivery:
         self, owner: Address, data: bytes, lifetime_s: int, session: Session | None, then: Then, via: Via | None
     ) -> None:
         self._under_way[owner] = self._under_way.get(owner, 0) + 1
+        self._unstored += 1
         connected = session is not None or bool(self._presence.peek(owner))
         is_free = connected and len(data) < SMALL_BYTES and self._metrics.stored.bytes < self._crowded_bytes
         payers = "" if is_free else self._payers(data, via)
@@ -183,6 +189,7 @@ class Delivery:
         handover.backed_up(envelope, receipt.id)
 
     def _has_ended(self, owner: Address, data: bytes, appended: Receipt | Exception) -> None:
+        self._unstored -= 1
         left = self._under_way[owner] - 1
         if left:
             self._under_way[owner] = left

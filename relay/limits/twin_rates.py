@@ -16,6 +16,9 @@ EXCESS = Rate(250, 25)
 """Envelopes of rmb.1 that are read although their twins are in debt, for all twins together. To refuse one costs as
 much as to carry one, so without a limit the twins that are too fast would have the whole relay."""
 
+GROUP_MESSAGES, GROUP_S_MAX = 8, 0.2
+"""A twin that is slowed down is read in groups: it is dear to wake up for each message, and to store it alone."""
+
 
 @dataclass(frozen=True, slots=True)
 class Rates:
@@ -60,6 +63,14 @@ class Allowance:
         size = self._bytes.wait_s(0, now_s) if self._bytes else 0.0
         self._owes = messages > 0 or size > 0
         return max(messages, size)
+
+    @property
+    def tolerated_s(self) -> float:
+        """The debt below which its present group is read on."""
+        rates = self._rates
+        if rates.messages is None:
+            return 0.0
+        return min(GROUP_MESSAGES / rates.messages.per_s, GROUP_S_MAX, rates.slow_s_max / 2)
 
     def take_all(self, messages: int, size_bytes: int, now_s: float) -> bool:
         """Spend what several messages cost, if that needs no debt. Else spend nothing: the caller takes each by itself.

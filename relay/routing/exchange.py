@@ -11,6 +11,7 @@ from relay.limits.senders import Senders
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import RateLimiter
 from relay.monitoring.metrics import Metrics
+from relay.routing.turns import Turns
 from relay.signin.admission import AdmissionRule
 from rmb_peer.registry.lookup import TwinLookup
 
@@ -32,6 +33,7 @@ class Exchange:
         epochs: numbers senders that may have come from another process.
         admission: who may have a mailbox here.
         senders: where the twins that signed in here come from.
+        turns: of senders that are busy.
     """
 
     delivery: Delivery
@@ -46,3 +48,4 @@ class Exchange:
     epochs: SenderEpochs = field(default_factory=SenderEpochs)
     admission: AdmissionRule = field(default_factory=AdmissionRule)
     senders: Senders = field(default_factory=Senders)
+    turns: Turns = field(default_factory=Turns)

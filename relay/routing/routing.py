@@ -115,6 +115,7 @@ class Routing:
             destination = destination_of(envelope)
             if destination in self._delivery.gone and self._leave(envelope, destination, ticket):
                 return
+        self.backpressure.turn_left -= 1
         log_routed(envelope, "refused", refusal.text)
         self._exchange.metrics.refusals[refusal.reason] += 1
         self._policy.refused(envelope, refusal)
@@ -197,6 +198,7 @@ class Routing:
             else:
                 self.refuse(envelope, refusal_of(error), ticket)
 
+        self.backpressure.turn_left -= 1
         expires_at_s = envelope.timestamp + envelope.expiration
         put = federation.put(place.twin, data, expires_at_s, absent_here=place.absent_here)
         put.add_done_callback(on_put)
@@ -214,6 +216,7 @@ class Routing:
             else:
                 self.refuse(envelope, store_failed(destination, str(stored)), ticket)
 
+        self.backpressure.turn_left -= 1
         self.backpressure.pause_s += self._delivery.deliver_then(
             destination, data, lifetime_s, on_stored, self._policy.via
         )

@@ -7,12 +7,14 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+from aiohttp import ClientSession
 from redis.asyncio import Redis
 
 from relay.registry.store import RegistryStore
 from rmb_peer.embedded.valkey import url_in
 from tests.support.hosted_registry import signer
 from tests.support.programs import Network, Site, network, payload
+from tests.support.relay import metric
 
 ED25519 = ("--key-type", "ed25519")
 RATE_PER_S = 50
@@ -100,7 +102,9 @@ async def test_strangers_at_full_rate(tmp_path: Path, strangers: int, seconds: f
         sent = int(out)
         figures = [(p99_ms(still), p99_ms(busy)) for still, busy in zip(quiet, loud, strict=True)]
         print(f"strangers sent {sent} messages; p99 quiet and loud, ms: {figures}; KiB: {before} then {after}")
-        assert sent >= strangers * max(100, RATE_PER_S * seconds), "the strangers did not reach their rate"
+        async with ClientSession() as http, http.get(f"http://127.0.0.1:{net.relay.port}/metrics") as answer:
+            routed = metric(await answer.text(), "rmb_cache_hits_total")  # much of `sent` is in buffers
+        assert routed >= 0.95 * strangers * RATE_PER_S * seconds, "the strangers did not reach their rate"
         assert all(after[name] - before[name] < RSS_GROWTH_MAX for name in before)
         if seconds >= 60:
             assert all(busy < 3 * still for still, busy in figures), figures

@@ -11,10 +11,12 @@ import asyncio
 import socket
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import suppress
 
 from websockets.asyncio.client import connect
-from websockets.exceptions import ConnectionClosed
 
+from relay.connections.splitter import PING, PONG
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.token import make_token
@@ -29,36 +31,71 @@ DIRECT_EVERY = 100
 stay below its own rate, which is that of the strangers."""
 
 
+TOGETHER = 25
+"""Messages in one write. Real strangers have machines of their own; these must leave ours to the relay."""
+
+_NO_MASK = bytes(4)
+
+
+class _Stranger(asyncio.Protocol):
+    """Takes a connection over: answers pings, and throws away all else."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self.transport, self.writable, self._unread = transport, asyncio.Event(), b""
+        self.pause_writing, self.resume_writing = self.writable.clear, self.writable.set
+        self.writable.set()
+        # Seconds of backlog keep the relay at its limit; more would only cost processor time here.
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 64 * 1024)
+        transport.set_protocol(self)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.writable.set()
+
+    def data_received(self, data: bytes) -> None:
+        data, at = self._unread + data, 0
+        while at + 2 <= len(data):
+            start, size = (
+                (at + 2, data[at + 1]) if data[at + 1] < 126 else (at + 4, int.from_bytes(data[at + 2 : at + 4]))
+            )
+            if start + size > len(data):
+                break
+            if data[at] == PING:
+                self.transport.write(bytes([PONG, 0x80 | size]) + _NO_MASK + data[start : start + size])
+            at = start + size
+        self._unread = data[at:]
+
+
+def _frames(twin: int, targets: list[int], numbers: range) -> Iterator[bytes]:
+    envelope = request(twin, twin, payload=bytes(1000))
+    envelope.expiration = 7 * 24 * 3600
+    for number in numbers:
+        envelope.uid = f"{twin}-{number}"
+        envelope.destination.twin = targets[(twin + number) % len(targets)]
+        if (7 * twin + number) % DIRECT_EVERY:
+            envelope.destination.connection = f"{twin}-{number % INVENTED}"
+        else:
+            envelope.destination.ClearField("connection")
+        data = envelope.SerializeToString()
+        yield b"\x82\xfe" + len(data).to_bytes(2) + _NO_MASK + data
+
+
 async def _send(url: str, twin: int, key: Signer, targets: list[int], until_s: float) -> int:
     """One stranger; he comes again when he is thrown out."""
     sent = 0
     while time.monotonic() < until_s:
         token = make_token(key, Address(twin), int(time.time()))
-        try:
-            async with connect(f"{url}/?{token}", compression=None, ping_interval=None) as client:
-                # Seconds of backlog keep the relay at its limit; more would only cost processor time here.
-                client.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 64 * 1024)
-                hearing = asyncio.create_task(_hear(client))
-                try:
-                    while time.monotonic() < until_s:
-                        target = targets[(twin + sent) % len(targets)]
-                        session = "" if (7 * twin + sent) % DIRECT_EVERY == 0 else f":{twin}-{sent % INVENTED}"
-                        envelope = request(twin, f"{target}{session}", f"{twin}-{sent}", payload=bytes(1000))
-                        envelope.expiration = 7 * 24 * 3600
-                        async with asyncio.timeout(max(until_s - time.monotonic(), 0.01)):
-                            await client.send(envelope.SerializeToString())
-                        sent += 1
-                finally:
-                    hearing.cancel()
-                    client.transport.abort()
-        except (ConnectionClosed, OSError):  # TimeoutError is one
-            await asyncio.sleep(0.1)
+        with suppress(OSError):  # TimeoutError is one
+            stranger = _Stranger((await connect(f"{url}/?{token}", compression=None, ping_interval=None)).transport)
+            try:
+                async with asyncio.timeout(until_s - time.monotonic()):
+                    while await stranger.writable.wait() and not stranger.transport.is_closing():
+                        stranger.transport.write(b"".join(_frames(twin, targets, range(sent, sent + TOGETHER))))
+                        sent += TOGETHER
+                        await asyncio.sleep(0)
+            finally:
+                stranger.transport.abort()
+        await asyncio.sleep(0.1)
     return sent
-
-
-async def _hear(client: object) -> None:
-    async for _ in client:  # type: ignore[attr-defined]
-        pass
 
 
 async def _main(url: str, seconds: str, targets: str, first: str, count: str, key: str) -> None:

@@ -16,6 +16,7 @@ from relay.monitoring.metrics import Metrics
 from relay.routing.exchange import Exchange
 from relay.routing.policy import ClientPolicy
 from relay.routing.rmb2_intake import Rmb2Intake
+from relay.routing.turns import SHORT_TURN
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.link import Link
@@ -422,10 +423,25 @@ async def test_senders_to_a_client_that_is_behind_are_slowed_down() -> None:
         client.handover.close()  # so that everything is stored
         taking = intake(bench, tasks.create_task)
         client.session.depth = PACED_DEPTH
-        taking.take(list(envelopes(10)))
+        taking.take(list(envelopes(5)))
         assert taking.has_room
         client.session.depth = ENTRIES_MAX
-        taking.take(list(envelopes(1, 11)))
+        taking.take(list(envelopes(1, 6)))
+        assert not taking.has_room
+        await taking.room()
+        assert taking.has_room
+
+
+async def test_a_sender_whose_envelopes_are_stored_needs_turns() -> None:
+    """Those that are handed over from memory do not count."""
+    async with Bench() as bench, asyncio.TaskGroup() as tasks:
+        bench.mailboxes.hold = False
+        client = await bench.connect()
+        taking = intake(bench, tasks.create_task)
+        taking.take(list(envelopes(SHORT_TURN)))
+        assert taking.has_room
+        client.handover.close()
+        taking.take(list(envelopes(SHORT_TURN, SHORT_TURN + 1)))
         assert not taking.has_room
         await taking.room()
         assert taking.has_room
