@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
+from functools import partial
 
 from rmb_peer.bridges.core.positions import Position, Step, recovered, step
 from rmb_peer.bridges.core.questions import MESSAGES, Question, Reply
@@ -24,6 +25,7 @@ from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import NotStored, Place, Target
 from rmb_peer.bridges.positions import Positions
+from rmb_peer.bridges.signing_work import in_thread_unless_few
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
@@ -188,7 +190,8 @@ class Follower:
                 place = await self._place(stream)
                 async with aclosing(self._answers(stream, place.position)) as answers:
                     async for question, reply in answers:
-                        answer, signatures = await asyncio.to_thread(reply.verified, question)
+                        records = [record for record, _ in reply.records]
+                        answer, signatures = await in_thread_unless_few(partial(reply.verified, question), records)
                         made = step(place.position, answer)
                         if made is None:
                             break  # an answer was lost on the way, or is about an older stream

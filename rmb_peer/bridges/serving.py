@@ -9,6 +9,7 @@ import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from rmb_peer.bridges.core.positions import Position
@@ -22,6 +23,7 @@ from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, Stored, StreamGone
 from rmb_peer.bridges.nats.peeking import Peeker, reader
 from rmb_peer.bridges.nats.stream import StreamFacts, stream_facts, streams_with
+from rmb_peer.bridges.signing_work import in_thread_unless_few
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.errors import PeerError
 
@@ -246,7 +248,8 @@ class MessageServer:
                 records: list[tuple[bytes, bytes]] = []
                 while not records:  # messages that are no records of this author make no answer
                     messages = await cursor.read(question.bytes_max, max(0.0, until - clock()))
-                    records = await asyncio.to_thread(source.records, messages)
+                    payloads = [message.payload for message in messages]
+                    records = await in_thread_unless_few(partial(source.records, messages), payloads)
                     if not messages:
                         break
                 flow.through = source.through(cursor)

@@ -21,8 +21,11 @@ from rmb_peer.runtime.address import address_text, parse_address
 QUESTIONS_MAX = 512
 """Questions that one peer may have under way. More wait at the peer."""
 
-PIECE_BYTES = 256 * 1024
-"""How much of an answer is copied at a time. Longer ones are copied in another thread."""
+PIECE_BYTES = 1025 * 1024
+"""How much of an answer is copied at a time: a MiB of content, and its head."""
+
+LARGE_BYTES = 256 * 1024
+"""Longer answers are copied in another thread."""
 
 LENGTH_BYTES = 4
 
@@ -75,11 +78,13 @@ class Stream:
         """
         send = self._stream.send()
         with told():
-            if len(reply.payload) > PIECE_BYTES:
+            if len(reply.payload) > LARGE_BYTES:
                 await send.set_priority(-1)  # small answers go past it
                 await aside(_write(send, reply))
             else:
-                await _write(send, reply)
+                async with asyncio.timeout(STALLED_S):
+                    await send.write_all(reply.head + reply.payload)
+                await send.finish()
 
 
 async def _write(send: Any, reply: Reply) -> None:
@@ -178,7 +183,7 @@ class Connection:
                     self._listen()
                 code, size_bytes = Reply.read_head(await receive.read_exact(HEAD_BYTES))
                 reading = _read(receive, size_bytes)
-                return Reply(await (aside(reading) if size_bytes > PIECE_BYTES else reading), code)
+                return Reply(await (aside(reading) if size_bytes > LARGE_BYTES else reading), code)
             finally:
                 self._waiting -= 1
 
