@@ -237,12 +237,24 @@ class Bridge:
                 return links is not None and links.state(peer).is_open
 
             self._buckets = buckets = Buckets(
-                self.settings.network, self._key, settings, self.settings.data, self._ask, is_direct, authors
+                self.settings.network,
+                self._key,
+                settings,
+                self.settings.data,
+                self._ask,
+                is_direct,
+                authors,
+                self._carried,
             )
             if settings.events is not None:
                 assert self._nats is not None
                 tasks.create_task(self._nats.listen(settings.events, lambda raw: buckets.happened(raw.payload)))
         await self._buckets.apply(settings, tasks)
+
+    def _carried(self) -> int:
+        """Messages that were sent or stored."""
+        server = self._server
+        return server.counts["messages sent"] + sum(one.counts["stored"] for one in server.followers) if server else 0
 
     def _serve(self) -> None:
         assert self._nats is not None

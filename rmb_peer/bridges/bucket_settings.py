@@ -108,6 +108,7 @@ class BucketSettings:
         hash_bytes_per_s: at most so much is read for hashing; 0: no limit.
         events: NATS subject where the S3 server tells what happens, if it does.
         publish, subscribe: what others may read, and what is wanted here.
+        messages_first: objects give way to messages when processors are short.
     """
 
     login: S3Login = field(default_factory=S3Login)
@@ -116,6 +117,7 @@ class BucketSettings:
     events: str | None = None
     publish: tuple[PublishedBucket, ...] = ()
     subscribe: tuple[WantedBucket, ...] = ()
+    messages_first: bool = True
 
     def check(self, own: bytes | None = None) -> None:
         """See whether publications and subscriptions go together (spec bridge 6).
@@ -229,6 +231,7 @@ def of_toml(
         s3.text("events", None),
         tuple(published),
         tuple(wanted),
+        s3.switch("messages-first", True),
     )
     s3.refuse_unknown()
     return _checked(settings, s3)

@@ -24,8 +24,8 @@ from tests.support.bucket_clusters import STAMP, SUBJECT, clusters, latencies, p
 MIB = 1024 * 1024
 SMALL_BYTES = 10 * 1024
 MESSAGE_EVERY_S = 0.1
-QUIET_S = 2.0
-THROTTLE_MIB_S = 10
+QUIET_S = 3.0
+BUSY_S_PER_MIB = 0.01
 
 
 def share(cluster, bucket, more=""):
@@ -64,7 +64,7 @@ def encode(source, folder, stream=None):
 
 
 async def large(a, b, bucket, mib):
-    """One object: hashed, and then fetched while messages cross."""
+    """One object: hashed, fetched, and fetched again while messages cross."""
     await put_large(a.store, bucket, "k", mib * MIB)
     here, there, folder = a.store.login.client(CONNECTIONS), b.store.login.client(CONNECTIONS), a.side.folder
 
@@ -80,22 +80,24 @@ async def large(a, b, bucket, mib):
     began = share(a, bucket)
     hash_s = await a.until(bucket, lambda one: one["objects"]) - began
 
-    _, quiet_ms = await with_messages(a, b, asyncio.sleep(QUIET_S))
-    share(b, bucket, f'prefix = "throttled/"\nbytes-per-s = "{THROTTLE_MIB_S}MiB"')
-    _, throttled_ms = await with_messages(a, b, asyncio.sleep(2 * QUIET_S))
     began = share(b, bucket)
-    ended, busy_ms = await with_messages(a, b, b.until(bucket, lambda one: one["objects"], 0.1))
+    ended = await b.until(bucket, lambda one: one["objects"], 0.1)
     await timed(os.sync)
-    plain_s, plain_ms = await with_messages(a, b, timed(there.upload_fileobj, body(), bucket, "plain"))
+    plain_s = await timed(there.upload_fileobj, body(), bucket, "plain")
+
+    await timed(os.sync)
+    _, quiet_ms = await with_messages(a, b, asyncio.sleep(QUIET_S))
+    share(b, bucket, 'prefix = "beside messages/"')
+    _, busy_ms = await with_messages(a, b, asyncio.sleep(mib * BUSY_S_PER_MIB))
+    [fetching] = [one for one in (await b.health())["stores"]["subscribed"] if one["wanted"]]
     return {
         **beside_plain(a, b, ended - began, plain_s),
         "hash_mib_s": mib / hash_s,
         "by_piped": piped_s / hash_s,
         "by_file": file_s / hash_s,
         "quiet_ms": quiet_ms,
-        "throttled_ms": throttled_ms,
         "busy_ms": busy_ms,
-        "plain_ms": plain_ms,
+        "busy_mib_s": fetching["bytes_per_s"] / MIB,
     }
 
 

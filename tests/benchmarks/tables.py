@@ -207,8 +207,8 @@ SHAPES = {
     "objects: messages": Shape(
         "A live message beside a transfer, p50 in ms",
         "objects",
-        (("none", "quiet_ms"), ("10 MiB/s", "throttled_ms"), ("full speed", "busy_ms"), ("plain copy", "plain_ms")),
-        "Over the same bridges and link. The plain copy touches neither: it shows what the busy machine alone costs.",
+        (("none", "quiet_ms"), ("beside it", "busy_ms"), ("the transfer meanwhile, MiB/s", "busy_mib_s")),
+        "Over the same bridges and link. This is a second transfer, which gives way; the one above had no messages.",
     ),
     "failover": Shape(
         "A relay that fails",

@@ -176,7 +176,7 @@ def _objects(result: Result) -> Iterator[Verdict]:
         yield Verdict(target, number(ratio), ratio >= BY_ENCODE_MIN)
     for entry in result.group("objects: messages"):
         ratio = entry.figures["busy_ms"] / entry.figures["quiet_ms"]
-        target = f"a message beside a transfer at full speed: less than {BY_QUIET_MAX:g} times as long"
+        target = f"a message beside a transfer that gives way: less than {BY_QUIET_MAX:g} times as long"
         yield Verdict(target, number(ratio), ratio < BY_QUIET_MAX)
 
 

@@ -72,11 +72,11 @@ class BucketFollower:
     def __init__(
         self, network: str, author: bytes, twins: tuple[int, ...], wanted: WantedBucket, store: S3Store,
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
-        coming: set[bytes],
+        coming: set[bytes], pace: Pace | None = None,
     ) -> None:  # fmt: skip
         """Bring the objects of `wanted` into `store`; `twins` are asked, the author's own first.
 
-        All subscriptions of a bridge share `coming`: the contents that are on their way.
+        All subscriptions of a bridge share `pace`, and `coming`: the contents that are on their way.
         """
         self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
         self._locate, self._coming = locate, coming
@@ -86,7 +86,7 @@ class BucketFollower:
         self.last_error = "not asked yet"
         self.counts: Counter[str] = Counter()
         self.rate = Rate()
-        self._line = Line(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s), self.rate)
+        self._line = Line(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
         self._feed = ChangeFeed(self.sources, notes, self._wake)
         self._has_author = False
         self._fetches: dict[Wanted, LargeFetch] = {}

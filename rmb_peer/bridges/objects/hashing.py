@@ -8,21 +8,21 @@ import asyncio
 import hashlib
 import os
 from collections import deque
-from collections.abc import AsyncIterator
+from itertools import islice
 from pathlib import Path
 from typing import BinaryIO
 
-from rmb_peer.bao.core import Encoded, OutboardEncoder
+from rmb_peer.bao.core import Encoded, OutboardEncoder, PairBlock
 from rmb_peer.bao.core.engines.constants import CV_BYTES
 from rmb_peer.bao.files.encoding import PlacedPairs
 from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, pieces
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.pace import Pace
+from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, Version
 
-READ_BYTES = 4 * 1024 * 1024
-READ_AHEAD = 2
-"""Pieces that are on their way while another one is hashed."""
+UNDER_WAY = 2
+"""Pieces that are being read or hashed; each is a batch of the engine, 4 MiB."""
 
 STEP_BYTES = 256 * 1024 * 1024
 """A complete subtree."""
@@ -73,49 +73,49 @@ class Hashing:
         for step in range(whole):
             cv = done[step * CV_BYTES : (step + 1) * CV_BYTES]
             if len(cv) < CV_BYTES:
-                encoded = await self._step(bucket, key, version, step, sink)
-                cv = encoded.root
+                part = OutboardEncoder(CHUNK_LOG, small_engine(), first_chunk=step * (self._step_bytes // 1024))
+                cv = (await self._step(bucket, key, version, step, part, sink)).root
                 os.fsync(file.fileno())
                 log.write(cv)
                 log.flush()
             for block in tree.add_subtree(cv, groups):
                 sink.put(block)
             self.done_bytes = (step + 1) * self._step_bytes
-        return (await self._feed(tree, self._read(bucket, key, version, whole), sink, is_root=True)).root
+        return (await self._step(bucket, key, version, whole, tree, sink)).root
 
-    async def _step(self, bucket: str, key: str, version: Version, step: int, sink: PlacedPairs) -> Encoded:
-        part = OutboardEncoder(CHUNK_LOG, small_engine(), first_chunk=step * (self._step_bytes // 1024))
-        return await self._feed(part, self._read(bucket, key, version, step), sink, is_root=False)
-
-    async def _feed(
-        self, encoder: OutboardEncoder, content: AsyncIterator[bytes], sink: PlacedPairs, *, is_root: bool
+    async def _step(
+        self, bucket: str, key: str, version: Version, step: int, encoder: OutboardEncoder, sink: PlacedPairs
     ) -> Encoded:
-        def add(data: bytes) -> None:
-            for block in encoder.update(data):
-                sink.put(block)
+        """Give the encoder the content of one step, and finish it."""
+        start, end = step * self._step_bytes, min((step + 1) * self._step_bytes, version.size)
+        *batches, last = list(pieces(start, end, encoder.batch_bytes)) or [(0, 0)]
+        ahead = ReadAhead(self._store)
 
-        async for data in content:
-            await asyncio.to_thread(add, data)
-            self.done_bytes += len(data)
-            del data  # or it stays while the next ones come
-        end = await asyncio.to_thread(encoder.finish, is_root)
-        for block in end.blocks:
-            sink.put(block)
-        return end
+        async def read(begin: int, length: int) -> bytes:
+            await self._pace.take(length)
+            return await ahead.read(bucket, key, version.etag, begin, length, version.size)
 
-    async def _read(self, bucket: str, key: str, version: Version, step: int) -> AsyncIterator[bytes]:
-        """The content of one step, with the next pieces on their way."""
-        start = step * self._step_bytes
-        coming: deque[asyncio.Task[bytes]] = deque()
+        async def levels(begin: int, length: int) -> bytes:
+            return await asyncio.to_thread(small_engine().levels, await read(begin, length), begin // 1024, CHUNK_LOG)
+
+        def finish(data: bytes) -> tuple[list[PairBlock], Encoded]:
+            return list(encoder.update(data)), encoder.finish(end == version.size)
+
+        tasks = (asyncio.create_task(levels(*batch)) for batch in batches)
+        coming = deque(islice(tasks, UNDER_WAY))
         try:
-            for begin, length in pieces(start, min(start + self._step_bytes, version.size), READ_BYTES):
-                await self._pace.take(length)
-                coming.append(asyncio.create_task(self._store.read(bucket, key, version.etag, begin, length)))
-                if len(coming) > READ_AHEAD:
-                    yield await coming.popleft()
             while coming:
-                yield await coming.popleft()
+                for block in encoder.add_batch(await coming.popleft()):
+                    sink.put(block)
+                coming += islice(tasks, 1)
+                self.done_bytes += encoder.batch_bytes
+            blocks, encoded = await asyncio.to_thread(finish, await read(*last))
         finally:
             for task in coming:
                 task.cancel()
+            ahead.close()
             await asyncio.gather(*coming, return_exceptions=True)
+        for block in (*blocks, *encoded.blocks):
+            sink.put(block)
+        self.done_bytes = end
+        return encoded

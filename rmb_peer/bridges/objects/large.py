@@ -9,7 +9,7 @@ import os
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -92,6 +92,7 @@ class LargeFetch:
         self.outboard = folder / f"{wanted.id}-{wanted.root.hex()}.pairs"
         self._outboard_from: set[int] = set()
         self._writing = threading.Lock()
+        self._asking = asyncio.Lock()
         root, _, upload = (wanted.upload or "").partition(" ")
         self._upload, self._is_upload_ours = upload, root == wanted.root.hex()
         self.done_bytes = 0
@@ -121,7 +122,11 @@ class LargeFetch:
         if done is None and (etag := await self._finished_before()) is not None:
             return etag
         await self._fetch_outboard()
-        return await self._in_parts(done, self._fetched_part)
+        with ExitStack() as stack:
+            files: list[BinaryIO] = [
+                stack.enter_context(TemporaryFile(dir=self._folder)) for _ in range(PARTS_UNDER_WAY)
+            ]
+            return await self._in_parts(done, partial(self._fetched_part, files))
 
     async def copy(self, source: tuple[str, str], etag: str) -> str:
         """Make it of a version of another object here, part by part; the answer is its ETag.
@@ -218,24 +223,28 @@ class LargeFetch:
         finally:
             coming.unlink(missing_ok=True)
 
-    async def _fetched_part(self, number: int, span: range) -> Part:
-        with TemporaryFile(dir=self._folder) as file:  # in no case in our memory
-            await self._fill(file, span)
-            return await self._store.upload_part(*self._target, self._upload, number, file)
+    async def _fetched_part(self, free_files: list[BinaryIO], number: int, span: range) -> Part:
+        """A part is never in our memory. Its file is used again: new pages cost more than writing to them."""
+        file = free_files.pop()
+        file.truncate(len(span))
+        await self._fill(file, span)
+        part = await self._store.upload_part(*self._target, self._upload, number, file)
+        free_files.append(file)
+        return part
 
     async def _fill(self, file: BinaryIO, span: range) -> None:
-        """Fetch these bytes into a file."""
-        asked = span.start
-
-        async def work() -> None:
-            nonlocal asked
-            while asked < span.stop:
-                start, asked = asked, min(asked + self._line.piece_bytes(self._wanted, asked), span.stop)
-                length = asked - start
-                async with self._line.slots:
-                    await self._piece(start, length, file, start - span.start)
-
-        await _side_by_side(work, PIECES_UNDER_WAY)
+        """Fetch these bytes into a file. Parts take turns, so that one is uploaded while the next one comes."""
+        slots, start = self._line.slots, span.start
+        try:
+            async with asyncio.TaskGroup() as tasks, self._asking:
+                while start < span.stop:
+                    length = min(self._line.piece_bytes(self._wanted, start), span.stop - start)
+                    await slots.acquire()
+                    piece = tasks.create_task(self._piece(start, length, file, start - span.start))
+                    piece.add_done_callback(lambda _: slots.release())
+                    start += length
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
         file.seek(0)
 
     async def _piece(self, start: int, length: int, file: BinaryIO, place: int) -> None:

@@ -7,13 +7,16 @@ from collections import deque
 class Pace:
     """So many bytes per second, for all who take from it together."""
 
-    def __init__(self, bytes_per_s: float = 0.0) -> None:
-        """No limit by default."""
+    def __init__(self, bytes_per_s: float = 0.0, within: "Pace | None" = None) -> None:
+        """No limit by default. What passes is taken from `within`, too."""
+        self._within = within
         self.bytes_per_s = bytes_per_s
         self._free_at_s = 0.0
 
     async def take(self, count: int) -> None:
         """Wait until so many bytes may pass."""
+        if self._within is not None:
+            await self._within.take(count)
         if not self.bytes_per_s:
             return
         now_s = asyncio.get_running_loop().time()

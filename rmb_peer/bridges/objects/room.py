@@ -12,6 +12,7 @@ from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
 from rmb_peer.bridges.core.object_questions import BYTES, OBJECTS
 from rmb_peer.bridges.core.s3_events import changed_objects
 from rmb_peer.bridges.objects.following import BucketFollower
+from rmb_peer.bridges.objects.giving_way import GivingWay
 from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.objects.published import PublishedBucket, open_published
 from rmb_peer.bridges.objects.publishing import Publisher
@@ -38,9 +39,9 @@ class Buckets:
 
     def __init__(
         self, network: str, key: "SigningKey", settings: BucketSettings, data: Path, ask: Ask,
-        is_direct: Callable[[int], bool], authors: Authors,
+        is_direct: Callable[[int], bool], authors: Authors, messages: Callable[[], int] = int,
     ) -> None:  # fmt: skip
-        """Keep notes and unfinished work in `data`.
+        """Keep notes and unfinished work in `data`; `messages` counts those that the bridge has carried.
 
         Raises:
             OtherError: the notes cannot be used.
@@ -50,8 +51,9 @@ class Buckets:
         self.settings = settings
         self._store = S3Store(settings.login)
         self._published, self._subscribed = open_published(self._folder), open_subscribed(self._folder)
-        self.server = ObjectServer(network, key, self._store)
-        self._pace = Pace(settings.hash_bytes_per_s)
+        self._common_pace = GivingWay(messages) if settings.messages_first else None
+        self.server = ObjectServer(network, key, self._store, self._common_pace)
+        self._pace = Pace(settings.hash_bytes_per_s, self._common_pace)
         self._publishers: dict[Publication, Publisher] = {}
         self._followers: dict[WantedBucket, BucketFollower] = {}
         self._coming: set[bytes] = set()
@@ -88,7 +90,7 @@ class Buckets:
         author, peers = await self._authors.find(wanted.author, wanted.twin, waits)
         follower = BucketFollower(
             self._network, author, (*peers, *wanted.also), wanted, self._store, self._subscribed,
-            self._folder / "fetching", self._ask, self._is_direct, self._locate, self._coming,
+            self._folder / "fetching", self._ask, self._is_direct, self._locate, self._coming, self._common_pace,
         )  # fmt: skip
         self._followers[wanted] = follower
         self._troubles.pop(wanted, None)
@@ -146,6 +148,7 @@ class Buckets:
         """Stop all of it."""
         with suppress(asyncio.CancelledError):
             await end_tasks(self._tasks.values())
+        self.server.close()
         await self._store.close()
         self._published.close()
         self._subscribed.close()

@@ -25,8 +25,10 @@ from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.core.signatures import sign
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
+from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.objects.publishing import Publisher
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket
+from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.errors import PeerError
 
@@ -88,14 +90,21 @@ class ObjectServer:
         counts: bytes sent, and questions refused.
     """
 
-    def __init__(self, network: str, key: "SigningKey", store: S3Store) -> None:
+    def __init__(self, network: str, key: "SigningKey", store: S3Store, pace: Pace | None = None) -> None:
         """Sign with this key; `offers` and `holders` are set afterwards."""
         self._network, self._key, self._store = network, key, store
+        self._pace = pace or Pace()
         self.author = bytes(key.verify_key)
         self.offers: Mapping[str, Offer] = {}
         self.holders: Sequence[Holder] = ()
         self.counts: Counter[str] = Counter()
         self._reading = asyncio.Semaphore(READING)
+        self._ahead = ReadAhead(store)
+        self._finding = asyncio.Lock()  # so that pieces are read in the order of the questions
+
+    def close(self) -> None:
+        """Give up what was being read."""
+        self._ahead.close()
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
@@ -174,6 +183,7 @@ class ObjectServer:
         else:
             read = partial(self._held, self._holder(twin, question))
         async with self._reading:  # whoever gives up while waiting here leaves nothing behind
+            await self._pace.take(sum(piece.length for piece in pieces))
             found = await asyncio.gather(*map(read, pieces))
         self.counts["bytes sent"] += sum(len(one) for one in found if isinstance(one, bytes))
         return bytes_answer(found)
@@ -182,10 +192,11 @@ class ObjectServer:
         kept = None if piece.is_outboard else publisher.cached(piece.root)
         if kept is not None:
             return kept[piece.start : piece.start + piece.length]
-        place = await asyncio.to_thread(publisher.bucket.find, piece.root)
+        async with self._finding:
+            place = await asyncio.to_thread(publisher.bucket.find, piece.root)
         if place is None:
             return "the object has changed"
-        found = await self._read(publisher.bucket.name, place.key, place.etag, piece)
+        found = await self._read(publisher.bucket.name, place.key, place.etag, place.size, piece)
         if isinstance(found, str):
             if found == _NO_OUTBOARD and place.size > GROUP_BYTES:
                 await asyncio.to_thread(publisher.bucket.doubt, place.key)
@@ -201,17 +212,17 @@ class ObjectServer:
         return named[0]
 
     async def _held(self, holder: Holder, piece: Piece) -> bytes | str:
-        place = await asyncio.to_thread(holder.place, piece.root)
+        async with self._finding:
+            place = await asyncio.to_thread(holder.place, piece.root)
         if place is None:
             return "the object is not here yet"
-        bucket, key, etag, _ = place
-        return await self._read(bucket, key, etag, piece)
+        return await self._read(*place, piece)
 
-    async def _read(self, bucket: str, key: str, etag: str, piece: Piece) -> bytes | str:
+    async def _read(self, bucket: str, key: str, etag: str, size: int, piece: Piece) -> bytes | str:
         try:
             if piece.is_outboard:
                 return await self._store.read(bucket, outboard_key(key), None, piece.start, piece.length)
-            return await self._store.read(bucket, key, etag, piece.start, piece.length)
+            return await self._ahead.read(bucket, key, etag, piece.start, piece.length, size)
         except (ObjectChanged, ObjectGone):
             return _NO_OUTBOARD if piece.is_outboard else "the object has changed"
         except StoreError as error:

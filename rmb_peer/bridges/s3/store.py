@@ -158,20 +158,10 @@ class S3Store:
             ObjectChanged, ObjectGone: that version is not there any more.
             StoreError: it cannot be read.
         """
-
-        def get(s3: Any) -> bytes:
-            wanted = f"bytes={start}-{start + length - 1}"
-            condition = {} if etag is None else {"IfMatch": etag}
-            said = s3.get_object(Bucket=bucket, Key=key, Range=wanted, **condition)
-            if etag not in (None, _etag(said)):
-                said["Body"].close()
-                raise ObjectChanged(f"{bucket}/{key} has changed")
-            if said["ContentLength"] != length:
-                said["Body"].close()
-                raise StoreError(f"the S3 server ignores ranges: it sends {said['ContentLength']} bytes, not {length}")
-            return bytes(said["Body"].read())
-
-        return await self._call(get, bucket, key) if length else b""
+        span = range(start, start + length)
+        return (
+            await self._call(lambda s3: bytes(_body(s3, bucket, key, etag, span).read()), bucket, key) if span else b""
+        )
 
     async def read_whole(self, bucket: str, key: str, bytes_max: int) -> tuple[Version, Headers, bytes]:
         """All of a small object.
@@ -319,6 +309,67 @@ class S3Store:
             await self._call(lambda s3: s3.abort_multipart_upload(Bucket=bucket, Key=key, UploadId=upload), bucket, key)
         except ObjectGone:
             return
+
+
+class Download:
+    """One request for a span of one version, whose answer is read piece by piece."""
+
+    def __init__(self, store: S3Store, bucket: str, key: str, etag: str, span: range) -> None:
+        """Ask with the first piece."""
+        self.span = span
+        self._store, self._object = store, (bucket, key, etag)
+        self._next: int | None = span.start
+        self._body: Any = None
+        self._turn = asyncio.Lock()
+        self._reads: set[asyncio.Task[bytes]] = set()
+        self._is_closed = False
+
+    async def read(self, start: int, length: int) -> bytes:
+        """The next piece. Calls may overlap; each is carried out, also when its caller gives up.
+
+        Raises:
+            StoreError: as `S3Store.read`; or an earlier piece has failed.
+        """
+        reading = asyncio.create_task(self._in_turn(start, length))
+        self._reads.add(reading)
+        reading.add_done_callback(self._has_read)
+        return await asyncio.shield(reading)
+
+    def close(self) -> None:
+        """Give the rest up, behind the pieces that were asked for."""
+        self._is_closed = True
+        if self._body is not None and not self._reads:
+            self._body.close()
+
+    def _has_read(self, reading: "asyncio.Task[bytes]") -> None:
+        self._reads.discard(reading)
+        if reading.cancelled() or reading.exception() or self._is_closed:
+            self.close()
+
+    async def _in_turn(self, start: int, length: int) -> bytes:
+        async with self._turn:
+            return await self._store._call(partial(self._get, start, length), *self._object[:2])
+
+    def _get(self, start: int, length: int, s3: Any) -> bytes:
+        expected, self._next = self._next, None
+        if start == expected:
+            self._body = self._body or _body(s3, *self._object, self.span)
+            if len(data := bytes(self._body.read(length))) == length:
+                self._next = start + length
+                return data
+        raise StoreError("the answer of the S3 server has broken off")
+
+
+def _body(s3: Any, bucket: str, key: str, etag: str | None, span: range) -> Any:
+    condition = {} if etag is None else {"IfMatch": etag}
+    said = s3.get_object(Bucket=bucket, Key=key, Range=f"bytes={span[0]}-{span[-1]}", **condition)
+    if etag not in (None, _etag(said)):
+        said["Body"].close()
+        raise ObjectChanged(f"{bucket}/{key} has changed")
+    if said["ContentLength"] != len(span):
+        said["Body"].close()
+        raise StoreError(f"the S3 server ignores ranges: it sends {said['ContentLength']} bytes, not {len(span)}")
+    return said["Body"]
 
 
 def _list(arguments: Mapping[str, str], s3: Any) -> Any:

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from rmb_peer.bao.core import encode_outboard
-from rmb_peer.bridges.objects import hashing
+from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import Hashing
 from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.s3.store import StoreError, Version
@@ -29,7 +29,7 @@ class Store:
 @pytest.mark.parametrize("size", [0, 1, STEP - 1, STEP, STEP + 1, 3 * STEP, 4 * STEP, 5 * STEP + 17 * 1024 + 3])
 async def test_steps_make_the_tree_of_the_whole(tmp_path, monkeypatch, size):
     """Root and outboard are those of the content, at every boundary."""
-    monkeypatch.setattr(hashing, "READ_BYTES", 24 * 1024)
+    monkeypatch.setattr(small_engine(), "levels_chunks_max", 32)
     content = random.Random(size).randbytes(size)
     root, pairs = await Hashing(Store(content), tmp_path, Pace(), STEP).run("b", "k", Version("e", size, 0))
     assert (root, pairs.read_bytes()) == encode_outboard(content)
@@ -37,7 +37,7 @@ async def test_steps_make_the_tree_of_the_whole(tmp_path, monkeypatch, size):
 
 async def test_a_killed_program_goes_on_where_it_was(tmp_path, monkeypatch):
     """Only the step that was not finished is read again."""
-    monkeypatch.setattr(hashing, "READ_BYTES", 16 * 1024)
+    monkeypatch.setattr(small_engine(), "levels_chunks_max", 16)
     content = random.Random(1).randbytes(6 * STEP + 5)
     version = Version("e", len(content), 0)
     with pytest.raises(StoreError):

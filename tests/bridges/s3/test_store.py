@@ -1,11 +1,15 @@
 """Buckets of a real server."""
 
+import asyncio
+from contextlib import asynccontextmanager, closing
+
 import pytest
 import pytest_asyncio
 from aiohttp import web
 
+from rmb_peer.bridges.s3 import read_ahead
 from rmb_peer.bridges.s3.login import BadS3Login, S3Login
-from rmb_peer.bridges.s3.store import BucketMissing, ObjectChanged, ObjectGone, S3Store, StoreError
+from rmb_peer.bridges.s3.store import BucketMissing, ObjectChanged, ObjectGone, S3Store, StoreError, _body
 from tests.support.s3 import login_of, s3_server, s3_store
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -137,3 +141,64 @@ async def test_a_server_that_ignores_ranges_is_named():
         await store.read("b", "k", "other", 0, 10)
     await store.close()
     await runner.cleanup()
+
+
+@pytest.fixture
+def requests(monkeypatch):
+    """Spans that are asked of the server, and their answers. Pieces of 10 bytes are read ahead, 40 at a time."""
+    monkeypatch.setattr(read_ahead, "PIECE_BYTES_MIN", 10)
+    monkeypatch.setattr(read_ahead, "REQUEST_BYTES", 40)
+    seen = {}
+
+    def noted(*arguments):
+        seen[arguments[-1]] = body = _body(*arguments)
+        return body
+
+    monkeypatch.setattr("rmb_peer.bridges.s3.store._body", noted)
+    return seen
+
+
+@asynccontextmanager
+async def pieces_of(server, key):
+    """Reads the piece at an offset, and checks it."""
+    async with s3_store(server, key) as store:
+        content = bytes(range(100))
+        etag = await store.put(key, key, content)
+        with closing(read_ahead.ReadAhead(store)) as ahead:
+
+            async def read(start):
+                assert await ahead.read(key, key, etag, start, 10, 100) == content[start : start + 10]
+
+            yield store, read
+
+
+async def test_pieces_in_a_row_share_requests(server, requests):
+    async with pieces_of(server, "row") as (_, read):
+        await asyncio.gather(*map(read, range(0, 100, 10)))
+        assert set(requests) == {range(10), range(10, 50), range(50, 90), range(90, 100)}
+
+
+async def test_nothing_is_read_ahead_for_scattered_pieces(server, requests):
+    async with pieces_of(server, "scattered") as (_, read):
+        await asyncio.gather(*map(read, (*range(90, -1, -10), 0)))
+        assert set(map(len, requests)) == {10}
+
+
+async def test_pieces_are_right_behind_one_that_was_given_up_or_broke_off(server, requests):
+    async with pieces_of(server, "broken") as (_, read):
+        await read(0)
+        given_up = asyncio.create_task(read(10))
+        await asyncio.sleep(0)
+        given_up.cancel()
+        await read(20)
+        requests[range(10, 50)].close()
+        await asyncio.gather(read(30), read(40), read(50))
+
+
+async def test_reading_ahead_mixes_no_versions(server, requests):
+    async with pieces_of(server, "mixed") as (store, read):
+        await asyncio.gather(read(0), read(10))
+        await store.put("mixed", "mixed", bytes(100))
+        await asyncio.gather(read(20), read(30), read(40))
+        with pytest.raises(ObjectChanged):
+            await read(50)

@@ -1,0 +1,65 @@
+"""Pieces of an object that are read one after the other share a request, which costs more than a MiB of content."""
+
+import asyncio
+from contextlib import suppress
+
+from rmb_peer.bridges.s3.store import Download, S3Store, StoreError
+
+PIECE_BYTES_MIN = 1024 * 1024
+"""Who asks for smaller pieces is on a slow line."""
+
+REQUEST_BYTES = 32 * 1024 * 1024
+IDLE_S = 2.0
+OPEN_MAX = 8
+
+_Place = tuple[str, str, str, int]
+"""Bucket, key, ETag and offset."""
+
+
+class ReadAhead:
+    """Requests that wait to be read on. What is ahead stays in their sockets."""
+
+    def __init__(self, store: S3Store) -> None:
+        """Begin without any."""
+        self._store = store
+        self._open: dict[_Place, tuple[Download, asyncio.TimerHandle]] = {}
+
+    async def read(self, bucket: str, key: str, etag: str, start: int, length: int, size: int) -> bytes:
+        """As `S3Store.read`, of an object of this size."""
+        end = start + length
+        if length >= PIECE_BYTES_MIN and end <= size:
+            download = self._take((bucket, key, etag, start))
+            if download is None:
+                download = Download(self._store, bucket, key, etag, range(start, end))
+            elif end > download.span.stop:
+                download.close()
+                span = range(start, min(size, max(end, start + REQUEST_BYTES)))
+                download = Download(self._store, bucket, key, etag, span)
+            self._keep((bucket, key, etag, end), download)
+            if start == download.span.start:
+                return await download.read(start, length)
+            with suppress(StoreError):  # the server need not have waited for us
+                return await download.read(start, length)
+        return await self._store.read(bucket, key, etag, start, length)
+
+    def close(self) -> None:
+        """Give all requests up."""
+        for place in list(self._open):
+            self._drop(place)
+
+    def _keep(self, place: _Place, download: Download) -> None:
+        self._drop(place)
+        if len(self._open) >= OPEN_MAX:
+            self._drop(next(iter(self._open)))
+        self._open[place] = download, asyncio.get_running_loop().call_later(IDLE_S, self._drop, place)
+
+    def _take(self, place: _Place) -> Download | None:
+        if place not in self._open:
+            return None
+        download, timer = self._open.pop(place)
+        timer.cancel()
+        return download
+
+    def _drop(self, place: _Place) -> None:
+        if (download := self._take(place)) is not None:
+            download.close()
