@@ -55,6 +55,7 @@ def health(status: Status) -> tuple[int, dict[str, Any]]:
                     "objects": one["objects"],
                     "wanted": one["wanted"],
                     "wanted_bytes": one["wanted_bytes"],
+                    "bytes_per_s": one["bytes_per_s"],
                 }
                 for one in buckets["subscribed"]
             ],

@@ -71,6 +71,8 @@ class S3Login:
         from botocore.config import Config
         from botocore.exceptions import BotoCoreError
 
+        from rmb_peer.bridges.s3.lean_session import lean_session
+
         path = self.addressing == "path" or (self.addressing == "auto" and self.endpoint is not None)
         config = Config(
             connect_timeout=_CONNECT_S,
@@ -87,6 +89,7 @@ class S3Login:
                 aws_access_key_id=self.access_key,
                 aws_secret_access_key=self.secret_key,
                 aws_session_token=self.session_token,
+                botocore_session=lean_session(),
                 profile_name=self.profile,
                 region_name=self.region or (None if self.endpoint is None else "us-east-1"),
             )
