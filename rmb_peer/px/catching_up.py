@@ -1,7 +1,8 @@
 """Serves members that lag from the journal: old entries, or a snapshot where these are gone."""
 
 import asyncio
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from rmb_peer.px.archive import Archive, Damaged
@@ -15,6 +16,13 @@ from rmb_peer.px.links import Links
 
 IDLE_S = 10.0
 """When nobody has asked for so long, the files are closed."""
+
+PAUSE_S, PAUSES_MAX = 0.01, 8
+BUSY = 0.25
+"""Part of a processor. Between two pieces a member pauses while the order keeps it busier than that."""
+
+LEAD = 4
+"""But old entries travel so many times as fast as new ones come, or nobody would ever catch up."""
 
 
 class Cursor:
@@ -61,7 +69,10 @@ def _chosen_from(archive: Archive, first: int) -> Iterator[Entry]:
 class CatchingUp:
     """Reads in a thread, one piece at a time and each member in turn: the order keeps its share of everything."""
 
-    def __init__(self, archive: Archive, links: Links) -> None:
+    def __init__(self, archive: Archive, links: Links, written_bytes: Callable[[], int]) -> None:
+        """`written_bytes` counts what the order adds to the journal."""
+        self._written_bytes = written_bytes
+        self._written_before = 0
         self._archive = archive
         self._links = links
         self._sent_ahead: dict[str, int] = {}
@@ -95,6 +106,17 @@ class CatchingUp:
                 return
             self._links.send(member, answer)
         self._sent_ahead.pop(member, None)
+        await self._give_way()
         if (ahead := await asyncio.to_thread(cursor.take)) is not None:
             self._sent_ahead[member] = ahead.first
             self._links.send(member, ahead)
+
+    async def _give_way(self) -> None:
+        for _ in range(PAUSES_MAX):
+            if not 0 < self._written_bytes() - self._written_before < CHOSEN_BYTES_MAX // LEAD:
+                break
+            began_s = time.thread_time()
+            await asyncio.sleep(PAUSE_S)
+            if time.thread_time() - began_s < BUSY * PAUSE_S:
+                break
+        self._written_before = self._written_bytes()

@@ -44,8 +44,17 @@ class Malformed(ValueError):
 
 def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
     """The bytes of one message; a number says how many bytes of the connection were read."""
-    out = pb.Message(cluster=cluster)
-    if isinstance(message, int):
+    out = pb.Message()
+    out.cluster = cluster
+    if type(message) is msg.Accept:  # these two are on the way of every entry
+        accept = out.accept
+        (accept.ballot.number, accept.ballot.member), accept.first, entries, accept.mark = message
+        for entry in entries:
+            _put_entry(entry, accept.entries.add())
+    elif type(message) is msg.Accepted:
+        vote = out.accepted
+        (vote.ballot.number, vote.ballot.member), vote.first, vote.last = message
+    elif isinstance(message, int):
         out.consumed = message
     else:
         _put_fields(message, getattr(out, _NAMES[type(message)]))
@@ -63,6 +72,12 @@ def decode_message(data: bytes) -> tuple[str, msg.Message | int]:
     except DecodeError as error:
         raise Malformed(str(error)) from None
     name = out.WhichOneof("kind")
+    if name == "accept":
+        one = out.accept
+        return out.cluster, msg.Accept(_ballot(one.ballot), one.first, tuple(map(_entry, one.entries[:])), one.mark)
+    if name == "accepted":
+        vote = out.accepted
+        return out.cluster, msg.Accepted(_ballot(vote.ballot), vote.first, vote.last)
     if name is None:
         raise Malformed("a message of a kind that this version does not know")
     return out.cluster, out.consumed if name == "consumed" else _fields(_KINDS[name], getattr(out, name))
@@ -86,13 +101,14 @@ def encode_records(records: Iterable[Record]) -> bytes:
     block = pb.Block()
     for record in records:
         line = block.records.add()
-        match record:
-            case Promised(ballot):
-                _put_fields(ballot, line.promised)
-            case Stored():
-                _put_fields(record, line.stored)
-            case Marked(slot):
-                line.marked = slot
+        if type(record) is Stored:
+            stored = line.stored
+            stored.slot, (stored.ballot.number, stored.ballot.member), entry = record
+            _put_entry(entry, stored.entry)
+        elif type(record) is Marked:
+            (line.marked,) = record
+        elif type(record) is Promised:
+            _put_fields(record.ballot, line.promised)
     return block.SerializeToString()
 
 
@@ -145,7 +161,16 @@ def _put_items(items: tuple[Any, ...], out: Any) -> None:
 
 
 def _put(value: Any, out: Any) -> None:
-    _put_fields(value, getattr(out, _ENTRIES[type(value)]) if type(out) is pb.Entry else out)
+    (_put_entry if type(out) is pb.Entry else _put_fields)(value, out)
+
+
+def _put_entry(entry: Entry, out: pb.Entry) -> None:
+    if type(entry) is Batch:
+        batch = out.batch
+        batch.time_ms = entry.time_ms
+        _put_items(entry.messages, batch.messages)
+    else:
+        _put_fields(entry, out.configuration if type(entry) is Configuration else out.nothing)
 
 
 def _fields(kind: Any, part: Any) -> Any:
@@ -174,7 +199,8 @@ def _report(report: pb.Report) -> msg.Report:
 def _entry(entry: pb.Entry) -> Entry:
     match entry.WhichOneof("kind"):
         case "batch":
-            return Batch(tuple(map(_submission, entry.batch.messages)), entry.batch.time_ms)
+            batch = entry.batch
+            return Batch(tuple(map(_submission, batch.messages[:])), batch.time_ms)
         case "configuration":
             return _configuration(entry.configuration)
         case "nothing":
@@ -187,7 +213,6 @@ def _configuration(item: pb.Configuration) -> Configuration:
 
 
 _SCALARS = frozenset((int, str, bytes, bool))
-_ENTRIES = {Batch: "batch", Configuration: "configuration", Nothing: "nothing"}
 _READ: dict[type, Any] = {
     str: str,
     pb.Ballot: _ballot,

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TypeVar
 
 from rmb_peer.px.application import Application
@@ -17,6 +18,7 @@ from rmb_peer.px.core.entries import size_bytes
 from rmb_peer.px.journal import NO_ROOM, Journal, JournalError
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 SEGMENT_BYTES = 64 << 20
 SEGMENT_RECORDS = 50_000
@@ -63,19 +65,23 @@ class Disk:
         self._writes: list[ev.Write] = []
         self._states: deque[Callable[[], bytes]] = deque()
         self._snapshots = asyncio.Queue[Callable[[], None]]()
-        self._wake = asyncio.Event()
+        self._wake = SingleWaiterEvent()
+        self._seal_at_s, self._seal_is_due = inf, False
         self._backlog_bytes = self._looked_bytes = self._snapshot_bytes = self._records = 0
         self._compacting = self._quick = self.full = False
 
     def write(self, write: ev.Write) -> None:
-        """Begin as soon as the event loop has done what is waiting now."""
+        """Take it; `begin` has to follow."""
         for record in write.records:
             if type(record) is ev.Stored:
                 self._backlog_bytes += size_bytes(record.entry)
             elif type(record) is ev.Checkpoint and not record.installed:
                 self._states.append(self._application.snapshot() if self._application is not None else bytes)
         self._writes.append(write)
-        asyncio.get_running_loop().call_soon(self._wake.set)  # the proposal leaves first: all write at the same time
+
+    def begin(self) -> None:
+        """Begin as soon as the event loop has done what is waiting now."""
+        self._wake.set()
 
     def is_behind(self) -> bool:
         """Whether further entries would only fill the memory."""
@@ -87,21 +93,29 @@ class Disk:
         Raises:
             JournalError: the disk has failed.
         """
-        loop, seal = asyncio.get_running_loop(), None
         while True:
             await self._wake.wait()
             self._wake.clear()
             writes, self._writes, taken_bytes = self._writes, [], self._backlog_bytes
-            if seal is not None:
-                seal.cancel()
             if writes:
                 await self._write([record for write in writes for record in write.records])
                 self._backlog_bytes -= taken_bytes
                 self._tell(ev.Synced(writes[-1].token))
                 self._grown()
-            elif seal is not None:
+                was_sealed, self._seal_at_s = self._seal_at_s == inf, time.monotonic() + SEAL_S
+                if was_sealed:
+                    self._seal_when_due()
+            elif self._seal_is_due:
                 await self._append([])
-            seal = loop.call_later(SEAL_S, self._wake.set) if writes else None
+            self._seal_is_due = False
+
+    def _seal_when_due(self) -> None:
+        """One timer that comes too early costs less than a new one for each write."""
+        if (left_s := self._seal_at_s - time.monotonic()) > 0.001:
+            asyncio.get_running_loop().call_later(left_s, self._seal_when_due)
+        else:
+            self._seal_at_s, self._seal_is_due = inf, True
+            self._wake.set()
 
     async def _write(self, records: list[ev.Record]) -> None:
         begin = 0

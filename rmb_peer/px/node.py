@@ -30,6 +30,7 @@ from rmb_peer.px.pipes import Pipes
 from rmb_peer.px.recovery import keep_what_is_whole
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 TICK_S = 1.0
 DRAIN_S = 2.0
@@ -78,11 +79,12 @@ class Node:
         piped = settings if application is None else _without_standard_streams(settings)
         self._pipes = Pipes(piped, self._clients, self._history)
         self._disk = Disk(self._journal, settings, application, self._told_by_disk, self._handed_out)
-        self._catching_up = CatchingUp(self._journal.archive, self._links)
+        self._catching_up = CatchingUp(self._journal.archive, self._links, lambda: self._journal.segment_bytes)
         self._operating = Operating(settings, self._member.replica, self._links, self._handle)
         self._stop = asyncio.Event()
         self._failure = ""
         self._synced = 0
+        self._beat_at_s, self._beat_due = 0.0, SingleWaiterEvent()
         self._held: list[ev.Send] = []
         self._numbers: dict[str, int] = {}
         self._differ: set[str] = set()
@@ -200,7 +202,12 @@ class Node:
 
     async def _beat(self) -> None:
         while True:
-            await asyncio.sleep(max(0.0, self._member.deadline() - time.monotonic()) + 0.001)  # uvloop rounds down
+            self._beat_at_s = self._member.deadline()
+            wait_s = max(0.0, self._beat_at_s - time.monotonic()) + 0.001  # uvloop rounds down
+            timer = asyncio.get_running_loop().call_later(wait_s, self._beat_due.set)
+            await self._beat_due.wait()
+            self._beat_due.clear()
+            timer.cancel()
             self._act(self._member.expire(time.monotonic()))
 
     async def _tick(self) -> None:
@@ -208,6 +215,7 @@ class Node:
             if self._journal.is_deleted():
                 return
             self._links.tick()
+            self._member.replica.urgency.forget()
             self._disk.look()
             self._operating.tick()
             await asyncio.sleep(TICK_S)
@@ -220,6 +228,8 @@ class Node:
             return
         try:
             self._act(self._member.handle(what, time.monotonic()))
+            if self._member.deadline() < self._beat_at_s:
+                self._beat_due.set()
         except Exception:  # noqa: BLE001 - in a connection's task it would pass for a broken line
             _log.exception("an event could not be handled")
             self._fail("stops, because its state may be incomplete; the log has the reason")
@@ -245,18 +255,22 @@ class Node:
         self._handle(what)
 
     def _act(self, actions: Iterable[ev.Action]) -> None:
+        write = None
         for action in actions:
             if type(action) is ev.Send:
                 if action.after <= self._synced:
-                    self._links.send(action.member, action.message)
+                    may_wait = self._member.replica.urgency.may_wait(action.member, action.message)
+                    self._links.send(action.member, action.message, may_wait)
                 else:
                     self._held.append(action)
             elif type(action) is ev.Write:
-                self._disk.write(action)
+                self._disk.write(write := action)
             elif type(action) is ev.Deliver:
                 self._deliver(action)
             else:
                 self._answer(action)
+        if write is not None:
+            self._disk.begin()  # the proposal leaves first: all write at the same time
 
     def _answer(self, action: ev.Action) -> None:
         match action:

@@ -14,6 +14,7 @@ from rmb_peer.px.core.follower import Follower
 from rmb_peer.px.core.leader import Leader
 from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.replica import Replica
+from rmb_peer.px.core.rhythm import Rhythm
 from rmb_peer.px.core.service import Service
 from rmb_peer.px.core.state import Snapshot
 
@@ -49,7 +50,7 @@ class Member:
         self._leader = Leader(self.replica, self._out, clock_ms)
         self._service = Service(self.replica, self._leader, self._out, life)
         self._stopping = False
-        self._next_beat_s = 0.0
+        self._rhythm = Rhythm(beat_s)
         self._mark_at_beat = 0
         leader, service = self._leader, self._service
         follower = Follower(self.replica, leader, service, self._out)
@@ -100,21 +101,22 @@ class Member:
             what the driver must do, in this order.
         """
         self.replica.now_s = now_s
-        match event:
-            case ev.Received(member, message):
-                self._received(member, message)
-            case ev.Synced(token):
-                self._out.synced(token, now_s)
-            case ev.Submitted(messages):
-                self._service.submit(messages)
-            case ev.Read(query):
-                self._service.read(query)
-            case _:
-                self._handle_rare(event)
+        if type(event) is not ev.Received or type(event.message) not in (msg.Beat, msg.Beaten):
+            self._rhythm.stir()
+        if type(event) is ev.Received:
+            self._received(event.member, event.message)
+        elif type(event) is ev.Synced:
+            self._out.synced(event.token, now_s)
+        elif type(event) is ev.Submitted:
+            self._service.submit(event.messages)
+        else:
+            self._handle_rare(event)
         return self._actions()
 
     def _handle_rare(self, event: ev.Event) -> None:
         match event:
+            case ev.Read(query):
+                self._service.read(query)
             case ev.Linked(member, reader):
                 self.replica.links.setdefault(member)
                 (self.replica.left_out.add if reader else self.replica.left_out.discard)(name_of(member))
@@ -134,14 +136,13 @@ class Member:
                 self._leader.hand_over()
 
     def deadline(self) -> float:
-        """When to call `expire`."""
-        return self._next_beat_s
+        """When to call `expire`; every event may change it."""
+        return self._rhythm.deadline()
 
     def expire(self, now_s: float) -> list[ev.Action]:
         """The time of the deadline has come."""
         self.replica.now_s = now_s
-        if now_s >= self._next_beat_s:
-            self._next_beat_s = now_s + self._beat_s
+        if now_s >= self.deadline():
             self._beat()
         return self._actions()
 
@@ -183,9 +184,12 @@ class Member:
         self._service.repeat(election.leader != followed)
         self._mark_at_beat = self.replica.acceptor.mark
         self._out.note(self._mark_at_beat)
-        for member in dict.fromkeys((*self.replica.voters(), *self.replica.links)):
-            if member != self.me:
-                self._out.tell(member, msg.Beat(election.round))
+        if not self._out.is_idle() or election.leader != followed:
+            self._rhythm.stir()
+        asked = [member for member in dict.fromkeys((*self.replica.voters(), *self.replica.links)) if member != self.me]
+        self._rhythm.beat(self.replica.now_s, asked)
+        for member in asked:
+            self._out.tell(member, msg.Beat(election.round))
 
     def _on_beat(self, sender: str, message: msg.Beat) -> None:
         election, state, mark = self.replica.election, self.replica.state, self.replica.acceptor.mark
@@ -196,6 +200,8 @@ class Member:
         replica = self.replica
         replica.election.answered(sender, message)
         replica.marks[sender] = message.mark
+        if message.able and (message.round, message.mark) == (replica.election.round, replica.acceptor.mark):
+            self._rhythm.is_level(sender)
         if replica.state.differs(message.number, message.digest):
             self._out.act(ev.Diverged(sender, message.number))
         if message.mark > replica.acceptor.mark == self._mark_at_beat:

@@ -64,6 +64,10 @@ class Outbox:
         """Whether anything is not durable yet."""
         return bool(self._records) or self._written > self._synced
 
+    def is_idle(self) -> bool:
+        """Whether nothing is to be done, and nothing is being written."""
+        return not self._actions and not self.is_writing()
+
     def disk_is_stuck(self, now_s: float, patience_s: float) -> bool:
         """Whether a write has been waiting for so long."""
         return self._written > self._synced and now_s > self._disk_moved_s + patience_s

@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 import urllib.request
 from collections.abc import Sequence
@@ -28,6 +29,7 @@ from tests.support.nats import connected, make_stream, nats_server
 
 SOME, MANY = 160, 4800
 KILLS = 100
+RESTS_AFTER_S = 2.0
 HISTORY_BYTES = 1 << 30
 
 
@@ -89,7 +91,10 @@ async def _beside(stack: AsyncExitStack, folder: Path, settings: Settings) -> Se
         _case(
             "px", f"px, {SOME} reads at a follower", rate, lambda: quic.lines(quic.whole()[2:], True), quic.pids, SOME
         ),
-        *(_case("px: follower", how, _follower, quic, how, settings.seconds) for how in ("well", "stopped", "killed")),
+        *(
+            _case("px: follower", how, _follower, quic, how, settings.seconds)
+            for how in ("well", "slow", "stopped", "killed")
+        ),
     ]
 
 
@@ -102,6 +107,7 @@ def _rate(seconds: float, connect, pids, open_at_once: int) -> Figures:
 
 def _idle(cluster: Cluster, seconds: float) -> Figures:
     pid = cluster.processes[cluster.whole()[0]].pid
+    time.sleep(RESTS_AFTER_S)
     before_s = cpu_s(pid)
     time.sleep(seconds)
     return {"percent": 100 * (cpu_s(pid) - before_s) / seconds, "mib": resident_bytes(pid) / (1 << 20)}
@@ -114,9 +120,21 @@ def _follower(cluster: Cluster, how: str, seconds: float) -> Figures:
         cluster.kill(follower)
     elif how == "stopped":
         process.send_signal(signal.SIGSTOP)
+    over = threading.Event()
+
+    def slow_down() -> None:
+        while how == "slow" and not over.wait(0.005):
+            process.send_signal(signal.SIGSTOP)
+            over.wait(0.045)
+            process.send_signal(signal.SIGCONT)
+
+    slowing = threading.Thread(target=slow_down)
+    slowing.start()
     try:
         return load(cluster.lines(others), SOME, _for(seconds))
     finally:
+        over.set()
+        slowing.join()
         process.send_signal(signal.SIGCONT)
 
 
@@ -167,18 +185,27 @@ async def _leaders(stack: AsyncExitStack, folder: Path, settings: Settings) -> S
     cluster, kills = Cluster(stack, folder / "leaders"), round(KILLS * settings.scale)
     return [
         _case("px: leader", "SIGKILL", _gaps, cluster, signal.SIGKILL, kills, once=True),
+        _case("px: leader", "SIGKILL, while all rest", _gaps, cluster, None, kills // 10, once=True),
         _case("px: leader", "SIGTERM", _gaps, cluster, signal.SIGTERM, kills // 10, once=True),
     ]
 
 
-def _gaps(cluster: Cluster, how: int, times: int) -> Figures:
-    gaps_ms = sorted(_gap_ms(cluster, how) for _ in range(times))
+def _gaps(cluster: Cluster, how: int | None, times: int) -> Figures:
+    gaps_ms = sorted(_gap_ms(cluster, how) if how else _gap_at_rest_ms(cluster) for _ in range(times))
     return {
         "times": times,
         "p50_ms": median(gaps_ms),
         "p99_ms": gaps_ms[math.ceil(0.99 * times) - 1],
         "max_ms": gaps_ms[-1],
     }
+
+
+def _gap_at_rest_ms(cluster: Cluster) -> float:
+    """The wait for the first message after a silence, whose leader has just been killed."""
+    leader, *followers = cluster.whole()
+    time.sleep(RESTS_AFTER_S + random.uniform(0, 0.5))
+    cluster.kill(leader)
+    return load(cluster.lines([random.choice(followers)]), 1, _for(0))["max_ms"]
 
 
 def _gap_ms(cluster: Cluster, how: int) -> float:
@@ -239,7 +266,7 @@ PARTS = (
     Part(
         "px", "one order on three members, beside JetStream", [_beside], lambda s: 15 + s.rounds * (3 + 16 * s.seconds)
     ),
-    Part("px-leader", "the gap when px's leader is killed or stopped", [_leaders], lambda s: 3 + 130 * s.scale),
+    Part("px-leader", "the gap when px's leader is killed or stopped", [_leaders], lambda s: 3 + 165 * s.scale),
     Part(
         "px-history", "a px member catches up, and starts, with a long history", [_history], lambda s: 8 + 60 * s.scale
     ),

@@ -1,0 +1,67 @@
+"""A cluster rests when nothing happens, and its leader hurries only for those who wait."""
+
+import pytest
+
+from rmb_peer.px.core.ballot import NO_BALLOT
+from rmb_peer.px.core.messages import Accept, Accepted, Decided, MarkIs, Submit
+from rmb_peer.px.core.rhythm import CALM_BEATS, REST_BEATS
+from tests.simulation.px.cluster import Cluster
+
+
+@pytest.fixture
+def cluster():
+    """Resting; c leads."""
+    made = Cluster("abc")
+    made.found()
+    made.beat(CALM_BEATS + 5)
+    assert made["c"].member.leads
+    return made
+
+
+def beats_to_wait(cluster):
+    return [round((node.member.deadline() - node.now_s) / node.member._beat_s) for node in cluster.nodes]
+
+
+def test_a_message_ends_the_rest_wherever_it_comes(cluster):
+    assert beats_to_wait(cluster) == [REST_BEATS] * 3
+    cluster.submit("a", "one")
+    assert beats_to_wait(cluster) == [1, REST_BEATS, REST_BEATS]
+    cluster.settle()
+    assert beats_to_wait(cluster) == [1] * 3
+
+
+def test_nobody_rests_while_a_member_is_silent(cluster):
+    cluster.nodes.remove(cluster["c"])
+    for _ in range(2 * CALM_BEATS):
+        cluster.beat()
+        assert beats_to_wait(cluster) == [1, 1]
+    assert any(node.member.leads for node in cluster.nodes)
+
+
+def test_one_who_is_awake_replaces_the_leader_while_the_other_rests(cluster):
+    cluster.nodes.remove(cluster["c"])
+    cluster.submit("a", "one")
+    for _ in range(5):
+        cluster["a"].expire()
+        cluster.settle()
+    assert cluster["b"].member.replica.state.number == 1
+
+
+def test_who_has_to_hear_at_once(cluster):
+    urgency = cluster["c"].member.replica.urgency
+
+    def may_wait():
+        messages = Accept(NO_BALLOT, 1, (), 0), Decided(NO_BALLOT, 1), MarkIs(1, 1)
+        return {(name, type(one)) for name in "ab" for one in messages if urgency.may_wait(cluster[name].id, one)}
+
+    cluster.submit("c", "one")
+    cluster.pass_on("cb", Accept)
+    cluster.sync("b", "c")
+    cluster.pass_on("bc", Accepted)
+    cluster.settle()
+    assert may_wait() == {("a", Accept), ("a", Decided), ("b", Decided)}
+    cluster.submit("a", "two")
+    cluster.pass_on("ac", Submit)
+    assert may_wait() == {("b", Decided)}
+    urgency.forget()
+    assert may_wait() == set()
