@@ -59,7 +59,15 @@ class RelayCarrier:
     async def connect(self, tasks: asyncio.TaskGroup) -> None:
         """See `Carrier`."""
         twin = await self._own_twin()
-        who = LocalTwin(twin.id, self._identity, SESSION, twin.public_key == self._identity.public_key)
+        who = LocalTwin(
+            twin.id,
+            self._identity,
+            SESSION,
+            twin.public_key == self._identity.public_key,
+            sealed_only=self._settings.sealed_only,
+            least_format=self._settings.least_format,
+            most_format=self._settings.most_format,
+        )
         self._endpoint = endpoint = Endpoint(who.under(twin), self._relays, self._cache, tasks)
         endpoint.on_request(PREFIX, self._asked)
         if self._socket is not None:

@@ -84,6 +84,7 @@ class BridgeSettings:
         direct: links without relays; none by default.
         buckets: of S3; none by default.
         relay_ticket_file: tickets for relays that ask for one, as for a gateway.
+        sealed_only, least_format, most_format: what goes through relays, as for a gateway.
     """
 
     network: str = NETWORK
@@ -99,6 +100,9 @@ class BridgeSettings:
     direct: DirectLinks | None = None
     buckets: BucketSettings | None = None
     relay_ticket_file: Path | None = None
+    sealed_only: bool = False
+    least_format: int = 1
+    most_format: int = 2
 
     @property
     def needs_nats(self) -> bool:

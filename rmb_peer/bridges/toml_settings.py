@@ -14,7 +14,8 @@
     stream = "PLANT"
 
 `direct-listen` and `iroh-relay` in `[bridge]` are for direct links. Relays, registry and store are those of the
-gateway: `relay`, `relay-ticket-file`, `registry`, `redis`, `data` at the top of the file.
+gateway: `relay`, `relay-ticket-file`, `registry`, `redis`, `data` at the top of the file. So are `sealed-only`,
+`least-format` and `most-format`.
 """
 
 from collections.abc import Mapping
@@ -52,6 +53,7 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
     top = Fields(values)
     bridge = top.table("bridge")
     nats, publish, subscribe = bridge.table("nats"), bridge.table("publish"), bridge.table("subscribe")
+    most_format = top.number("most-format", 2, least=1, most=2)
     settings = BridgeSettings(
         network=bridge.text("network", NETWORK),
         nats=read_login(nats, nats, servers="server", user="user", file="credentials-file"),
@@ -62,6 +64,9 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         redis=None if top.text("redis", "embedded").startswith("embedded") else top.text("redis", None),
         data=top.path("data") or Path("rmb-data"),
         relay_ticket_file=top.path("relay-ticket-file"),
+        sealed_only=top.switch("sealed-only", False),
+        least_format=top.number("least-format", 1, least=1, most=most_format),
+        most_format=most_format,
         http=bridge.text("http", None),
         direct=_direct(bridge),
         buckets=bucket_settings.of_toml(bridge, publish, subscribe, _readers, _twins, check_author),

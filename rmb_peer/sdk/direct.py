@@ -87,6 +87,7 @@ class DirectClient(Asker):
         ticket: str | None = None,
         known_twins: str | Path | None = None,
         any_schema: bool = False,
+        least_format: int = 1,
     ) -> None:
         """Describe it.
 
@@ -102,6 +103,7 @@ class DirectClient(Asker):
             known_twins: URL of a Redis that remembers who each twin was, such as a gateway's, or a folder for that.
                 Without it a registry is believed anew by each client. An open `registry` is left as it is.
             any_schema: take requests whose content type is none, see docs/gateway.md.
+            least_format: 2 neither sends nor takes the old sealed format, see docs/keys.md.
 
         Raises:
             ValueError: the secret, a URL or the session id cannot be used.
@@ -109,6 +111,9 @@ class DirectClient(Asker):
         super().__init__()
         if not 1 <= len(relays) <= RELAYS_MAX:
             raise ValueError(f"a twin uses 1 to {RELAYS_MAX} relays, not {len(relays)}")
+        if least_format not in (1, 2):
+            raise ValueError(f"least_format is 1 or 2, not {least_format!r}")
+        self._least_format = least_format
         self._relays = tuple(relays)
         try:
             self._identity = (
@@ -200,7 +205,14 @@ class DirectClient(Asker):
             cache = CachedRegistry(registry)
             self.twin = twin = await self._own_twin(registry)
             publishes_key = twin.public_key == self._identity.public_key
-            who = LocalTwin(twin.id, self._identity, self.session, publishes_key, any_schema=self._any_schema)
+            who = LocalTwin(
+                twin.id,
+                self._identity,
+                self.session,
+                publishes_key,
+                any_schema=self._any_schema,
+                least_format=self._least_format,
+            )
             relays = Relays(self._relays, ticket_of=lambda url: self._ticket)
             async with until_stopped() as tasks:
                 self._endpoint = endpoint = Endpoint(who.under(twin), relays, cache, tasks)

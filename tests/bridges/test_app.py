@@ -1,18 +1,22 @@
 """What an operator changes and sees of a running bridge."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges import following
+from rmb_peer.bridges import following, toml_settings
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.health import health, metrics
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.endpoint.answers import ErrorAnswer
+from rmb_peer.sdk import DirectClient
 from tests.support.bridge_programs import running
 from tests.support.bridges import Side
 from tests.support.nats import connected, make_stream, nats_server
+from tests.support.programs import new_secret
 from tests.support.relay_process import RelayProcess
 
 
@@ -73,3 +77,26 @@ async def test_health_tells_when_nats_is_away(tmp_path, relay):
         assert (code, document["status"]) == (500, "Error")
         assert document["streams"]["published"][0]["status"] == "Inactive"
         assert b"nats_connected 0" in metrics(bridge.status())
+
+
+async def test_a_bridge_keeps_to_the_formats_of_its_gateway(tmp_path, relay):
+    """`least-format` at the top of the file holds for it, too."""
+    settings = toml_settings.read({"relay": relay.url, "data": str(tmp_path), "least-format": 2})
+    async with running(replace(settings, register=True), 1) as bridge:
+        await until(lambda: bridge.status()["relay"])
+
+        async def ask(**formats):
+            async with DirectClient(new_secret(), [relay.url], register=True, **formats) as client:
+                return await client._endpoint.ask(bridge.twin.id, "bridge.author", session="bridge", timeout_s=60)
+
+        with pytest.raises(ErrorAnswer, match="format"):
+            await ask()
+        assert (await ask(least_format=2)).payload == bridge.author
+
+
+def test_formats_that_cannot_be():
+    for values in ({"least-format": 3}, {"least-format": 2, "most-format": 1}):
+        with pytest.raises(BadSetting, match="least-format"):
+            toml_settings.read(values)
+    with pytest.raises(ValueError, match="least_format"):
+        DirectClient(new_secret(), ["wss://relay.example.org"], least_format=3)
