@@ -38,11 +38,12 @@ examples:
   rmb-peer keys verify --relay wss://relay.example.org < request.json
 
 The mnemonic is the identity: everybody who has it can use your twin. Keep a copy in a safe place. With a registry that
-relays host, `rotate` gives the gateway a key of its own that can be revoked.
+relays host, or a file, `rotate` gives the gateway a key of its own that can be revoked.
 
 --json: one object: key_type, account (SS58), account_hex, public_key (hex; the encryption key that the gateway
 publishes); with `new` mnemonic or mnemonic_file; with `show --secret` mnemonic (null for a seed) and seed.
 With `rotate`, `revoke` and `root` the record, as from `rmb-peer twin show`; with `verify` twin, cmd, dst and key.
+For a registry in a file these three print the entry to put in (--json: entry), and end with 1.
 
 exit codes:
   0  done

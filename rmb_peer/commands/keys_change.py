@@ -1,12 +1,13 @@
 """`rmb-peer keys rotate`, `revoke` and `root`: change the keys of a twin while its id stays (spec sealed 8)."""
 
 import argparse
+import json
 import os
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from rmb_peer.commands.shared.command_line import EXIT_OK, add_action, complain
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain
 from rmb_peer.commands.shared.secret import write_secret
 from rmb_peer.commands.twin_common import (
     account_type,
@@ -78,7 +79,7 @@ async def _change(
     arguments: argparse.Namespace, plan: "Callable[[argparse.Namespace, Twin, Identity, int], _Change]"
 ) -> int:
     from rmb_peer.protocol.ss58 import encode_account
-    from rmb_peer.registry.base import RegistryRefused
+    from rmb_peer.registry.base import EntryToEdit, RegistryRefused
 
     root = read_identity(arguments)
     registry = open_named(arguments, arguments.relay or default_relays(), root)
@@ -91,6 +92,11 @@ async def _change(
             raise RegistryRefused(f"this is a working key of twin {twin.id}: give the mnemonic of its root, {account}")
         change = plan(arguments, twin, root, int(time.time()))
         await _write(change, registry, arguments)
+    except EntryToEdit as edit:
+        print(json.dumps({"entry": edit.entry}) if arguments.json else edit.entry)
+        then = "" if change.mnemonic is None else f". Then: {change.advice}"
+        complain(PROG, f"nothing has changed yet: {edit.detail}{then}")
+        return EXIT_FAILED
     finally:
         await registry.close()
     print_twin(change.twin, arguments.json)
@@ -102,7 +108,7 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
     """The secret first: a record must never name a key that nobody has."""
     from rmb_peer.protocol.errors import BadSecret
     from rmb_peer.protocol.twin_record import sign_twin
-    from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+    from rmb_peer.registry.base import EntryToEdit, RegistryRefused, RegistryUnavailable
 
     if change.mnemonic is not None:
         try:
@@ -111,6 +117,8 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
             raise BadSecret(f"cannot write {arguments.out}: {error.strerror}; nothing was changed") from None
     try:
         await registry.put_keys(sign_twin(change.twin, change.root.signer))
+    except EntryToEdit:
+        raise
     except (RegistryRefused, RegistryUnavailable):
         if change.mnemonic is not None:  # also after a refusal: that may be of a request that was repeated
             complain(PROG, f"delete {arguments.out} only if `rmb-peer twin show {change.twin.id}` shows no new key")

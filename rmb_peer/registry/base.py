@@ -28,6 +28,19 @@ class RegistryRefused(OtherError):
     """The registry answered no. Trying the same again will not help; the text says what would."""
 
 
+class EntryToEdit(RegistryRefused):
+    """People write this registry.
+
+    Attributes:
+        entry: what they have to put in.
+    """
+
+    def __init__(self, detail: str, entry: str) -> None:
+        """`detail` says where."""
+        super().__init__(detail)
+        self.entry = entry
+
+
 class Registry(Protocol):
     """Where twins are looked up and announced.
 
@@ -84,8 +97,8 @@ class Registry(Protocol):
             RegistryRefused: the registry does not accept it, or its records cannot hold them.
         """
         raise RegistryRefused(
-            "keys can change only in a registry that relays host: with tfchain or a file, relays let in nothing but "
-            "the account"
+            "keys can change only in a registry that relays host, or in a file: with tfchain, relays let in nothing "
+            "but the account"
         )
 
     def watch(self) -> AsyncIterator[Twin]:

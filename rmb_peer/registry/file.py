@@ -8,6 +8,8 @@ TOML:
     relays = ["relay.example:8080"]
     pk = "02…"                         # 66 hex digits; leave out for plain payloads
 
+`keys` and `roots` are as `rmb-peer keys` prints them. The file is believed: their signatures are not checked.
+
 JSON: `{"twins": [{"id": 1, …}]}`. The file is read again when it changes; an edit that cannot be read leaves the last
 good content in place and is logged.
 """
@@ -16,7 +18,7 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +31,9 @@ from rmb_peer.protocol.names import relay_set
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.protocol.twin_record import SignedTwin, keys_to_json, with_keys_of_json
+from rmb_peer.protocol.working_keys import why_not_valid
+from rmb_peer.registry.base import EntryToEdit, Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.runtime.copied_text import parse_copied, parse_toml
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_values import relay_name
@@ -43,7 +47,7 @@ CHECK_S = 1.0
 """How often, at most, the file is looked at."""
 
 _NOT_THERE = (0, 0, 0)
-_FIELDS = ("id", "account", "relays", "pk")
+_FIELDS = ("id", "account", "relays", "pk", "keys", "roots")
 _LOG = get_logger("registry")
 
 
@@ -90,11 +94,20 @@ class FileRegistry(Registry):
         """
         content = await self._current()
         twin = content.by_account.get(signer.account)
+        if twin is not None and twin.account != signer.account:
+            if why := why_not_valid(twin, signer.account, int(time.time())):
+                raise RegistryRefused(why)
+            public_key = twin.public_key  # it belongs to the root
         if twin is not None and (twin.relays, twin.public_key) == (relays, public_key):
             return twin
-        wanted = Twin(twin.id if twin else max(content.by_id, default=0) + 1, signer.account, relays, public_key)
+        new = Twin(max(content.by_id, default=0) + 1, signer.account, relays, public_key)
+        wanted = replace(twin or new, relays=relays, public_key=public_key)
         what = f"change the entry of twin {wanted.id} in" if twin else "add this entry to"
         raise RegistryRefused(f"{what} {self._path}:\n{self._entry(wanted)}")
+
+    async def put_keys(self, record: SignedTwin) -> None:
+        where = f"replace the entry of twin {record.twin.id} by this one, in every copy of {self._path}"
+        raise EntryToEdit(where, self._entry(record.twin))
 
     async def watch(self) -> AsyncIterator[Twin]:
         known: dict[int, Twin] | None = None
@@ -150,10 +163,16 @@ class FileRegistry(Registry):
         fields: dict[str, Any] = {"id": twin.id, "account": encode_account(twin.account), "relays": sorted(twin.relays)}
         if twin.public_key is not None:
             fields["pk"] = twin.public_key.hex()
+        fields |= keys_to_json(twin)
         if _is_json(self._path):
             return orjson.dumps(fields).decode()
-        # Numbers, plain texts and lists of them are written alike in JSON and TOML.
-        return "\n".join(["[[twins]]", *(f"{name} = {orjson.dumps(value).decode()}" for name, value in fields.items())])
+        return "\n".join(["[[twins]]", *(f"{name} = {_toml(value)}" for name, value in fields.items())])
+
+
+def _toml(value: Any) -> str:
+    if isinstance(value, dict):
+        return "{ " + ", ".join(f"{name} = {_toml(one)}" for name, one in value.items()) + " }"
+    return f"[{','.join(map(_toml, value))}]" if isinstance(value, list) else orjson.dumps(value).decode()
 
 
 def _is_json(path: Path) -> bool:
@@ -186,12 +205,13 @@ def _read(document: Any) -> _Content:
             twin = _read_entry(entry)
         except (BadRequest, ValueError) as error:
             raise BadRequest(f"entry {number}: {error}") from None
-        other = content.by_id.get(twin.id) or content.by_account.get(twin.account)
+        accounts = (twin.account, *(key.key for key in twin.keys))
+        other = content.by_id.get(twin.id) or next(filter(None, map(content.by_account.get, accounts)), None)
         if other is not None:
             what = "id" if other.id == twin.id else "account"
             raise BadRequest(f"entry {number}: the {what} of twin {other.id} is there twice")
         content.by_id[twin.id] = twin
-        content.by_account[twin.account] = twin
+        content.by_account.update(dict.fromkeys(accounts, twin))
     return content
 
 
@@ -202,7 +222,7 @@ def _read_entry(entry: Any) -> Twin:
     unknown = sorted(set(fields) - set(_FIELDS))
     if unknown:
         raise BadRequest(f"unknown field {unknown[0][:40]!r}: there are {', '.join(_FIELDS)}")
-    twin_id, account, relays, key = (fields.get(name) for name in _FIELDS)
+    twin_id, account, relays, key, *_ = (fields.get(name) for name in _FIELDS)
     try:
         number = whole_number(twin_id)
     except ValueError:
@@ -214,7 +234,7 @@ def _read_entry(entry: Any) -> Twin:
     if not isinstance(relays, (str, list)) or not all(isinstance(relay, str) for relay in relays):
         raise BadRequest("`relays` must be a list of texts")
     names = relay_set(tuple(map(relay_name, several(relays))))
-    return Twin(number, decode_account(plain(account)), names, _key(key) if key else None)
+    return with_keys_of_json(Twin(number, decode_account(plain(account)), names, _key(key) if key else None), fields)
 
 
 def _key(text: Any) -> bytes:

@@ -7,9 +7,12 @@ import os
 import sys
 from contextlib import AsyncExitStack
 from itertools import permutations
+from subprocess import run
 
 import pytest
 
+from rmb_peer.embedded.folder import free_port
+from rmb_peer.protocol.identity import Identity
 from rmb_peer.queues import keys
 from rmb_peer.queues.program_side import read_request
 from rmb_peer.sdk import Call, Client, DirectClient
@@ -126,3 +129,35 @@ async def test_rotate_revoke_and_change_the_root(tmp_path):
         await round_trip(b, a)
         async with DirectClient((tmp_path / "second").read_text(), [relay.url]) as client:
             assert (await client.call(b.twin, "rmb.version", timeout_s=60)).source == str(b.twin)
+
+
+async def test_keys_change_in_a_file_of_twins(tmp_path):
+    """The command prints the entry, and the operator puts it in."""
+    file, root, other = tmp_path / "twins.toml", new_secret(), new_secret()
+    registry = ("--registry", f"file:{file}")
+    relay = RelayProgram(tmp_path / "relay", *registry, port=free_port())
+
+    def entry(number, secret):
+        keys = Identity.from_secret(secret, "sr25519", os.urandom)
+        fields = f'account = "{keys.account.hex()}"\nrelays = "localhost:{relay.port}"\npk = "{keys.public_key.hex()}"'
+        return f"[[twins]]\nid = {number}\n{fields}\n"
+
+    async def change(secret, *words):
+        command = (sys.executable, "-m", "rmb_peer", "keys", *words, *registry)
+        environment = os.environ | {"RMB_MNEMONIC": secret}
+        done = await asyncio.to_thread(run, command, env=environment, cwd=tmp_path, capture_output=True, text=True)
+        assert (done.returncode, "nothing has changed yet" in done.stderr) == (1, True), done.stderr
+        file.write_text(done.stdout + entry(2, other))
+
+    file.write_text(entry(1, root) + entry(2, other))
+    await change(root, "rotate", "--out", "worker")
+    await change(root, "root", "--out", "root")
+    async with (
+        running(relay),
+        site(tmp_path / "a", [relay.url], *registry, secret=(tmp_path / "worker").read_text()) as a,
+        site(tmp_path / "b", [relay.url], *registry, secret=other) as b,
+    ):
+        await round_trip(b, a)
+        assert (await round_trip(a, b))["src"] == "1"
+        await change((tmp_path / "root").read_text(), "revoke", "--all")
+        await until(lambda: "the key was revoked" in str(a.gateway.events))
