@@ -10,7 +10,6 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
-from functools import partial
 
 from google.protobuf.message import DecodeError
 
@@ -21,24 +20,76 @@ from rmb_peer.px.certs import NotProven
 from rmb_peer.px.codec import Malformed, decode_message, encode_message
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import name_of
-from rmb_peer.px.core.messages import Accept, Chosen, Decided, Message
+from rmb_peer.px.core.messages import Chosen, Message
 from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.guests import Guests
-from rmb_peer.px.hello import Hellos, frame
-from rmb_peer.px.line import CONSUMED_BYTES, Line
+from rmb_peer.px.hello import LENGTH, Hellos, frame
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.streams import UNPROVEN_MAX, Stream, a_task_each
 from rmb_peer.runtime.logs import event, get_logger
 
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3
+SILENT_TICKS = 4
+"""A line on which nothing has come for so many seconds is made anew."""
 
+MESSAGE_BYTES_MAX = 1 << 30
 IN_FLIGHT_BYTES_MAX = 32 << 20
 OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
 """What a member has not read yet. More is dropped: the core repeats what matters."""
 
+CONSUMED_BYTES = 512 << 10
+"""After so many bytes the reader says how far it is."""
+
 _TROUBLES = (OSError, EOFError, DecodeError, Malformed, NotProven)
 _log = get_logger("px")
+
+
+class _Line:
+    """A stream to a member whose name is proven."""
+
+    def __init__(self, stream: Stream, card: pb.Card) -> None:
+        self.stream = stream
+        self.card = card
+        self.sent = self.consumed = 0
+        self._read = self._told = self._silent_ticks = self._sent_at_tick = 0
+        self._buffer = bytearray()
+
+    def send(self, data: bytes) -> None:
+        self.stream.write(data)
+        self.sent += len(data)
+
+    async def frames(self) -> list[bytes]:
+        """The messages that the next bytes complete."""
+        data = await self.stream.reader.read(IN_FLIGHT_BYTES_MAX)
+        if not data:
+            raise EOFError("no answer" if self._silent_ticks >= SILENT_TICKS else "it closed the connection")
+        self._read, self._silent_ticks = self._read + len(data), 0
+        if self._read >= self._told + CONSUMED_BYTES:
+            self._tell_consumed()
+        buffer, frames = self._buffer, []
+        buffer += data
+        while len(buffer) >= LENGTH.size:
+            end = LENGTH.size + LENGTH.unpack_from(buffer)[0]
+            if end > MESSAGE_BYTES_MAX:
+                raise Malformed(f"a message of {end} bytes; {MESSAGE_BYTES_MAX} are allowed")
+            if end > len(buffer):
+                break
+            frames.append(bytes(memoryview(buffer)[LENGTH.size : end]))
+            del buffer[:end]
+        return frames
+
+    def _tell_consumed(self) -> None:
+        self._told = self._read
+        self.send(frame(encode_message(self._read)))
+
+    def tick(self) -> None:
+        self._silent_ticks += 1
+        if self._silent_ticks >= SILENT_TICKS:
+            self.stream.close()
+        elif self.sent == self._sent_at_tick:
+            self._tell_consumed()
+        self._sent_at_tick = self.sent
 
 
 class Links:
@@ -62,7 +113,7 @@ class Links:
         self._carriers = make_carriers(settings)
         self._tell = tell
         self._join = join
-        self._lines: dict[str, list[Line]] = {}
+        self._lines: dict[str, list[_Line]] = {}
         self._encoded: tuple[Message | None, bytes] = (None, b"")
         self._unproven = 0
         self._refusal = ""
@@ -71,24 +122,16 @@ class Links:
         self._failures = Counter[str]()
         self._why_not: dict[str, str] = {}
 
-    def send(self, member: str, message: Message, may_wait: bool = False) -> None:
+    def send(self, member: str, message: Message) -> None:
         """Send to a member; nothing happens when there is no connection, or when it reads too slowly."""
         lines = self._lines.get(member)
         if lines:
             old = type(message) in (Chosen, Snapshot)
             line, limit = (lines[-1], OLD_IN_FLIGHT_BYTES_MAX) if old else (lines[0], IN_FLIGHT_BYTES_MAX)
             if line.sent - line.consumed < limit:
-                if may_wait and type(message) is Decided:
-                    line.decide_later(partial(self._encode, message))
-                    return
-                if type(message) is Accept:
-                    line.decide_later(None)
-                line.send(self._encode(message), may_wait)
-
-    def _encode(self, message: Message) -> bytes:
-        if message is not self._encoded[0]:  # the same message often goes to everybody
-            self._encoded = (message, frame(encode_message(message, self.card.cluster)))
-        return self._encoded[1]
+                if message is not self._encoded[0]:  # the same message often goes to everybody
+                    self._encoded = (message, frame(encode_message(message, self.card.cluster)))
+                line.send(self._encoded[1])
 
     def is_fetching(self, member: str) -> bool:
         """Whether old entries or a snapshot are still on their way to a member."""
@@ -108,7 +151,7 @@ class Links:
         for line in self._all_lines():
             line.tick()
 
-    def _all_lines(self) -> list[Line]:
+    def _all_lines(self) -> list[_Line]:
         return [line for lines in self._lines.values() for line in lines]
 
     def load(self, settings: Settings) -> None:
@@ -169,7 +212,7 @@ class Links:
                         backoff.reset()
                         back.clear()
                         self._why_not.pop(name, None)
-                        await self._hold(Line(stream, card), first=self.card.member < card.member)
+                        await self._hold(_Line(stream, card), first=self.card.member < card.member)
             except _TROUBLES as error:
                 self._note(name, str(error) or "no answer")
             with suppress(TimeoutError):
@@ -226,11 +269,11 @@ class Links:
         name = name_of(card.member)
         if name in self._back:
             self._back[name].set()  # who has just dialled us can be dialled
-        await self._hold(Line(stream, card), first=card.member < self.card.member)
+        await self._hold(_Line(stream, card), first=card.member < self.card.member)
 
     # --- either -------------------------------------------------------------------------------------------------------
 
-    async def _hold(self, line: Line, *, first: bool) -> None:
+    async def _hold(self, line: _Line, *, first: bool) -> None:
         """Messages come and go until the line breaks."""
         member, name = line.card.member, name_of(line.card.member)
         for other in self._all_lines():

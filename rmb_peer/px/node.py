@@ -215,7 +215,6 @@ class Node:
             if self._journal.is_deleted():
                 return
             self._links.tick()
-            self._member.replica.urgency.forget()
             self._disk.look()
             self._operating.tick()
             await asyncio.sleep(TICK_S)
@@ -259,8 +258,7 @@ class Node:
         for action in actions:
             if type(action) is ev.Send:
                 if action.after <= self._synced:
-                    may_wait = self._member.replica.urgency.may_wait(action.member, action.message)
-                    self._links.send(action.member, action.message, may_wait)
+                    self._links.send(action.member, action.message)
                 else:
                     self._held.append(action)
             elif type(action) is ev.Write:

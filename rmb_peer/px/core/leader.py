@@ -179,7 +179,6 @@ class Leader:
             voters = entry.voters if founds else self._replica.voters()  # type: ignore[union-attr]
             if not is_majority(voters, proposal.votes.members):
                 return
-            self._replica.urgency.quickest = proposal.votes.members
             del proposer.open[acceptor.mark + 1]
             if acceptor.is_chosen(acceptor.mark + 1, proposer.ballot):
                 self._replica.advance()

@@ -9,7 +9,6 @@ from rmb_peer.px.core.events import Checkpoint, Deliver, Load, Marked
 from rmb_peer.px.core.messages import Want
 from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.state import Snapshot, State
-from rmb_peer.px.core.urgency import Urgency
 
 RESEND_BEATS = 5
 """What was not answered for so long may be lost. Connections lose nothing until they break, so there is no hurry."""
@@ -29,7 +28,6 @@ class Replica:
         disk_is_full: nothing is accepted, proposed or learned.
         changes_need_majority: the voters change only when the operators of most of them ask for the same.
         election: whom this member follows.
-        urgency: whom a leader's messages must reach at once.
         links: members that can be reached.
         marks: what others know to be chosen, as they said last.
         applied: called with every entry that was applied.
@@ -46,7 +44,6 @@ class Replica:
         self.disk_is_full = False
         self.changes_need_majority = False
         self.election = Election(me)
-        self.urgency = Urgency()
         self.links: dict[str, None] = {}
         self.marks: dict[str, int] = {}
         self.applied: list[Callable[[Entry], None]] = []

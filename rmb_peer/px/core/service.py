@@ -78,7 +78,6 @@ class Service:
                 self._out.tell(leader, message._replace(passed_on=True))
             return
         queue = self._leader.queue
-        self._replica.urgency.with_clients.add(sender)
         for submission in message.messages:
             expected = queue.expected(submission.client)
             if (rest := submission.from_seq(expected)) is not None:

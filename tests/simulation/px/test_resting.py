@@ -1,9 +1,7 @@
-"""A cluster rests when nothing happens, and its leader hurries only for those who wait."""
+"""A cluster rests when nothing happens."""
 
 import pytest
 
-from rmb_peer.px.core.ballot import NO_BALLOT
-from rmb_peer.px.core.messages import Accept, Accepted, Decided, MarkIs, Submit
 from rmb_peer.px.core.rhythm import CALM_BEATS, REST_BEATS
 from tests.simulation.px.cluster import Cluster
 
@@ -45,23 +43,3 @@ def test_one_who_is_awake_replaces_the_leader_while_the_other_rests(cluster):
         cluster["a"].expire()
         cluster.settle()
     assert cluster["b"].member.replica.state.number == 1
-
-
-def test_who_has_to_hear_at_once(cluster):
-    urgency = cluster["c"].member.replica.urgency
-
-    def may_wait():
-        messages = Accept(NO_BALLOT, 1, (), 0), Decided(NO_BALLOT, 1), MarkIs(1, 1)
-        return {(name, type(one)) for name in "ab" for one in messages if urgency.may_wait(cluster[name].id, one)}
-
-    cluster.submit("c", "one")
-    cluster.pass_on("cb", Accept)
-    cluster.sync("b", "c")
-    cluster.pass_on("bc", Accepted)
-    cluster.settle()
-    assert may_wait() == {("a", Accept), ("a", Decided), ("b", Decided)}
-    cluster.submit("a", "two")
-    cluster.pass_on("ac", Submit)
-    assert may_wait() == {("b", Decided)}
-    urgency.forget()
-    assert may_wait() == set()
