@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+import signal
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -73,3 +74,10 @@ async def store_of_worker(tmp_path_factory: pytest.TempPathFactory) -> AsyncIter
     """
     async with valkey(tmp_path_factory.mktemp("store"), port=0) as (server, _):
         yield server.url
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _programs_hear_ctrl_c() -> None:
+    """A shell starts `pytest &` with SIGINT ignored, and the programs of tests would inherit that."""
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
