@@ -17,7 +17,7 @@ LIVE_S = 2.0
 """So long after a message more are expected."""
 
 WAITING_MAX = 1.5
-"""Seconds of waiting for each second of running. Measured: the mean then stays below 1, at full speed it is 3."""
+"""Seconds of waiting for each second of running. Measured: the mean then stays near 1, at full speed it is 3."""
 
 BYTES_PER_S_MIN = 10 * 1024 * 1024
 """Objects come in any case, also when others keep the machine busy."""

@@ -201,7 +201,7 @@ class Member:
         replica.election.answered(sender, message)
         replica.marks[sender] = message.mark
         if message.able and (message.round, message.mark) == (replica.election.round, replica.acceptor.mark):
-            self._rhythm.is_level(sender)
+            self._rhythm.answered(sender)
         if replica.state.differs(message.number, message.digest):
             self._out.act(ev.Diverged(sender, message.number))
         if message.mark > replica.acceptor.mark == self._mark_at_beat:

@@ -28,7 +28,7 @@ class Rhythm:
         self._calm = 0 if self._silent else self._calm + 1
         self._last_s, self._silent = now_s, set(asked)
 
-    def is_level(self, member: str) -> None:
+    def answered(self, member: str) -> None:
         """A member has answered this round: it is well, and knows what we know."""
         self._silent.discard(member)
 
