@@ -125,7 +125,8 @@ class Rmb2(LinkProtocol):
                 self._bound_window()
             if heard.ended:
                 self._handover.settled(heard.ended)
-                self._frames.wake.set()
+                if self._handover.waiting or self._closing:
+                    self._frames.wake.set()
         if self._closing:
             self._frames.leave(len(heard.envelopes))
         elif heard.envelopes:

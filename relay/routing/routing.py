@@ -92,8 +92,7 @@ class Routing:
             ticket: its number.
             now_s: Unix seconds.
         """
-        address = envelope.destination
-        destination = Address(address.twin, address.connection if address.HasField("connection") else None)
+        destination = Address.from_message(envelope.destination)
         refusal = self._policy.refuse(envelope, destination, len(data), now_s)
         if refusal is None:
             if envelope.WhichOneof("message") == "ping":

@@ -61,6 +61,7 @@ class Rmb2(Speaker):
         )
         self.understood = False
         self._soon = SingleWaiterEvent()
+        self._wants_room = False
         self._timer: asyncio.TimerHandle | None = None
         socket.on_ping = lambda messages_before, payload: self.pulse.heard()
 
@@ -70,7 +71,10 @@ class Rmb2(Speaker):
 
     def has_room(self, size_bytes: int = 0) -> bool:
         """As the relay's window allows."""
-        return self._link.has_room(size_bytes)
+        if self._link.outgoing.has_room(size_bytes):
+            return True
+        self._wants_room = True
+        return False
 
     def wake(self) -> None:
         self._soon.set()
@@ -108,7 +112,9 @@ class Rmb2(Speaker):
             self.understood = True
             for parcel, outcome in heard.ended:
                 self._end(parcel, outcome)
-            self._soon.set()  # there may be room now
+            if self._wants_room:
+                self._wants_room = False
+                self._soon.set()
             for number, envelope in heard.envelopes:
                 frame = Received(envelope, partial(self._settle, number))
                 if not self._around.inbox.offer(frame):
@@ -119,9 +125,7 @@ class Rmb2(Speaker):
         while True:
             self._soon.clear()
             self._fill()
-            if wait_s := self._link.wait_s(self._around.clock()):
-                if self._timer is None:  # one that comes too early costs less than moving it
-                    self._timer = asyncio.get_running_loop().call_later(wait_s, self._waited)
+            if self._may_wait():
                 await self._soon.wait()
                 continue
             while (frame := self._link.take_frame()) is not None:
@@ -136,9 +140,17 @@ class Rmb2(Speaker):
                     await asyncio.sleep(0)  # so that others get there between two parts
             await self._soon.wait()
 
+    def _may_wait(self) -> bool:
+        """Whether nothing has to be written now. A timer sees to what has to be later."""
+        wait_s = self._link.wait_s(self._around.clock())
+        if wait_s and self._timer is None:  # one that comes too early costs less than moving it
+            self._timer = asyncio.get_running_loop().call_later(wait_s, self._waited)
+        return wait_s != 0
+
     def _waited(self) -> None:
         self._timer = None
-        self._soon.set()
+        if not self._may_wait():
+            self._soon.set()
 
     async def _last_words(self) -> None:
         """We end the connection: say what is in local lists by now, or the relay would keep it and send it again."""
@@ -156,14 +168,15 @@ class Rmb2(Speaker):
             parcel = self._around.next_parcel()
             if parcel is None:
                 return
-            self._link.put(parcel, parcel.data)
+            self._link.outgoing.put(parcel, parcel.data)
             messages += 1
             size_bytes += len(parcel.data)
             self._around.log_sent(parcel)
 
     def _settle(self, number: int) -> None:
         self._link.settle(number, IS_SAFE)
-        self._soon.set()
+        if self._link.unsettled or not self._may_wait():  # of several, the writer asks once
+            self._soon.set()
 
     def _end(self, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:
         if (reached := _REACHED.get(outcome.ending)) is not None:

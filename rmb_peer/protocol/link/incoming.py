@@ -24,11 +24,8 @@ class Incoming:
         self._urgent = False
         """Whether a refusal is not acknowledged yet: it leaves at once, because its sender has to act."""
         self._last = 0
-        self._unended: dict[int, int] = {}
+        self._unended: dict[int, int] = {}  # in the order of their numbers
         self._unended_bytes = 0
-        self._safe = 0
-        self._ahead: set[int] = set()
-        """Numbers above `_safe` that have ended."""
         self._fresh: dict[int, LinkOutcome] = {}
         """Outcomes that are not acknowledged yet."""
 
@@ -67,16 +64,16 @@ class Incoming:
             len(self._unended) + len(sizes) > window.messages or self._unended_bytes + run_bytes > window.size_bytes
         ) and not self._fit_one_by_one(sizes):
             raise LinkBroken(f"more than the window of {window.messages} is on its way")
-        self._unended.update(enumerate(sizes, first))
+        for size_bytes in sizes:
+            self._last += 1
+            self._unended[self._last] = size_bytes
         self._unended_bytes += run_bytes
-        self._last += len(sizes)
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
         """An envelope has ended; in any order, each once."""
         size_bytes = self._unended.pop(number)
         self._unended_bytes -= size_bytes
         self._fresh_bytes += size_bytes
-        self._ahead.add(number)
         self._fresh[number] = outcome
         if outcome.ending is _REFUSED:
             self._urgent = True
@@ -88,8 +85,8 @@ class Incoming:
             runs_max: runs in one frame; the rest is said next time, and the cumulative number stays below it.
         """
         fresh = self._fresh
-        numbers = sorted(fresh)
-        reach = self._reach()
+        numbers = sorted(fresh) if len(fresh) > 1 else [*fresh]
+        reach = next(iter(self._unended)) - 1 if self._unended else self._last
         runs: list[Run] = []
         run: Run | None = None
         after = said = 0
@@ -114,15 +111,7 @@ class Incoming:
         else:  # the caller asks again at once
             for number in numbers[:said]:
                 del fresh[number]
-        self._ahead.difference_update(range(self._safe + 1, reach + 1))
-        self._safe = reach
         return reach, runs
-
-    def _reach(self) -> int:
-        reach, ahead = self._safe, self._ahead
-        while reach + 1 in ahead:
-            reach += 1
-        return reach
 
     def _fit_one_by_one(self, sizes: list[int]) -> bool:
         """The last one of a run may be larger than the window, and the first window counts in any case."""

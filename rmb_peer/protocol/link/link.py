@@ -7,14 +7,22 @@ not ended then is the caller's again, and goes out on the next one.
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Generic, TypeVar, cast
 
 from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.link.bodies import KeptBody, SentBody
 from rmb_peer.protocol.link.incoming import Incoming
-from rmb_peer.protocol.link.outcomes import REASON_BYTES_MAX, LinkBroken, LinkOutcome, OutcomeCode, Run, Window
+from rmb_peer.protocol.link.outcomes import (
+    IS_AT_PEER,
+    REASON_BYTES_MAX,
+    LinkBroken,
+    LinkOutcome,
+    OutcomeCode,
+    Run,
+    Window,
+)
 from rmb_peer.protocol.link.outgoing import Outgoing, announced
 from rmb_peer.protocol.link.parts import Conversation, Joining
 from rmb_peer.protocol.pb import link_pb2 as pb
@@ -37,8 +45,10 @@ RUNS_MAX = 128
 FRAME_OVERHEAD_BYTES = 128 * 1024
 """What a frame holds at most beside its envelopes: endings with the longest reasons, numbers, lengths."""
 
+_parse_frame = pb.Frame.FromString
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(slots=True)
 class Heard(Generic[Entry]):
     """What a frame brought.
 
@@ -162,32 +172,32 @@ class Link(Generic[Entry]):
         endings = self._incoming.something_to_say
         frame.safe, runs = self._incoming.take_endings(RUNS_MAX)
         for run in runs:
-            frame.outcomes.add(
-                first=run.first,
-                more=run.more,
-                ending=pb.Ending.Name(run.outcome.ending),
-                code=run.outcome.code,
-                reason=_trim(run.outcome.reason),
-                retry_after_ms=min(run.outcome.retry_after_ms, 2**32 - 1),
-            )
+            _write_run(run, frame.outcomes.add())
         # Parts and what goes past them take turns.
+        part = b""
         if in_parts and not (queued and self._part_went):
-            frame.part = outgoing.take_part(self._is_short)
+            frame.part = part = outgoing.take_part(self._is_short)
             queued = outgoing.queued  # the end of it, when that is all that was left
-        self._part_went = bool(frame.part)
+        self._part_went = part != b""
         # A large envelope takes long to travel; the other side's window does not wait for it.
         if not self._part_went and queued and not (endings and outgoing.next_bytes > FRAME_BYTES_MAX):
-            frame.first, envelopes = outgoing.take_run(FRAME_MESSAGES_MAX, FRAME_BYTES_MAX)
-            if frame.first <= outgoing.joined < frame.first + len(envelopes):
+            number, envelopes = outgoing.take_run(FRAME_MESSAGES_MAX, FRAME_BYTES_MAX)
+            frame.first = number
+            if number <= outgoing.joined < number + len(envelopes):
                 frame.joined, outgoing.joined = outgoing.joined, 0
-            if self._sent_body is not None and self._body_of is not None:
-                for number, data in enumerate(envelopes, frame.first):
-                    if len(data) > BODY_BYTES_MIN and (body := self._body_of(outgoing.entry_of(number))):
-                        envelopes[number - frame.first] = self._sent_body.shorten(frame, number, data, body)
-            frame.envelopes.extend(envelopes)
+            add = frame.envelopes.append
+            for data in envelopes:
+                add(self._shortened(frame, number, data) if len(data) > BODY_BYTES_MIN else data)
+                number += 1
         elif self._sent_body is not None and not outgoing.unended:
             self._sent_body.forget(frame)
         return frame.SerializeToString()
+
+    def _shortened(self, frame: pb.Frame, number: int, data: bytes) -> bytes:
+        if self._sent_body is None or self._body_of is None:
+            return data
+        body = self._body_of(self.outgoing.entry_of(number))
+        return self._sent_body.shorten(frame, number, data, body) if body else data
 
     def _is_short(self, entry: Entry) -> bool:
         return bool(self._sent_body and self._body_of and self._sent_body.is_kept(self._body_of(entry)))
@@ -199,11 +209,12 @@ class Link(Generic[Entry]):
             LinkBroken: it is none, or breaks a rule; the connection has to end.
         """
         try:
-            frame = pb.Frame.FromString(data)
+            frame = _parse_frame(data)
         except DecodeError as error:
             raise LinkBroken(f"no frame: {error}") from None
-        self._hear_window(frame)
-        envelopes = list(frame.envelopes)
+        if frame.HasField("window") or not self._heard_window:
+            self._hear_window(frame)
+        envelopes = frame.envelopes[:]  # to iterate over a repeated field costs an exception at its end
         if frame.part or frame.joined:
             self._join(frame, envelopes)
         if frame.bodies or frame.forget_body:
@@ -211,7 +222,7 @@ class Link(Generic[Entry]):
                 raise LinkBroken("no body is kept here")
             self._kept_body.restore(frame, envelopes, FRAME_BYTES_MAX)
         self._incoming.arrived(frame.first, [len(envelope) for envelope in envelopes])
-        ended = self.outgoing.end(map(_run, frame.outcomes), frame.safe)
+        ended = self.outgoing.end(map(_run, frame.outcomes[:]), frame.safe)
         return Heard(list(enumerate(envelopes, frame.first)), ended)
 
     def _join(self, frame: pb.Frame, envelopes: list[bytes]) -> None:
@@ -226,14 +237,15 @@ class Link(Generic[Entry]):
     def _hear_window(self, frame: pb.Frame) -> None:
         if frame.HasField("window") == self._heard_window:
             raise LinkBroken("a window belongs into the first frame, and only there")
-        if frame.HasField("window"):
-            self.outgoing.window = announced(frame.window.messages, frame.window.size_bytes)
-            self.outgoing.takes_parts = frame.window.parts
-            self._sent_body = SentBody() if frame.window.keeps_body else None
-            self._heard_window = True
+        self.outgoing.window = announced(frame.window.messages, frame.window.size_bytes)
+        self.outgoing.takes_parts = frame.window.parts
+        self._sent_body = SentBody() if frame.window.keeps_body else None
+        self._heard_window = True
 
 
 def _run(message: pb.Outcome) -> Run:
+    if message.ending == pb.AT_PEER:
+        return Run(message.first, message.more, IS_AT_PEER)
     try:
         ending = OutcomeCode(message.ending)
     except ValueError:
@@ -242,5 +254,10 @@ def _run(message: pb.Outcome) -> Run:
     return Run(message.first, message.more, outcome)
 
 
-def _trim(reason: str) -> str:
-    return reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")
+def _write_run(run: Run, message: pb.Outcome) -> None:
+    outcome = run.outcome
+    message.first, message.more, message.ending = run.first, run.more, cast("pb.Ending", outcome.ending)
+    if outcome is not IS_AT_PEER:
+        message.code = outcome.code
+        message.reason = outcome.reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")
+        message.retry_after_ms = min(outcome.retry_after_ms, 2**32 - 1)

@@ -66,6 +66,9 @@ class Outgoing(Generic[Entry]):
         """The next queued envelopes for one frame, at least one if there is any, and the number of the first."""
         first = self._last - len(self._queue) + 1
         queue = self._queue
+        if len(queue) <= messages_max and self._unended_bytes <= bytes_max:
+            self._queue = []
+            return first, queue
         count, left_bytes = 0, bytes_max
         for data in queue[:messages_max]:
             left_bytes -= len(data)
@@ -143,12 +146,12 @@ class Outgoing(Generic[Entry]):
         for number in self._unended:
             if number > safe:
                 break
-            ends.setdefault(number, IS_SAFE)
-        remove = self._unended.pop
+            if number not in ends:
+                ends[number] = IS_SAFE
         ended: list[tuple[Entry, LinkOutcome]] = []
         freed_bytes = 0
         for number, outcome in ends.items():
-            entry, size_bytes = remove(number)
+            entry, size_bytes = self._unended.pop(number)
             freed_bytes += size_bytes
             ended.append((entry, outcome))
         if self._aside is not None and self._aside.late:
