@@ -1,8 +1,9 @@
 """One pipelined connection to a store that speaks the Redis protocol (RESP 2).
 
-Commands of one turn of the event loop leave in one write, and none needs a task, a lock or a timer of its own: one
-timer watches the oldest command without an answer. A failure ends the connection and every command on it; so does the
-answer that the server is a replica, because a new connection may reach the new primary.
+A command on an idle connection leaves at once; the others of one turn of the event loop leave in one write. None needs
+a task, a lock or a timer of its own: one timer watches the oldest command without an answer. A failure ends the
+connection and every command on it; so does the answer that the server is a replica, because a new connection may reach
+the new primary.
 """
 
 import asyncio
@@ -108,6 +109,10 @@ class StoreConnection(asyncio.Protocol):
         Raises:
             exceptions.ConnectionError: the connection has ended.
         """
+        if self.ready and not self._unanswered and len(packed) == 1 and len(packed[0]) <= _SLICE_BYTES:
+            assert self._transport is not None
+            self._transport.write(packed[0])
+            packed = []
         future = self._loop.create_future()
         self._enqueue(packed, ((future, self._loop.time(), None),))
         return future
@@ -206,7 +211,7 @@ class StoreConnection(asyncio.Protocol):
         for piece in pieces:
             self._unsent.append(piece)
             self._unsent_bytes += len(piece)
-        if not self._flush_is_due:
+        if pieces and not self._flush_is_due:
             self._flush_is_due = True
             self._loop.call_soon(self._flush)
         if self._watch is None:

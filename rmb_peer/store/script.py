@@ -1,6 +1,7 @@
 """Lua scripts whose constant arguments are packed once."""
 
 from collections.abc import Sequence
+from functools import lru_cache
 from hashlib import sha1
 
 from rmb_peer.store.address import Command
@@ -28,6 +29,7 @@ class Script:
         self.words: Command = ("EVALSHA", digest, len(key_names), *key_names, *settings)
         ((packed),) = pack(self.words)
         self._beginning = packed.partition(b"\r\n")[2]
+        self._head_for = lru_cache(self._head)
 
     def packed(self, arguments: Command, large: bool = False) -> Packed:
         """The command that runs it.
@@ -36,10 +38,14 @@ class Script:
             arguments: the rest of ARGV, at least one.
             large: see `pack`.
         """
-        first, *rest = pack(arguments, large)
-        own_count_ends = first.index(b"\r\n") + 2
-        count = len(self.words) + len(arguments)
-        return [b"*%d\r\n%b%b" % (count, self._beginning, first[own_count_ends:]), *rest]
+        pieces = pack(arguments, large)
+        head, own_head_bytes = self._head_for(len(arguments))
+        pieces[0] = head + pieces[0][own_head_bytes:]
+        return pieces
+
+    def _head(self, count: int) -> tuple[bytes, int]:
+        """What comes before so many arguments, and how many bytes `pack` has put there."""
+        return b"*%d\r\n%b" % (len(self.words) + count, self._beginning), len(b"*%d\r\n" % count)
 
 
 class KeyedScript:

@@ -74,13 +74,16 @@ async def test_pieces_are_the_same_command(command: tuple[bytes | str | int | fl
 
 
 async def test_commands_of_one_turn_are_one_write() -> None:
-    """What is sent before the loop goes on leaves together, in the order of the calls."""
+    """The first leaves at once. What follows before the loop goes on leaves together, in the order of the calls."""
     connection = StoreConnection()
     transport = Recording(connection)
     answers = [connection.send(pack(("ECHO", n))) for n in range(50)]
     several = connection.send_many([pack(("A",)), pack(("B",))])
+    assert transport.writes == pack(("ECHO", 0))
     await turn()
-    assert transport.writes == [b"".join(pack(("ECHO", n))[0] for n in range(50)) + pack(("A",))[0] + pack(("B",))[0]]
+    assert transport.writes[1:] == [
+        b"".join(pack(("ECHO", n))[0] for n in range(1, 50)) + pack(("A",))[0] + pack(("B",))[0]
+    ]
     connection.data_received(b"".join(b":%d\r\n" % n for n in range(50)) + b"+a\r\n-ERR b\r\n")
     assert [future.result() for future in answers] == list(range(50))
     a, b = several.result()
