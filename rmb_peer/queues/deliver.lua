@@ -84,6 +84,7 @@ local function push_parcel(list, parcel)
 end
 
 local lives, had_entries = {}, {} -- of the lists that got requests: seconds, and whether others were there before
+local persisted
 
 -- One command for each mark and one for the push, and no questions first: a push that must not be is taken back, which is rare
 -- and not visible, because nothing else runs meanwhile.
@@ -120,8 +121,9 @@ local function deliver(list, value, ttl, mark, second, or_bury, how, uid, twin, 
   end
   if length == 1 and (how == "e" or or_bury == "1") then -- what may be buried is an error of ours, with or without an ending
     redis.call("EXPIRE", list, unread_s)
-  elseif length > 1 and how == "a" then
+  elseif length > 1 and how == "a" and list ~= persisted then
     redis.call("PERSIST", list) -- it may hold an unread error, and is in use after all
+    persisted = list
   end
   if life_s == "0" then return 0 end
   if not lives[list] then had_entries[list] = length > 1 end

@@ -3,11 +3,12 @@
 -- ARGV: bytes from which on an item is large, what the key of a large one begins with, largest count, bytes after which
 --   to stop; behind a blocking move also: the number that this take must get, and "q" or "r" for the list of the move
 -- Returns: the number of this take, or of the last one when nothing is taken; 1 if it stopped at a limit, else 0; then for
---   each item: outbox id, "q" or "r", content; or "Q" or "R", roughly its bytes.
+--   each item: outbox id, "q" or "r" (in capitals if the item has a key of its own), content ("" if it was not read).
 --   Nil, and nothing is taken, when it would get another number than it must.
 -- Items that a blocking move already fetched (1 and 3) are older than those in the lists behind them (2 and 4).
 -- A large item that is alone in its list, for example after a move, is not read: its list is renamed, and the outbox entry
 -- refers to it. To read 22 MB into script, stream and answer would block the store for 60 to 95 ms.
+local APART_BYTES = 32768 -- items of this mean size get a key of their own, too: a move adds no copy to the append-only file
 local OUTBOX, TAKES = KEYS[5], KEYS[6]
 local unseen = redis.call("EXISTS", KEYS[1], KEYS[2], KEYS[3], KEYS[4]) -- lists that hold something
 if unseen == 0 then return { tonumber(redis.pcall("GET", TAKES)) or 0, 0 } end
@@ -26,7 +27,8 @@ end
 local large_bytes, prefix = tonumber(ARGV[1]), ARGV[2]
 local count_max, bytes_max = tonumber(ARGV[3]), tonumber(ARGV[4])
 local taken, bytes = { number, 0 }, 0
-local source, other = { kind = "q", at = 0, last = 2, left = 0 }, { kind = "r", at = 2, last = 4, left = 0 }
+local source = { kind = "q", at = 0, last = 2, left = 0, each = 0 }
+local other = { kind = "r", at = 2, last = 4, left = 0, each = 0 }
 if ARGV[6] == "r" then source, other = other, source end
 
 local function add(kind, item)
@@ -37,32 +39,42 @@ local function add(kind, item)
 end
 
 while source and #taken < count_max * 3 + 2 and bytes < bytes_max do
-  local size
+  local unread
   while source.left == 0 and source.at < source.last and unseen > 0 do
     source.at = source.at + 1
     source.left = redis.call("LLEN", KEYS[source.at])
-    if source.left > 0 then unseen = unseen - 1 end
-    size = source.left == 1 and redis.pcall("MEMORY", "USAGE", KEYS[source.at])
+    if source.left > 0 then
+      unseen = unseen - 1
+      local size = redis.pcall("MEMORY", "USAGE", KEYS[source.at]) -- the user may lack the right
+      source.each = type(size) == "number" and size / source.left or 0
+      unread = source.left == 1 and source.each >= large_bytes
+    end
   end
   local list = KEYS[source.at]
   if source.left == 0 then
     source, other = other, nil
   else
-    if type(size) == "number" and size >= large_bytes then
-      local id = add(string.upper(source.kind), tostring(size))
+    local item = ""
+    if unread or source.each >= APART_BYTES then
+      local id = add(string.upper(source.kind), math.floor(source.each))
       if type(id) == "table" then return id end
-      redis.call("RENAME", list, prefix .. id)
-      redis.call("PERSIST", prefix .. id) -- whatever the list had
+      if unread then
+        redis.call("RENAME", list, prefix .. id)
+        redis.call("PERSIST", prefix .. id) -- whatever the list had
+        bytes = bytes + source.each
+      else
+        item = redis.call("LMOVE", list, prefix .. id, "RIGHT", "LEFT")
+      end
+      taken[#taken] = item
     else
-      local item = redis.call("RPOP", list)
+      item = redis.call("RPOP", list)
       local id = add(source.kind, item)
       if type(id) == "table" then -- the outbox is no stream
         redis.call("RPUSH", list, item)
         return id
       end
-      size = #item
     end
-    bytes, source.left = bytes + size, source.left - 1
+    bytes, source.left = bytes + #item, source.left - 1
     if other then source, other = other, source end
   end
 end

@@ -204,7 +204,8 @@ class Taker:
             kind, raw = next(iter(fields.items()), (b"", b""))
             if kind in _KINDS or kind in _LARGE_KINDS:
                 since_s, before = int(entry.split(b"-")[0]) // 1000, entry_order(entry) <= last_remembered
-                found.append(self._item(entry, kind, raw)._replace(found_since_s=since_s, remembered=before))
+                item = self._item(entry, kind, raw if kind in _KINDS else b"")
+                found.append(item._replace(found_since_s=since_s, remembered=before))
             else:
                 event(_LOG, logging.ERROR, "damaged outbox entry", entry=entry.decode(), fields=sorted(fields))
                 await self._bury_damaged(entry.decode(), repr(fields).encode(), "is damaged")
@@ -215,7 +216,7 @@ class Taker:
         if kind in _KINDS:
             return TakenItem(name, _KINDS[kind], raw)
         self.large.add(name)
-        return TakenItem(name, _LARGE_KINDS[kind], b"")
+        return TakenItem(name, _LARGE_KINDS[kind], raw)
 
     async def _next_found(self, count_max: int) -> list[TakenItem]:
         """The next items, large ones with their content. After a failure, content that was fetched stays."""
