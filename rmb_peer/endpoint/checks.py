@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, destination_of, parse_envelope, source_of
+from rmb_peer.protocol.envelope import Envelope, destination_of, parse_envelope
 from rmb_peer.protocol.errors import ClockSkew, MessageExpired, NotForUs, PeerError, UnsignedMessage
 from rmb_peer.protocol.ids import ONCE_BYTES
 from rmb_peer.protocol.large_envelope import CIPHER_FIELD
@@ -114,7 +114,7 @@ def examine(frame: bytes, own_twin: int, now_s: int, session: str | None = None)
     """
     envelope = parse_envelope(frame)
     kind = envelope.WhichOneof("message")
-    source = source_of(envelope)
+    source, to = Address.from_message(envelope.source), envelope.destination
     if kind not in _KINDS:
         raise NotForUs(f"{kind or 'an envelope without a kind'} is nothing that a gateway handles")
     if not envelope.uid:
@@ -122,7 +122,7 @@ def examine(frame: bytes, own_twin: int, now_s: int, session: str | None = None)
     if source.twin == 0:
         if kind != "error" or envelope.HasField("signature"):
             raise UnsignedMessage(kind)
-    elif destination_of(envelope) != (own_twin, session):
+    elif to.twin != own_twin or (to.connection if to.HasField("connection") else None) != session:
         raise NotForUs(f"addressed to {destination_of(envelope)}, this is twin {own_twin}")
     timestamp = envelope.timestamp
     left_s = ttl_s(timestamp, envelope.expiration, now_s)

@@ -237,7 +237,10 @@ class Receiver:
             result = _open_format_2(arrival, arrival.envelope.cipher)
         except PeerError as error:
             result = error
-        self._crypto.after_opened(arrival.sender.id, result, partial(self._opened, arrival))
+        if self._crypto.idle:
+            self._opened(arrival, result)
+        else:
+            self._crypto.after_opened(arrival.sender.id, result, partial(self._opened, arrival))
 
     def _opened(self, arrival: Arrival, result: Result) -> None:
         if isinstance(result, bytes):

@@ -161,6 +161,10 @@ class Draft(NamedTuple):
         """How much of it is payload."""
         return len(self.envelope.plain) if self.large is None else self.large.payload_bytes
 
+    def expired(self, tried: bool) -> None:
+        """Its time has run out; `tried`: after a connection had carried it."""
+        self.failed(OtherError(MAYBE_ARRIVED_TEXT if tried else EXPIRED_TEXT))
+
     def step(self, what: Callable[[], None]) -> None:
         """Do something that others notice: now, or when it is held no longer."""
         if self.hold is None:
@@ -218,9 +222,13 @@ class Sender:
 
     def submit(self, draft: Draft) -> None:
         """Send a draft; for each receiver in the order of the calls."""
-        self._lookups.submit(draft.envelope.destination.twin, draft, draft.payload_bytes)
+        to = Address.from_message(draft.envelope.destination)
+        if (receiver := self._lookups.known(to.twin)) is not None:
+            self._looked_up(draft, receiver, to)
+        else:
+            self._lookups.submit(to.twin, draft, draft.payload_bytes)  # to learn its size copies the payload
 
-    def _looked_up(self, draft: Draft, receiver: LookupResult) -> None:
+    def _looked_up(self, draft: Draft, receiver: LookupResult, to: Address | None = None) -> None:
         negotiation = self._negotiation
         if not isinstance(receiver, Twin):
             self._enqueue(draft, receiver or UnknownDestination(draft.envelope.destination.twin), None)
@@ -229,7 +237,7 @@ class Sender:
             self._enqueue(draft, CannotEncrypt("`sign` needs format 2") if draft.signed else receiver, None)
             return
         now_s = int(time.time())
-        contact = negotiation.keyring.contact(destination_of(draft.envelope), receiver, now_s)
+        contact = negotiation.keyring.contact(to or destination_of(draft.envelope), receiver, now_s)
         is_held = contact.address in negotiation.held
         if (now_s < contact.ask_at_s and not is_held) or draft.envelope.uid.startswith(QUESTION_UID_PREFIX):
             self._enqueue(draft, receiver, contact)
@@ -266,9 +274,12 @@ class Sender:
         elif contact is not None:
             payload, digest = (draft.shared and draft.shared.sealed) or _packed(draft, draft.envelope.plain)
             result = self._in_format_2(draft, contact, payload, digest)
-            self._crypto.after_sealed(receiver.id, result, partial(self._sealed, draft, receiver, 2))
+            if self._crypto.idle:
+                self._sealed(draft, receiver, contact, result)
+            else:
+                self._crypto.after_sealed(receiver.id, result, partial(self._sealed, draft, receiver, contact))
         elif self._may_be_sent(draft, receiver):
-            sealed = partial(self._sealed, draft, receiver, 1)
+            sealed = partial(self._sealed, draft, receiver, None)
             self._crypto.seal(receiver.id, draft.envelope, receiver.public_key, int(time.time()), sealed)
 
     async def _seal_large(self, ready: _Ready) -> None:
@@ -286,7 +297,7 @@ class Sender:
             except RmbError as error:
                 result = error
             await self._crypto.sealed(receiver.id)  # earlier ones of the conversation
-            self._sealed(draft, receiver, 1 if contact is None else 2, result)
+            self._sealed(draft, receiver, contact, result)
 
     def _in_format_2(self, draft: Draft, contact: Contact, payload: bytes | Body, digest: bytes) -> Result:
         assert self._negotiation is not None
@@ -321,43 +332,39 @@ class Sender:
         self._fail(draft, MessageTooLarge(f"message of {size_bytes} bytes is too large: {limit}"))
         return False
 
-    def _sealed(self, draft: Draft, receiver: Twin, sealed_format: int, data: Result) -> None:
+    def _sealed(self, draft: Draft, receiver: Twin, contact: Contact | None, data: Result) -> None:
         if not isinstance(data, bytes):
             self._fail(draft, OtherError(EXPIRED_TEXT) if isinstance(data, MessageExpired) else data)
             return
         if not self._fits(draft, len(data)):
             return
-        encrypted = sealed_format > 1 or receiver.public_key is not None
+        if contact is None:
+            to, sealed_format, encrypted = destination_of(draft.envelope), 1, receiver.public_key is not None
+        else:
+            to, sealed_format, encrypted = contact.address, 2, True
+        outgoing = self._outgoing(draft, receiver, to, data)
         if draft.envelope.request.command != TOPIC_COMMAND:
             self._journal.note(
-                draft.envelope.uid,
-                "sealed",
-                twin=receiver.id,
-                encrypted=encrypted,
-                format=sealed_format,
-                bytes=len(data),
+                outgoing.uid, "sealed", twin=receiver.id, encrypted=encrypted, format=sealed_format, bytes=len(data)
             )
-        outgoing = self._outgoing(draft, receiver, data)
         if draft.shared is not None and draft.shared.sealed is not None and sealed_format > 1:
             outgoing.body = draft.shared.sealed[0].sealed
-        draft.step(partial(self._pool.send, outgoing))
+        if draft.hold is None:
+            self._pool.send(outgoing)
+        else:
+            draft.hold.then(partial(self._pool.send, outgoing))
 
-    def _outgoing(self, draft: Draft, receiver: Twin, data: bytes) -> OutgoingEnvelope:
+    def _outgoing(self, draft: Draft, receiver: Twin, to: Address, data: bytes) -> OutgoingEnvelope:
         envelope = draft.envelope
+        ends_s = envelope.timestamp + envelope.expiration
+        refused = partial(self._refused, draft, receiver, to, data)
         return OutgoingEnvelope(
-            data=data,
-            expires_at_s=envelope.timestamp + envelope.expiration,
-            arrived=draft.arrived,
-            refused=lambda why: self._refused(draft, receiver, data, why),
-            expired=lambda tried: draft.failed(OtherError(MAYBE_ARRIVED_TEXT if tried else EXPIRED_TEXT)),
-            uid=envelope.uid,
-            destination=str(destination_of(envelope)),
-            relays=receiver.relays,
+            data, ends_s, draft.arrived, refused, draft.expired, envelope.uid, str(to), receiver.relays
         )
 
-    def _refused(self, draft: Draft, receiver: Twin, data: bytes, why: LinkOutcome) -> None:
+    def _refused(self, draft: Draft, receiver: Twin, to: Address, data: bytes, why: LinkOutcome) -> None:
         is_answer = draft.envelope.WhichOneof("message") != "request"
-        again = is_answer and self.retries.take(self._outgoing(draft, receiver, data), why)
+        again = is_answer and self.retries.take(self._outgoing(draft, receiver, to, data), why)
         tell = draft.postponed if again else draft.failed
         tell(RefusedByRelay(why.code, why.reason, why.retry_after_ms))
 
@@ -373,7 +380,7 @@ def _packed(draft: Draft, payload: bytes | bytearray) -> tuple[bytes | Body, byt
     """A payload as `seal_message` takes it, and its digest if the draft is signed."""
     digest = payload_digest(payload) if draft.signed else b""
     if len(payload) <= BOXED_BYTES_MAX:
-        return bytes(payload), digest
+        return payload if isinstance(payload, bytes) else bytes(payload), digest
     sealed = seal_body(payload, os.urandom(KEY_BYTES), shared=draft.shared is not None), digest
     if draft.shared is not None:
         draft.shared.sealed = sealed

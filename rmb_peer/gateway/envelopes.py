@@ -28,15 +28,10 @@ def request_envelope(request: OutgoingRequest, uid: str, began_s: int) -> Envelo
     if ttl_s(timestamp, expiration, now_s) is None:
         hint = "`exp` is 0" if request.expiration_s == 0 else "`now` + `exp` has passed"
         raise RequestExpired(f"request has expired: {hint}; give the lifetime in seconds")
-    envelope = Envelope(
-        uid=uid,
-        tags=request.tags,
-        timestamp=timestamp,
-        expiration=cap(expiration),
-        schema=request.schema,
-        plain=request.payload,
-        traceparent=request.traceparent,
-    )
+    envelope = _envelope(request, uid, timestamp, cap(expiration))
+    if request.tags is not None:
+        envelope.tags = request.tags
+    envelope.plain = request.payload
     envelope.request.command = request.command
     return envelope
 
@@ -54,20 +49,24 @@ def response_envelope(response: OutgoingResponse, once: bytes) -> Envelope:
     timestamp, expiration = stamp(response.now_s, cap(RESPONSE_LIFETIME_S), now_s)
     if ttl_s(timestamp, expiration, now_s) is None:
         raise RequestExpired(f"response has expired: it is older than {cap(RESPONSE_LIFETIME_S)} seconds")
-    envelope = Envelope(
-        uid=response.uid,
-        timestamp=timestamp,
-        expiration=expiration,
-        schema=response.schema,
-        once=once,
-        traceparent=response.traceparent,
-    )
+    envelope = _envelope(response, response.uid, timestamp, expiration)
+    envelope.once = once
     response.destination.write_to(envelope.destination)
     if response.error is None:
         envelope.response.SetInParent()
         envelope.plain = response.payload
     else:
         envelope.error.code, envelope.error.message = response.error
+    return envelope
+
+
+def _envelope(message: OutgoingRequest | OutgoingResponse, uid: str, timestamp: int, expiration: int) -> Envelope:
+    envelope = Envelope()
+    envelope.uid, envelope.timestamp, envelope.expiration = uid, timestamp, expiration
+    if message.schema is not None:
+        envelope.schema = message.schema
+    if message.traceparent is not None:
+        envelope.traceparent = message.traceparent
     return envelope
 
 

@@ -187,7 +187,7 @@ class Inbound:
             proof=arrival.proof,
             traceparent=traceparent_of(envelope.traceparent),
         )
-        return Delivery(command_list(command), value, arrival.marks, arrival.ttl_s, sender=arrival.source.twin)
+        return Delivery(command_list(command), value, arrival.marks, arrival.ttl_s, None, arrival.source.twin)
 
     def _for_client(self, arrival: Arrival, waiting: PendingRequest | Damaged | None) -> Delivery | None:
         envelope = arrival.envelope
@@ -218,7 +218,7 @@ class Inbound:
             traceparent=traceparent_of(envelope.traceparent),
         )
         payer, ending = self._extra_answers.payer(waiting, arrival.source.twin), _ending(waiting, arrival)
-        return Delivery(waiting.reply_to, value, arrival.marks, arrival.ttl_s, ending, payer, stays=True)
+        return Delivery(waiting.reply_to, value, arrival.marks, arrival.ttl_s, ending, payer, True)
 
     def _delivered(self, arrival: Arrival, delivery: Delivery, result: DeliveryResult) -> None:
         if result is not DeliveryResult.DELIVERED:

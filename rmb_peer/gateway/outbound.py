@@ -55,9 +55,6 @@ frame; half as many would wake relay and receiver twice as often."""
 FIRST_FRAME = 8
 """Messages of a small batch that leave ahead of the rest, so that relay and receiver work while we do."""
 
-_TURNS_UNTIL_WRITTEN = 2
-"""Of the event loop, until a command to the store has left: its task begins, then the connection writes."""
-
 _LOG = get_logger("gateway")
 
 
@@ -68,14 +65,14 @@ class _Outgoing:
     taken: TakenItem
     request: OutgoingRequest | None
     envelope: Envelope
-    explains: bool = False
-    """Whether this only says why the real answer does not come."""
+    large: LargeDat | None = None
+    """The payload, when it is large: then the envelope has none."""
     waiting: PendingRequest | None = None
     """For a request: who waits for it."""
     indices: Sequence[int] = (0,)
     """Which of its messages are made: for a request positions in `dst`."""
-    large: LargeDat | None = None
-    """The payload, when it is large: then the envelope has none."""
+    explains: bool = False
+    """Whether this only says why the real answer does not come."""
     shared: SharedPayload | None = None
     """For a request to several twins."""
     postponed: bool = False
@@ -137,14 +134,14 @@ class Outbound:
         requests = [plan.waiting for plan in outgoing if plan.waiting is not None and not plan.taken.remembered]
         if not requests:
             await self._submit(outgoing)
+            await asyncio.sleep(0)  # they leave before the store is asked for more
             return
         # Nothing leaves, and nobody is told, before it is written down who waits. But sealing and signing need not wait
         # for that: they take about as long as the store does, and a gateway that does not sleep stays in the caches.
         hold = SendBarrier()
         remembering = asyncio.create_task(self._remember(requests, hold))
         try:
-            for _ in range(_TURNS_UNTIL_WRITTEN):
-                await asyncio.sleep(0)
+            await asyncio.sleep(0)  # its command leaves
             await self._submit(outgoing, hold, remembering)
             await remembering
         finally:
@@ -238,17 +235,10 @@ class Outbound:
             else:
                 self._refuse(taken, error, request.reply_to, request.reference)
             return None
-        expiration_s = base.expiration
-        waiting = PendingRequest(
-            uid=uid,
-            reference=request.reference,
-            reply_to=request.reply_to,
-            ttl_s=expiration_s,
-            destinations=request.destinations,
-            deadline_s=base.timestamp + expiration_s + GRACE_S,
-            entry=taken.entry,
-        )
-        return _Outgoing(taken, request, base, waiting=waiting, indices=range(len(request.destinations)), large=large)
+        ttl_s, twins = base.expiration, request.destinations
+        deadline_s = base.timestamp + ttl_s + GRACE_S
+        waiting = PendingRequest(uid, request.reference, request.reply_to, ttl_s, twins, deadline_s, taken.entry)
+        return _Outgoing(taken, request, base, large, waiting, range(len(twins)))
 
     def _read_response(self, taken: TakenItem) -> _Outgoing | None:
         large = large_dat(taken.raw)
@@ -269,7 +259,7 @@ class Outbound:
         except RmbError as error:
             self._refuse(taken, error, None, None)
             return None
-        return _Outgoing(taken, None, envelope, large=large)
+        return _Outgoing(taken, None, envelope, large)
 
     def _check_size(self, payload_bytes: int) -> None:
         bytes_max = self._endpoint.message_bytes_max
@@ -279,31 +269,24 @@ class Outbound:
             )
 
     def _send(self, plan: _Outgoing, ticket: Ticket, index: int, hold: SendBarrier | None) -> None:
-        envelope = plan.envelope
-        if plan.request is not None:
+        envelope, request, signed = plan.envelope, plan.request, False
+        if request is None:
+            twin = envelope.destination.twin
+        else:
             if len(plan.indices) > 1:
                 plan.shared = plan.shared or SharedPayload()
                 envelope = Envelope()
                 envelope.CopyFrom(plan.envelope)
-            envelope.destination.twin = plan.request.destinations[index]
-            envelope.once = once_id(self._uid_key, plan.taken.entry, index)
+            envelope.destination.twin = twin = request.destinations[index]
+            envelope.once, signed = once_id(self._uid_key, plan.taken.entry, index), request.signed
         self._count(1, len(plan.taken.raw))
-        self._endpoint.send(
-            Draft(
-                envelope,
-                arrived=partial(self._arrived, plan, ticket, envelope),
-                failed=partial(self._failed, plan, ticket, index),
-                postponed=partial(self._postponed, plan),
-                large=plan.large,
-                hold=hold,
-                shared=plan.shared,
-                signed=plan.request is not None and plan.request.signed,
-            )
-        )
+        arrived = partial(self._arrived, plan, ticket, envelope.uid, twin)
+        failed, postponed = partial(self._failed, plan, ticket, index), partial(self._postponed, plan)
+        self._endpoint.send(Draft(envelope, arrived, failed, plan.large, hold, postponed, plan.shared, signed))
 
-    def _arrived(self, plan: _Outgoing, ticket: Ticket, envelope: Envelope, reached: Reached) -> None:
+    def _arrived(self, plan: _Outgoing, ticket: Ticket, uid: str, twin: int, reached: Reached) -> None:
         """It is known how far the message has come."""
-        self._journal.note(envelope.uid, str(reached), twin=envelope.destination.twin)
+        self._journal.note(uid, str(reached), twin=twin)
         self._ended(plan, ticket)
 
     def _postponed(self, plan: _Outgoing, error: RmbError) -> None:
@@ -344,10 +327,10 @@ class Outbound:
     def _count(self, entries: int, size_bytes: int) -> None:
         self._in_flight += entries
         self._in_flight_bytes += size_bytes
-        if self._in_flight < IN_FLIGHT_ENTRIES_MAX and self._in_flight_bytes < IN_FLIGHT_BYTES_MAX:
-            self._room.set()
-        else:
+        if self._in_flight >= IN_FLIGHT_ENTRIES_MAX or self._in_flight_bytes >= IN_FLIGHT_BYTES_MAX:
             self._room.clear()
+        elif entries < 0:
+            self._room.set()
 
     def _refuse(self, taken: TakenItem, error: RmbError, reply_to: str | None, reference: str | None) -> None:
         if reply_to is not None:

@@ -23,7 +23,7 @@ class Address(NamedTuple):
     session: str | None = None
 
     def __str__(self) -> str:
-        return str(self.twin) if self.session is None else f"{self.twin}:{self.session}"
+        return f"{self.twin}" if self.session is None else f"{self.twin}:{self.session}"
 
     @classmethod
     def parse(cls, text: str) -> "Address":
@@ -50,7 +50,6 @@ class Address(NamedTuple):
 
     def write_to(self, message: AddressMessage) -> None:
         """Write into the protobuf form, which is then present even if every field has its default."""
-        message.SetInParent()
         message.twin = self.twin
         if self.session is None:
             message.ClearField("connection")

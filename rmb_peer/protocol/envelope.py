@@ -36,6 +36,8 @@ PONG_TEXT = b"hello world"
 _TAG_SEPARATOR = re.compile(r"[,\t-\r \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000]+")
 """Commas and Unicode's White_Space (PropList.txt), as in the Rust relay; Python's `\\s` also takes U+001C to U+001F."""
 
+_parse = Envelope.FromString
+
 
 def parse_envelope(data: bytes) -> Envelope:
     """Read a serialised envelope.
@@ -44,7 +46,7 @@ def parse_envelope(data: bytes) -> Envelope:
         InvalidPayloadData: the bytes are no envelope.
     """
     try:
-        return Envelope.FromString(data)
+        return _parse(data)
     except DecodeError as error:
         raise InvalidPayloadData(str(error)) from None
 

@@ -5,6 +5,8 @@ from functools import lru_cache
 
 ONCE_BYTES = 16
 
+_VARIANTS = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
+
 
 def request_uid(key: bytes, entry: str) -> str:
     """The uid of the request in an outbox entry, in the form of a random UUID (version 4, RFC 9562) as others use.
@@ -17,7 +19,7 @@ def request_uid(key: bytes, entry: str) -> str:
     hashed.update(entry.encode())
     digits = hashed.hexdigest()
     # By hand: making a `UUID` for this costs twice the hash. Version 4 and variant 1 (RFC 9562, 4 and 5.4).
-    variant = "89ab"[int(digits[16], 16) & 3]
+    variant = _VARIANTS[digits[16]]
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
 
 

@@ -6,6 +6,7 @@ is left to the real parser.
 """
 
 from collections.abc import Collection
+from functools import lru_cache
 from typing import NamedTuple
 
 from rmb_peer.protocol.leb128 import unsigned
@@ -76,6 +77,7 @@ def cut(data: bytes, numbers: Collection[int]) -> Cut | None:
     return Cut(data[:begin] + data[end:], number, memoryview(data)[content:end])
 
 
+@lru_cache(maxsize=1024)
 def head_of(number: int, size: int) -> bytes:
     """What stands before the `size` bytes of a field."""
     return unsigned(number << _TAG_BITS | _LENGTH) + unsigned(size)

@@ -25,7 +25,8 @@ def stamp(timestamp: int, expiration: int, now_s: int) -> tuple[int, int]:
     """
     if timestamp == 0 or timestamp > now_s:
         return now_s, expiration
-    return now_s, max(0, expiration - (now_s - timestamp))
+    left_s = timestamp + expiration - now_s
+    return now_s, left_s if left_s > 0 else 0
 
 
 def stamp_envelope(envelope: Envelope, now_s: int) -> int | None:
@@ -60,4 +61,4 @@ def envelope_ttl_s(envelope: Envelope, now_s: int) -> int | None:
 
 def cap(expiration: int) -> int:
     """The lifetime a gateway puts on what it sends: 0 becomes the default, more than the maximum the maximum."""
-    return min(expiration or LIFETIME_S_DEFAULT, LIFETIME_S_MAX)
+    return LIFETIME_S_MAX if expiration > LIFETIME_S_MAX else expiration or LIFETIME_S_DEFAULT

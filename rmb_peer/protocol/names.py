@@ -1,6 +1,7 @@
 """Checks names of commands, which become Redis keys, and of relays (spec rmb 7.2, 10.6)."""
 
 import re
+from functools import lru_cache
 from ipaddress import IPv6Address
 from urllib.parse import urlsplit
 
@@ -32,6 +33,7 @@ _PORT_MAX = 65535
 _ON_TFCHAIN = re.compile(r"[a-z0-9.-]+")
 
 
+@lru_cache(maxsize=256)
 def check_command(command: str) -> None:
     """Refuse commands that must not become the list `msgbus.<command>`.
 

@@ -14,15 +14,13 @@ from rmb_peer.queues.base import PendingRequest
 
 def encode(waiting: PendingRequest) -> bytes:
     """Serialise."""
-    record = Backlog(
-        uid=waiting.uid,
-        reference=waiting.reference,
-        reply_to=waiting.reply_to,
-        ttl=waiting.ttl_s,
-        destinations=waiting.destinations,
-    )
-    data = record.SerializeToString()
-    return data + Backlog(checksum=_checksum(data)).SerializeToString()  # fields of a message may follow one another
+    record = Backlog()
+    record.uid, reference, record.reply_to, record.ttl, destinations, _, _ = waiting
+    if reference is not None:
+        record.reference = reference
+    record.destinations.extend(destinations)
+    record.checksum = _checksum(record.SerializeToString())
+    return record.SerializeToString()
 
 
 def decode(data: bytes) -> PendingRequest | None:

@@ -34,7 +34,7 @@ def decode(text: str) -> bytes:
         data = pybase64.b64decode(text, validate=True)
     except binascii.Error:
         raise ValueError(_foreign(text) or "has padding where none belongs, or a length that cannot be") from None
-    if text.endswith("=") and (text[-3] not in _NO_BITS_OF_4 if text[-2] == "=" else text[-2] not in _NO_BITS_OF_2):
+    if len(data) % 3 and (text[-3] not in _NO_BITS_OF_4 if text[-2] == "=" else text[-2] not in _NO_BITS_OF_2):
         raise ValueError("has bits left over in its last character")
     return data
 

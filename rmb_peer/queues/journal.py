@@ -7,13 +7,15 @@ is dropped. Outbox, backlog and deadlines hold what must not be lost, and `rmb-p
 import asyncio
 import logging
 import time
-from collections import Counter, defaultdict, deque
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from math import floor
 from typing import Any
 
+from orjson import OPT_APPEND_NEWLINE, dumps
+
 from rmb_peer.queues.base import JournalFailed, JournalLimits, LocalQueues
-from rmb_peer.queues.journal_chunks import pack
+from rmb_peer.queues.journal_chunks import pack_json
 from rmb_peer.runtime.logs import event, get_logger
 
 CODES = {
@@ -84,10 +86,10 @@ class Journal:
         self._limits = limits or JournalLimits(0, 0)
         self._keeps = self._limits.bytes_max > 0
         self._wall_clock = wall_clock
-        self._pending: deque[tuple[int, str, str, dict[str, Any]]] = deque(maxlen=PENDING_EVENTS_MAX)
+        self._lines = bytearray()
+        """Events that are not written yet, each a line of JSON: as objects they would crowd the processor's caches."""
+        self._pending = 0
         self._something = asyncio.Event()
-        self._due = False
-        """Whether `_something` is set: asked for every note."""
         self._failing = False
 
     @property
@@ -108,18 +110,19 @@ class Journal:
             self.last_error = self._wall_clock(), fields["why"]
         if not self._keeps:
             return
-        if len(self._pending) == PENDING_EVENTS_MAX:
-            self.dropped += 1
-        if len(uid) > TEXT_CHARS_MAX:
-            uid = uid[:TEXT_CHARS_MAX]
-        for name in fields:
-            value = fields[name]
-            if type(value) is str and len(value) > TEXT_CHARS_MAX:
-                fields[name] = value[:TEXT_CHARS_MAX]
-        self._pending.append((floor(self._wall_clock() * 1000), uid, code, fields))
-        if not self._due:
-            self._due = True
+        at_ms = floor(self._wall_clock() * 1000)
+        line = dumps((at_ms, uid, code, fields), None, OPT_APPEND_NEWLINE)
+        if len(line) > TEXT_CHARS_MAX:
+            fields = {name: value[:TEXT_CHARS_MAX] if type(value) is str else value for name, value in fields.items()}
+            line = dumps((at_ms, uid[:TEXT_CHARS_MAX], code, fields), None, OPT_APPEND_NEWLINE)
+        self._lines += line
+        if not self._pending:
             self._something.set()
+        if self._pending < PENDING_EVENTS_MAX:
+            self._pending += 1
+        else:
+            del self._lines[: self._lines.index(b"\n") + 1]
+            self.dropped += 1
 
     async def run(self, queues: LocalQueues) -> None:
         """Write notes until cancelled."""
@@ -130,13 +133,14 @@ class Journal:
 
     async def flush(self, queues: LocalQueues) -> None:
         """Write all events so far; a chunk that the store does not take is dropped."""
-        self._something.clear()
-        self._due = False
-        while self._pending:
-            oldest = self._pending.popleft
-            events = [oldest() for _ in range(min(CHUNK_EVENTS_MAX, len(self._pending)))]
+        for _ in range(0, self._pending, CHUNK_EVENTS_MAX):  # what comes meanwhile waits for company
+            *events, rest = bytes(self._lines).split(b"\n", CHUNK_EVENTS_MAX)
+            self._lines[:] = rest
+            self._pending -= len(events)
+            if not self._pending:
+                self._something.clear()
             try:
-                await queues.append_journal(pack(events), self._limits, self._wall_clock())
+                await queues.append_journal(pack_json(events), self._limits, self._wall_clock())
             except JournalFailed as error:
                 self.dropped += len(events)
                 if not self._failing:

@@ -35,7 +35,12 @@ class Event:
 
 def pack(events: Sequence[tuple[int, str, str, dict[str, Any]]]) -> bytes:
     """One chunk; each event as the tuple of the fields of `Event`."""
-    return zlib.compress(orjson.dumps(events), _LEVEL)
+    return pack_json([orjson.dumps(event) for event in events])
+
+
+def pack_json(events: Sequence[bytes]) -> bytes:
+    """The same for events that are JSON already."""
+    return zlib.compress(b"[%b]" % b",".join(events), _LEVEL)
 
 
 def unpack(chunk: bytes) -> list[Event] | None:

@@ -3,6 +3,7 @@
 Output is compact, keys in the order of the specification, absent optionals written as null.
 """
 
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 import orjson
@@ -19,6 +20,7 @@ DESTINATIONS_MAX = 10_000
 REPLY_LIST = keys.LOCAL_REPLIES
 
 _OWN_LISTS = (keys.LOCAL_REQUESTS, keys.LOCAL_REPLIES, keys.ORDERED)
+_twin_address = lru_cache(maxsize=256)(Address.parse)  # not for sessions, whose names may be long
 
 
 class MalformedMessage(BadRequest):
@@ -208,17 +210,17 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
             raise BadRequest(f"`dst` must be a list of twin ids, each from 1 to {TWIN_ID_MAX}")
     json_fields.integer(fields, "ver", json_fields.U64_MAX)
     return OutgoingRequest(
-        reference=json_fields.optional_text(fields, "ref"),
-        command=json_fields.text(fields, "cmd"),
-        expiration_s=json_fields.integer(fields, "exp", json_fields.U64_MAX),
-        payload=json_fields.payload(fields),
-        tags=json_fields.optional_text(fields, "tag"),
-        destinations=tuple(destinations),
-        reply_to=_reply_list(fields),
-        schema=json_fields.optional_text(fields, "shm"),
-        now_s=json_fields.integer(fields, "now", json_fields.U64_MAX),
-        traceparent=traceparent_of(fields.get("traceparent")),
-        signed="sign" in fields and _wants_proof(fields["sign"]),
+        json_fields.optional_text(fields, "ref"),
+        json_fields.text(fields, "cmd"),
+        json_fields.integer(fields, "exp", json_fields.U64_MAX),
+        json_fields.payload(fields),
+        json_fields.optional_text(fields, "tag"),
+        tuple(destinations),
+        _reply_list(fields),
+        json_fields.optional_text(fields, "shm"),
+        json_fields.integer(fields, "now", json_fields.U64_MAX),
+        traceparent_of(fields.get("traceparent")),
+        "sign" in fields and _wants_proof(fields["sign"]),
     )
 
 
@@ -231,13 +233,13 @@ def _response(fields: dict[str, Any]) -> OutgoingResponse:
     json_fields.integer(fields, "ver", json_fields.U64_MAX)
     error = json_fields.error_of(fields)
     return OutgoingResponse(
-        uid=json_fields.optional_text(fields, "ref") or "",
-        payload=b"" if error else json_fields.payload(fields),
-        destination=_destination(fields),
-        schema=json_fields.optional_text(fields, "shm"),
-        now_s=json_fields.integer(fields, "now", json_fields.U64_MAX),
-        error=error,
-        traceparent=traceparent_of(fields.get("traceparent")),
+        json_fields.optional_text(fields, "ref") or "",
+        b"" if error else json_fields.payload(fields),
+        _destination(fields),
+        json_fields.optional_text(fields, "shm"),
+        json_fields.integer(fields, "now", json_fields.U64_MAX),
+        error,
+        traceparent_of(fields.get("traceparent")),
     )
 
 
@@ -259,7 +261,8 @@ def _not_own(name: str | None) -> str | None:
 
 def _destination(fields: dict[str, Any]) -> Address:
     try:
-        return Address.parse(json_fields.text(fields, "dst"))
+        text = json_fields.text(fields, "dst")
+        return Address.parse(text) if ":" in text else _twin_address(text)
     except ValueError as error:
         raise BadRequest(f"`dst` must be the `src` of the request: {error}") from None
 

@@ -5,7 +5,7 @@ trip per message per step. `taking` moves items into the outbox, `large_values` 
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -64,6 +64,7 @@ _DELIVER_SETTINGS: list[str | int] = [
     keys.CALLER_GONE,
     keys.UNREAD_ERROR_S,
 ]
+_NO_ENDINGS: Command = (b"0", b"0", b"0")
 _OUTCOMES = {
     0: DeliveryResult.DELIVERED,
     1: DeliveryResult.REPEATED,
@@ -221,17 +222,9 @@ class RedisQueues(LocalQueues):
         """All of it in one script. `lives_s` has for each delivery how long its list lives at least, or 0."""
         if not (deliveries or letters or entries):
             return []
-        arguments: list[bytes | str | int | float] = [len(letters)]
-        large = False
-        for letter in letters:
-            arguments += (letter.kind, letter.reason, letter.raw, letter.uid, letter.list_name)
-            large = large or len(letter.raw) >= LARGE_BYTES
-            self.dead_letters.added(len(letter.raw))
-        arguments.append(len(entries))
-        arguments += entries
         large_entries = self._taker.large.intersection(entries) if self._taker.large else ()
-        arguments.append(len(large_entries))
-        arguments += (keys.OUTBOX_LARGE_PREFIX + entry for entry in large_entries)
+        arguments = self._endings(letters, entries, large_entries) if letters or entries else [*_NO_ENDINGS]
+        large = bool(letters) and any(len(letter.raw) >= LARGE_BYTES for letter in letters)
         parcels = []
         for delivery, life_s in zip(deliveries, lives_s, strict=True):
             is_parcel = len(delivery.value) >= large_values.LARGE_BYTES and not bury_failed
@@ -257,6 +250,18 @@ class RedisQueues(LocalQueues):
             if delivery.sender:
                 self.service_lists.pushed(delivery, length)
         return outcomes
+
+    def _endings(
+        self, letters: Sequence[DeadLetter], entries: Sequence[str], large_entries: Collection[str]
+    ) -> list[bytes | str | int | float]:
+        """The arguments of `deliver.lua` before the deliveries."""
+        arguments: list[bytes | str | int | float] = [len(letters)]
+        for letter in letters:
+            arguments += (letter.kind, letter.reason, letter.raw, letter.uid, letter.list_name)
+            self.dead_letters.added(len(letter.raw))
+        arguments += (len(entries), *entries, len(large_entries))
+        arguments += (keys.OUTBOX_LARGE_PREFIX + entry for entry in large_entries)
+        return arguments
 
     async def _write_parcels(self, arguments: Sequence[bytes | str | int | float], parcels: Sequence[int]) -> Any:
         """One attempt. Each has new names, because the parcels of a failed one may have been moved."""

@@ -78,6 +78,11 @@ class LookupQueue(Generic[Item]):
         """Whether messages for this twin wait already; then later ones must wait behind them."""
         return twin_id in self._lanes
 
+    def known(self, twin_id: int) -> Twin | None:
+        """The twin, if `submit` would release a message for it at once."""
+        known = None if twin_id in self._lanes else self._lookup.peek(twin_id)
+        return known if isinstance(known, Twin) else None
+
     def submit(self, twin_id: int, item: Item, size: int) -> None:
         """Release a message at once if its twin is known, else let it wait.
 

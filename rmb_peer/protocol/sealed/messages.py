@@ -4,6 +4,7 @@ The functions for bodies spend their time in ciphers and hashes, so they may run
 """
 
 import hashlib
+from functools import lru_cache
 from typing import NamedTuple
 
 from cryptography.exceptions import InvalidTag
@@ -25,9 +26,11 @@ BOXED_BYTES_MAX = 2048
 NONCE = slice(1, 1 + NONCE_BYTES)
 """Where it stands in field `signature`."""
 
-_SIGNATURE = b"2%b" + bytes(SIGNATURE_BYTES - 1 - NONCE_BYTES)
+_UID_FIELD, _BOX_FIELD = Envelope.UID_FIELD_NUMBER, Envelope.BOX_FIELD_NUMBER
+_SIGNATURE = b"2" + bytes(SIGNATURE_BYTES - 1)
 _BODY_NONCE = bytes(NONCE_BYTES)  # its key seals nothing else
 _INVALID = "invalid cipher data"
+_parse_box = Box.FromString
 
 
 class Body(NamedTuple):
@@ -60,26 +63,16 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
         nonce: 12 random bytes.
         proof: see `proofs`; mostly empty.
     """
-    outer, box = Envelope.FromString(epoch.outer), Box()
-    outer.uid = envelope.uid
-    outer.timestamp = envelope.timestamp
-    outer.expiration = envelope.expiration
-    outer.signature = _SIGNATURE % nonce
+    box, fail_fast, has = Box(), False, envelope.HasField
     kind = envelope.WhichOneof("message")
     if kind == "request":
-        outer.request.SetInParent()
         box.text = envelope.request.command
-    elif kind == "response":
-        outer.response.SetInParent()
     elif kind == "error":
-        outer.error.SetInParent()
         box.code, box.text = envelope.error.code, envelope.error.message
-    if envelope.HasField("schema"):
+    if has("schema"):
         box.schema = envelope.schema
-    if envelope.HasField("tags"):
-        box.tags = envelope.tags
-        if is_fail_fast(envelope):
-            outer.tags = FAIL_FAST
+    if has("tags"):
+        box.tags, fail_fast = envelope.tags, is_fail_fast(envelope)
     box.once = envelope.once
     if traceparent := envelope.traceparent:
         box.traceparent = traceparent
@@ -90,10 +83,30 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
     else:
         box.body_key, box.body_digest = payload.key, payload.digest
     epoch.messages_left -= 1
-    outer.box = epoch.cipher.encrypt(nonce, box.SerializeToString(), outer.SerializeToString())
-    if isinstance(payload, bytes):
-        return outer.SerializeToString()
-    return b"".join((outer.SerializeToString(), head_of(CIPHER_FIELD, len(payload.sealed)), payload.sealed))
+    uid = envelope.uid.encode()
+    before, after = _around_nonce(epoch.outer, kind, envelope.timestamp, envelope.expiration, fail_fast)
+    outer = b"".join((uid and head_of(_UID_FIELD, len(uid)), uid, before, nonce, after))
+    sealed = epoch.cipher.encrypt(nonce, box.SerializeToString(), outer)
+    body = () if isinstance(payload, bytes) else (head_of(CIPHER_FIELD, len(payload.sealed)), payload.sealed)
+    return b"".join((outer, head_of(_BOX_FIELD, len(sealed)), sealed, *body))
+
+
+@lru_cache(maxsize=256)
+def _around_nonce(
+    common: bytes, kind: str | None, timestamp: int, expiration: int, fail_fast: bool
+) -> tuple[bytes, bytes]:
+    """The serialised outer fields between uid and nonce, and behind it: the same for many messages of one second."""
+    outer = Envelope.FromString(common)
+    outer.timestamp, outer.expiration, outer.signature = timestamp, expiration, _SIGNATURE
+    if kind in ("request", "response", "error"):
+        getattr(outer, kind).SetInParent()
+    if fail_fast:
+        outer.tags = FAIL_FAST
+    data = outer.SerializeToString()
+    outer.ClearField("error")  # these two stand behind the signature
+    outer.ClearField("epoch")
+    signature_at = outer.ByteSize() - SIGNATURE_BYTES
+    return data[: signature_at + NONCE.start], data[signature_at + NONCE.stop :]
 
 
 def open_box(envelope: Envelope, kind: str, epoch: ReceivingEpoch) -> Box:
@@ -115,7 +128,7 @@ def open_box(envelope: Envelope, kind: str, epoch: ReceivingEpoch) -> Box:
     envelope.ClearField("box")
     envelope.ClearField("cipher")
     try:
-        box = Box.FromString(epoch.cipher.decrypt(envelope.signature[NONCE], sealed, envelope.SerializeToString()))
+        box = _parse_box(epoch.cipher.decrypt(envelope.signature[NONCE], sealed, envelope.SerializeToString()))
     except (InvalidTag, ValueError, DecodeError):
         raise CannotDecrypt(_INVALID) from None
     if kind == "request":
