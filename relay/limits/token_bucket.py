@@ -54,7 +54,8 @@ class Bucket:
 
     def refill(self, now_s: float) -> None:
         """Add the tokens that have come in since the last call."""
-        if now_s != self._at_s:
-            come_in = max(now_s - self._at_s, 0.0) * self._rate.per_s
-            self.tokens = min(float(self._rate.burst), self.tokens + come_in)
-            self._at_s = now_s
+        if now_s > self._at_s:
+            self.tokens += (now_s - self._at_s) * self._rate.per_s
+        if self.tokens > self._rate.burst:
+            self.tokens = float(self._rate.burst)
+        self._at_s = now_s

@@ -124,16 +124,16 @@ class Inbound:
         answers = [arrival.envelope.uid for arrival in batch if arrival.kind != "request"]
         waiting = iter(await self._remembered.recall(answers) if answers else ())
         await self._learn_commands(batch)
-        deliveries: list[tuple[Arrival, Delivery]] = []
+        arrivals, deliveries = [], []
         for arrival in batch:
             delivery = (
                 self._for_service(arrival) if arrival.kind == "request" else self._for_client(arrival, next(waiting))
             )
             if delivery is not None:
-                deliveries.append((arrival, delivery))
-        results = await self._queues.deliver([delivery for _, delivery in deliveries])
-        for (arrival, delivery), result in zip(deliveries, results, strict=True):
-            self._delivered(arrival, delivery, result)
+                arrivals.append(arrival)
+                deliveries.append(delivery)
+        for index, result in enumerate(await self._queues.deliver(deliveries)):
+            self._delivered(arrivals[index], deliveries[index], result)
         for arrival in batch:
             arrival.settle()
 

@@ -35,8 +35,8 @@ class Remembered:
     async def recall(self, uids: Sequence[str]) -> list[PendingRequest | Damaged | None]:
         """Who waits for each uid; `None` when nobody does (any more)."""
         found: list[PendingRequest | Damaged | None] = [self._waiting.get(uid) for uid in uids]
-        missing = [index for index, waiting in enumerate(found) if waiting is None]
-        if missing:
+        if not all(found):
+            missing = [index for index, waiting in enumerate(found) if waiting is None]
             for index, waiting in zip(missing, await self._queues.recall([uids[i] for i in missing]), strict=True):
                 found[index] = waiting
         return found

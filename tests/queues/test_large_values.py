@@ -90,10 +90,26 @@ async def test_the_size_decides(tmp_path: Path) -> None:
     """An item well below the threshold is in the stream itself, and needs no key."""
     async with setup(tmp_path) as (queues, program, _):
         waiting = await armed(queues, program)
-        await program.lpush(keys.LOCAL_REQUESTS, b"x" * (LARGE_BYTES // 2))
+        await program.lpush(keys.LOCAL_REQUESTS, b"x" * 16_000)
         (item,) = await waiting
-        assert len(item.raw) == LARGE_BYTES // 2
+        assert len(item.raw) == 16_000
         assert await large_keys(program) == []
+
+
+async def test_items_of_medium_size_are_not_written_twice(tmp_path: Path) -> None:
+    """Also with small and empty ones between them they keep their order, survive a restart, and leave nothing."""
+    pushed = [os.urandom(200_000), b"small", b"", os.urandom(100_000), os.urandom(50_000)]
+    async with setup(tmp_path) as (queues, program, url):
+        await program.lpush(keys.LOCAL_REQUESTS, *pushed)
+        before_bytes = (await program.info("persistence"))["aof_current_size"]
+        items = await queues.take(10)
+        assert [item.raw for item in items] == pushed
+        assert (await program.info("persistence"))["aof_current_size"] - before_bytes < 10_000
+        again = await queues_of(url)
+        assert [item[:3] for item in await again.take(10)] == [item[:3] for item in items]
+        await again.close()
+        await queues.settle([item.entry for item in items])
+        assert (await of_outbox(program), await large_keys(program)) == ([], [])
 
 
 async def test_what_an_earlier_run_left_is_found_whole(tmp_path: Path) -> None:
