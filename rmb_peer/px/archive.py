@@ -139,8 +139,12 @@ class Archive:
             raise Damaged(f"{path} has changed")
         return decode_checkpoint(block.body)
 
-    def records(self, start: Start, reached: Callable[[End], None] = lambda _: None) -> Iterator[Record]:
+    def records(
+        self, start: Start, reached: Callable[[End], None] = lambda _: None, *, unread: bool = False
+    ) -> Iterator[Record]:
         """A checkpoint and the records up to the next one, or up to a write that is not complete.
+
+        See `decode_records` for `unread`.
 
         Raises:
             Damaged: something behind which more was written cannot be read.
@@ -156,8 +160,16 @@ class Archive:
                 while (block := read_block(file)) is not None and block.before == before:
                     begin, end, before = end, file.tell(), block.digest
                     reached(End(segment, begin, end, before))
-                    yield from decode_records(block.body)
+                    yield from decode_records(block.body, unread=unread)
                 if file.tell() > end:
                     file.seek(end)
-                    if segment != last or has_block(file.read()):
+                    if segment != last or (has_block(file.read()) and not _has_grown(path, end, before)):
                         raise Damaged(f"{path} has changed at byte {end}")
+
+
+def _has_grown(path: Traversable, end: int, before: bytes) -> bool:
+    """Whether the next block was written while the segment was read."""
+    with path.open("rb") as file:
+        file.seek(end)
+        block = read_block(file)
+    return block is not None and block.before == before

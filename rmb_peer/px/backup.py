@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import IO
 
 from rmb_peer.px.archive import IDENTITY, NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
-from rmb_peer.px.blocks import sync_path
+from rmb_peer.px.blocks import HASH_BYTES, sync_path
 from rmb_peer.px.checking import Content, check
-from rmb_peer.px.journal import Journal
+from rmb_peer.px.journal import ROOM_BYTES, Journal
 from rmb_peer.px.recovery import Recovery
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.progress import progress
@@ -71,11 +71,19 @@ def _pack(folder: Path, target: Path) -> None:
     with ExitStack() as stack:
         files = {name: stack.enter_context((folder / name).open("rb")) for name in names}
         sizes = {name: os.fstat(file.fileno()).st_size for name, file in files.items()}
+        sizes[names[-1]] = _written_bytes(files[names[-1]], sizes[names[-1]])
         advance = stack.enter_context(progress("copying", sum(sizes.values()), True))
         backup = stack.enter_context(zipfile.ZipFile(target, "w"))
         for name, file in files.items():
             with backup.open(name, "w", force_zip64=True) as copy:
                 _copy(file, copy, sizes[name], advance)
+
+
+def _written_bytes(segment: IO[bytes], size: int) -> int:
+    """Without the room at its end: blocks that come during the copy could stand behind zeros in it."""
+    begin = max(0, size - ROOM_BYTES)
+    written = os.pread(segment.fileno(), size - begin, begin).rstrip(b"\0")
+    return min(size, begin + len(written) + HASH_BYTES)  # a hash may end with zeros
 
 
 def check_backup(path: Path) -> Content:

@@ -30,7 +30,7 @@ class Block(NamedTuple):
 def pack(before: bytes, body: bytes) -> bytes:
     """The bytes of a block; they end with its hash."""
     head = _HEAD.pack(_MARK, len(body), before)
-    return b"".join((head, body, blake3(head).update(body).digest(length=HASH_BYTES)))
+    return b"".join((head, body, blake3(head).update(body).digest(HASH_BYTES)))
 
 
 def read_block(file: IO[bytes]) -> Block | None:

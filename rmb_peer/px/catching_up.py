@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from math import inf
 
 from rmb_peer.px.archive import Archive, Damaged
 from rmb_peer.px.core.acceptor import Acceptor
@@ -12,17 +13,34 @@ from rmb_peer.px.core.events import Fetch
 from rmb_peer.px.core.follower import CHOSEN_BYTES_MAX
 from rmb_peer.px.core.messages import Chosen
 from rmb_peer.px.core.state import Snapshot
+from rmb_peer.px.line import Line
 from rmb_peer.px.links import Links
 
 IDLE_S = 10.0
 """When nobody has asked for so long, the files are closed."""
 
-PAUSE_S, PAUSES_MAX = 0.01, 8
-BUSY = 0.25
-"""Part of a processor. Between two pieces a member pauses while the order keeps it busier than that."""
+BESIDE_BYTES_PER_S = 53_000_000
+"""Old entries travel at this rate while new ones are agreed: it takes a fifth of a processor."""
 
 LEAD = 4
-"""But old entries travel so many times as fast as new ones come, or nobody would ever catch up."""
+"""But so many times as fast as new ones come, or nobody would ever catch up."""
+
+MAKE_UP_S = 0.1
+"""Of time that was lost, so much is made up for."""
+
+
+class Pace:
+    """How long the next piece waits. Pure."""
+
+    def __init__(self) -> None:
+        self._due_s = -inf
+
+    def pause_s(self, piece_bytes: int, new_bytes: int, now_s: float) -> float:
+        """`new_bytes`: what the order has added to the journal since the last piece."""
+        if not 0 < new_bytes < piece_bytes / LEAD:
+            return 0.0
+        self._due_s = max(self._due_s, now_s - MAKE_UP_S) + piece_bytes / BESIDE_BYTES_PER_S
+        return max(0.0, self._due_s - now_s)
 
 
 class Cursor:
@@ -59,9 +77,10 @@ class Cursor:
 def _chosen_from(archive: Archive, first: int) -> Iterator[Entry]:
     acceptor, earlier = Acceptor(), [start for start in archive.starts() if start.slot < first]
     with suppress(Damaged, FileNotFoundError):
-        for record in archive.records(earlier[-1]) if earlier else ():
+        for record in archive.records(earlier[-1], unread=True) if earlier else ():
             for slot in acceptor.restore(record):
                 entry = acceptor.advance()
+                acceptor.forget_chosen()
                 if slot >= first:
                     yield entry
 
@@ -73,9 +92,10 @@ class CatchingUp:
         """`written_bytes` counts what the order adds to the journal."""
         self._written_bytes = written_bytes
         self._written_before = 0
+        self._pace = Pace()
         self._archive = archive
         self._links = links
-        self._sent_ahead: dict[str, int] = {}
+        self._sent_ahead: dict[str, tuple[int, Line | None]] = {}
         self._wanted: dict[str, int] = {}
         self._wake = asyncio.Event()
 
@@ -101,22 +121,16 @@ class CatchingUp:
 
     async def _serve(self, member: str, first: int, cursor: Cursor) -> None:
         """Stay one piece ahead of the questions: it travels while the member applies the one before."""
-        if first != self._sent_ahead.get(member):
+        line = self._links.line_for_old(member)
+        if (first, line) != self._sent_ahead.get(member):
             if self._links.is_fetching(member) or (answer := await asyncio.to_thread(cursor.answer, first)) is None:
                 return
             self._links.send(member, answer)
         self._sent_ahead.pop(member, None)
-        await self._give_way()
         if (ahead := await asyncio.to_thread(cursor.take)) is not None:
-            self._sent_ahead[member] = ahead.first
-            self._links.send(member, ahead)
-
-    async def _give_way(self) -> None:
-        for _ in range(PAUSES_MAX):
-            if not 0 < self._written_bytes() - self._written_before < CHOSEN_BYTES_MAX // LEAD:
-                break
-            began_s = time.thread_time()
-            await asyncio.sleep(PAUSE_S)
-            if time.thread_time() - began_s < BUSY * PAUSE_S:
-                break
-        self._written_before = self._written_bytes()
+            before, self._written_before = self._written_before, self._written_bytes()
+            piece_bytes = sum(map(size_bytes, ahead.entries))
+            await asyncio.sleep(self._pace.pause_s(piece_bytes, self._written_before - before, time.monotonic()))
+            if self._links.line_for_old(member) is line:  # on another one it could overtake the piece before
+                self._sent_ahead[member] = (ahead.first, line)
+                self._links.send(member, ahead)

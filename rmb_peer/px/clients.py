@@ -39,8 +39,8 @@ class Clients:
 
     def answer(self, outcome: Outcome) -> None:
         """The core has an answer."""
-        client, seq, data, _ = outcome.submission
-        for tell in self._waiting.pop((client, seq, len(data)), ()):
+        submission = outcome.submission
+        for tell in self._waiting.pop((submission.client, submission.seq, len(submission.data)), ()):
             tell(outcome)
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from google.protobuf.message import DecodeError
 
@@ -10,7 +10,7 @@ from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.clients import Receipt
-from rmb_peer.px.core.entries import Batch, Configuration, Entry, Nothing, Submission
+from rmb_peer.px.core.entries import SUBMISSION_OVERHEAD_BYTES, Batch, Configuration, Entry, Nothing, Submission
 from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Record, Stored
 from rmb_peer.px.core.state import Era, Snapshot
 
@@ -50,10 +50,13 @@ def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
         accept = out.accept
         (accept.ballot.number, accept.ballot.member), accept.first, entries, accept.mark = message
         for entry in entries:
-            _put_entry(entry, accept.entries.add())
+            accept.entries.append(_encoded(entry))
     elif type(message) is msg.Accepted:
         vote = out.accepted
         (vote.ballot.number, vote.ballot.member), vote.first, vote.last = message
+    elif type(message) is msg.Chosen:
+        out.chosen.first = message.first
+        out.chosen.entries.extend(map(_encoded, message.entries))
     elif isinstance(message, int):
         out.consumed = message
     else:
@@ -61,14 +64,14 @@ def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
     return out.SerializeToString()
 
 
-def decode_message(data: bytes) -> tuple[str, msg.Message | int]:
+def decode_message(data: bytes | memoryview) -> tuple[str, msg.Message | int]:
     """The sender's cluster, and one message.
 
     Raises:
         Malformed: it is none.
     """
     try:
-        out = pb.Message.FromString(data)
+        out = pb.Message.FromString(cast(bytes, data))
     except DecodeError as error:
         raise Malformed(str(error)) from None
     name = out.WhichOneof("kind")
@@ -78,6 +81,8 @@ def decode_message(data: bytes) -> tuple[str, msg.Message | int]:
     if name == "accepted":
         vote = out.accepted
         return out.cluster, msg.Accepted(_ballot(vote.ballot), vote.first, vote.last)
+    if name == "chosen":
+        return out.cluster, msg.Chosen(out.chosen.first, tuple(map(_entry, out.chosen.entries[:])))
     if name is None:
         raise Malformed("a message of a kind that this version does not know")
     return out.cluster, out.consumed if name == "consumed" else _fields(_KINDS[name], getattr(out, name))
@@ -104,7 +109,7 @@ def encode_records(records: Iterable[Record]) -> bytes:
         if type(record) is Stored:
             stored = line.stored
             stored.slot, (stored.ballot.number, stored.ballot.member), entry = record
-            _put_entry(entry, stored.entry)
+            stored.entry = _encoded(entry)
         elif type(record) is Marked:
             (line.marked,) = record
         elif type(record) is Promised:
@@ -112,19 +117,20 @@ def encode_records(records: Iterable[Record]) -> bytes:
     return block.SerializeToString()
 
 
-def decode_records(data: bytes) -> list[Record]:
-    """What was written together.
+def decode_records(data: bytes, *, unread: bool = False) -> list[Record]:
+    """What was written together. With `unread` its entries look empty, and are good for nothing but to be encoded.
 
     Raises:
         Malformed: a later version wrote it.
     """
     records: list[Record] = []
-    for line in pb.Block.FromString(data).records:
+    for line in pb.Block.FromString(data).records[:]:
         match line.WhichOneof("kind"):
             case "promised":
                 records.append(Promised(_ballot(line.promised)))
             case "stored":
-                records.append(Stored(*_report(line.stored)))
+                one = line.stored
+                records.append(Stored(one.slot, _ballot(one.ballot), (_unread if unread else _entry)(one.entry)))
             case "marked":
                 records.append(Marked(line.marked))
             case _:
@@ -144,33 +150,38 @@ def _put_fields(source: Any, out: Any) -> None:
             ballot.number, ballot.member = value
         elif kind is tuple:
             _put_items(value, getattr(out, name))
+        elif name == "entry":
+            out.entry = _encoded(value)
         else:
-            _put(value, getattr(out, name))
+            _put_fields(value, getattr(out, name))
 
 
 def _put_items(items: tuple[Any, ...], out: Any) -> None:
     for item in items:
         if type(item) is Submission:
-            out.add(client=item.client, seq=item.seq, data=item.data, origin=item.origin)
+            one = out.add()
+            one.client, one.seq, one.origin = item.client, item.seq, item.origin
+            one.data.extend(item.data)
         elif type(item) is Receipt:
             out.add(client=item.client, seq=item.seq, last=item.last, number=item.number)
         elif type(item) is str:
             out.append(item)
         else:
-            _put(item, out.add())
+            _put_fields(item, out.add())
 
 
-def _put(value: Any, out: Any) -> None:
-    (_put_entry if type(out) is pb.Entry else _put_fields)(value, out)
-
-
-def _put_entry(entry: Entry, out: pb.Entry) -> None:
-    if type(entry) is Batch:
-        batch = out.batch
-        batch.time_ms = entry.time_ms
-        _put_items(entry.messages, batch.messages)
-    else:
+def _encoded(entry: Entry) -> bytes:
+    if type(entry) is Batch and entry.encoded:
+        return entry.encoded
+    out = pb.Entry()
+    if type(entry) is not Batch:
         _put_fields(entry, out.configuration if type(entry) is Configuration else out.nothing)
+        return out.SerializeToString()
+    batch = out.batch
+    batch.time_ms = entry.time_ms
+    _put_items(entry.messages, batch.messages)
+    entry.encoded = out.SerializeToString()
+    return entry.encoded
 
 
 def _fields(kind: Any, part: Any) -> Any:
@@ -196,11 +207,19 @@ def _report(report: pb.Report) -> msg.Report:
     return msg.Report(report.slot, _ballot(report.ballot), _entry(report.entry))
 
 
-def _entry(entry: pb.Entry) -> Entry:
+def _unread(data: bytes) -> Entry:
+    return Batch((), 0, data, len(data) + SUBMISSION_OVERHEAD_BYTES)
+
+
+def _entry(data: bytes) -> Entry:
+    try:
+        entry = pb.Entry.FromString(data)
+    except DecodeError as error:
+        raise Malformed(str(error)) from None
     match entry.WhichOneof("kind"):
         case "batch":
             batch = entry.batch
-            return Batch(tuple(map(_submission, batch.messages[:])), batch.time_ms)
+            return Batch(tuple(map(_submission, batch.messages[:])), batch.time_ms, data)
         case "configuration":
             return _configuration(entry.configuration)
         case "nothing":
@@ -218,7 +237,6 @@ _READ: dict[type, Any] = {
     pb.Ballot: _ballot,
     pb.Submission: _submission,
     pb.Report: _report,
-    pb.Entry: _entry,
     pb.Configuration: _configuration,
     pb.Era: partial(_fields, Era),
     pb.Receipt: lambda item: Receipt(item.client, item.seq, item.last, item.number),

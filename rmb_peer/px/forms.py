@@ -4,6 +4,8 @@ import base64
 import logging
 from collections.abc import Iterable
 from functools import cache
+from itertools import repeat
+from operator import contains
 
 import orjson
 
@@ -79,7 +81,7 @@ def as_lines(portion: Iterable[News]) -> bytes:
             event(_log, logging.WARNING, "messages are not kept any more; the output has a gap", gap=list(news))
         else:
             event(_log, logging.WARNING, "the cluster was recovered", cluster=news.cluster, after=news.after)
-    if b"\n" in b"".join(lines):
+    if any(map(contains, lines, repeat(ord("\n")))):
         _warn_of_line_feeds()
         lines = [orjson.dumps(line.decode(errors="replace")) if b"\n" in line else line for line in lines]
     return b"\n".join([*lines, b""])

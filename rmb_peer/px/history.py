@@ -68,12 +68,15 @@ class History:
         self._news.set()
         self._news.clear()
 
-    async def follow(self, number: int, cluster: str = "") -> AsyncIterator[list[News]]:
+    async def follow(
+        self, number: int, cluster: str = "", portion_bytes: int = PORTION_BYTES
+    ) -> AsyncIterator[list[News]]:
         """Messages from a number on, now and later, in portions; and in their places gaps and recoveries.
 
         Args:
             number: of the first message.
             cluster: where the reader has this number from. After a recovery it may have to go back.
+            portion_bytes: a portion ends with the batch that reaches this size.
         """
         while cluster and self._journal.identity.cluster not in dict(self._state.eras):
             await self._news.wait()
@@ -94,10 +97,10 @@ class History:
                 continue
             upto = era.after if era is not None else self.last
             if self._recent and number >= self._recent[0].first:
-                portion, older = _portion(self._remembered(number), upto), iter(())
-            elif not (portion := await asyncio.to_thread(_portion, older, upto)):
+                portion, older = _portion(self._remembered(number), upto, portion_bytes), iter(())
+            elif not (portion := await asyncio.to_thread(_portion, older, upto, portion_bytes)):
                 older = replay(self._journal.archive, number)
-                portion = await asyncio.to_thread(_portion, older, upto)
+                portion = await asyncio.to_thread(_portion, older, upto, portion_bytes)
             if portion:
                 number = portion[-1].last + 1
                 yield [*portion]
@@ -136,12 +139,12 @@ def replay(archive: Archive, number: int) -> Iterator[Deliver | Missing]:
             return  # a snapshot has come between: where it ended the reading is no gap
 
 
-def _portion(source: Iterable[Deliver | Missing], upto: int) -> list[Deliver | Missing]:
-    portion, room = [], PORTION_BYTES
+def _portion(source: Iterable[Deliver | Missing], upto: int, room_bytes: int) -> list[Deliver | Missing]:
+    portion = []
     for item in source:
         portion.append(item)
-        room -= _size_bytes(item) if type(item) is Deliver else 0
-        if room <= 0 or item.last >= upto:
+        room_bytes -= _size_bytes(item) if type(item) is Deliver else 0
+        if room_bytes <= 0 or item.last >= upto:
             break
     return portion
 

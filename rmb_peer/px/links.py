@@ -2,6 +2,8 @@
 
 The line that the lower name has dialled carries the agreement, the other one old entries and snapshots, which so delay
 no vote. One line is enough: a member that nobody can dial takes part, too.
+
+Who lacks much dials a spare line over TCP for a while: by QUIC old entries cost their sender twice the processor time.
 """
 
 import asyncio
@@ -23,73 +25,23 @@ from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.messages import Chosen, Message
 from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.guests import Guests
-from rmb_peer.px.hello import LENGTH, Hellos, frame
+from rmb_peer.px.hello import Hellos, frame
+from rmb_peer.px.line import CONSUMED_BYTES, Line
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.streams import UNPROVEN_MAX, Stream, a_task_each
 from rmb_peer.runtime.logs import event, get_logger
 
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3
-SILENT_TICKS = 4
-"""A line on which nothing has come for so many seconds is made anew."""
+SPARE_AGAIN_S = 60.0
+"""After so long a spare line is tried again where TCP did not get through."""
 
-MESSAGE_BYTES_MAX = 1 << 30
 IN_FLIGHT_BYTES_MAX = 32 << 20
 OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
 """What a member has not read yet. More is dropped: the core repeats what matters."""
 
-CONSUMED_BYTES = 512 << 10
-"""After so many bytes the reader says how far it is."""
-
 _TROUBLES = (OSError, EOFError, DecodeError, Malformed, NotProven)
 _log = get_logger("px")
-
-
-class _Line:
-    """A stream to a member whose name is proven."""
-
-    def __init__(self, stream: Stream, card: pb.Card) -> None:
-        self.stream = stream
-        self.card = card
-        self.sent = self.consumed = 0
-        self._read = self._told = self._silent_ticks = self._sent_at_tick = 0
-        self._buffer = bytearray()
-
-    def send(self, data: bytes) -> None:
-        self.stream.write(data)
-        self.sent += len(data)
-
-    async def frames(self) -> list[bytes]:
-        """The messages that the next bytes complete."""
-        data = await self.stream.reader.read(IN_FLIGHT_BYTES_MAX)
-        if not data:
-            raise EOFError("no answer" if self._silent_ticks >= SILENT_TICKS else "it closed the connection")
-        self._read, self._silent_ticks = self._read + len(data), 0
-        if self._read >= self._told + CONSUMED_BYTES:
-            self._tell_consumed()
-        buffer, frames = self._buffer, []
-        buffer += data
-        while len(buffer) >= LENGTH.size:
-            end = LENGTH.size + LENGTH.unpack_from(buffer)[0]
-            if end > MESSAGE_BYTES_MAX:
-                raise Malformed(f"a message of {end} bytes; {MESSAGE_BYTES_MAX} are allowed")
-            if end > len(buffer):
-                break
-            frames.append(bytes(memoryview(buffer)[LENGTH.size : end]))
-            del buffer[:end]
-        return frames
-
-    def _tell_consumed(self) -> None:
-        self._told = self._read
-        self.send(frame(encode_message(self._read)))
-
-    def tick(self) -> None:
-        self._silent_ticks += 1
-        if self._silent_ticks >= SILENT_TICKS:
-            self.stream.close()
-        elif self.sent == self._sent_at_tick:
-            self._tell_consumed()
-        self._sent_at_tick = self.sent
 
 
 class Links:
@@ -113,12 +65,14 @@ class Links:
         self._carriers = make_carriers(settings)
         self._tell = tell
         self._join = join
-        self._lines: dict[str, list[_Line]] = {}
+        self._lines: dict[str, list[Line]] = {}
         self._encoded: tuple[Message | None, bytes] = (None, b"")
         self._unproven = 0
         self._refusal = ""
         self._peers_changed = asyncio.Event()
         self._back: dict[str, asyncio.Event] = {}
+        self._spares: set[str] = set()
+        self._begin_spare: Callable[[str], None] = lambda name: None
         self._failures = Counter[str]()
         self._why_not: dict[str, str] = {}
 
@@ -133,9 +87,14 @@ class Links:
                     self._encoded = (message, frame(encode_message(message, self.card.cluster)))
                 line.send(self._encoded[1])
 
+    def line_for_old(self, member: str) -> Line | None:
+        """What carries old entries to a member now."""
+        return self._lines[member][-1] if member in self._lines else None
+
     def is_fetching(self, member: str) -> bool:
         """Whether old entries or a snapshot are still on their way to a member."""
-        return any(line.sent - line.consumed > 2 * CONSUMED_BYTES for line in self._lines.get(member, [])[-1:])
+        line = self.line_for_old(member)
+        return line is not None and line.sent - line.consumed > 2 * CONSUMED_BYTES
 
     def carriers(self) -> dict[str, str]:
         """What carries the agreement to each member that is connected."""
@@ -151,7 +110,7 @@ class Links:
         for line in self._all_lines():
             line.tick()
 
-    def _all_lines(self) -> list[_Line]:
+    def _all_lines(self) -> list[Line]:
         return [line for lines in self._lines.values() for line in lines]
 
     def load(self, settings: Settings) -> None:
@@ -180,6 +139,7 @@ class Links:
         """
         with ExitStack() as stack:
             accept, keep = stack.enter_context(a_task_each(self._accept)), stack.enter_context(a_task_each(self._keep))
+            self._begin_spare = stack.enter_context(a_task_each(self._keep_spare))
             stack.callback(await self._carriers[0].listen(accept))
             for carrier in self._carriers[1:]:
                 try:
@@ -212,7 +172,7 @@ class Links:
                         backoff.reset()
                         back.clear()
                         self._why_not.pop(name, None)
-                        await self._hold(_Line(stream, card), first=self.card.member < card.member)
+                        await self._hold(Line(stream, card, first=self.card.member < card.member))
             except _TROUBLES as error:
                 self._note(name, str(error) or "no answer")
             with suppress(TimeoutError):
@@ -220,6 +180,21 @@ class Links:
                     await back.wait()
                     backoff.reset()
         del self._back[name]
+
+    async def _keep_spare(self, name: str) -> None:
+        if name in self._spares or name not in self._peers:
+            return
+        self._spares.add(name)
+        try:
+            with closing(await _attempt(self._carriers[-1], self._peers[name])) as stream:
+                card = await self.hellos.introduce(name, stream)
+                with suppress(*_TROUBLES):
+                    await self._hold(Line(stream, card, first=False, spare=True))
+        except _TROUBLES as error:
+            event(_log, logging.INFO, "catches up over QUIC; TCP would be faster", member=name, reason=str(error))
+            await asyncio.sleep(SPARE_AGAIN_S)
+        finally:
+            self._spares.discard(name)
 
     async def _connect(self, peer: Peer) -> Stream:
         first, last = self._carriers[0], self._carriers[-1]
@@ -269,11 +244,11 @@ class Links:
         name = name_of(card.member)
         if name in self._back:
             self._back[name].set()  # who has just dialled us can be dialled
-        await self._hold(_Line(stream, card), first=card.member < self.card.member)
+        await self._hold(Line(stream, card, first=card.member < self.card.member))
 
     # --- either -------------------------------------------------------------------------------------------------------
 
-    async def _hold(self, line: _Line, *, first: bool) -> None:
+    async def _hold(self, line: Line) -> None:
         """Messages come and go until the line breaks."""
         member, name = line.card.member, name_of(line.card.member)
         for other in self._all_lines():
@@ -282,7 +257,8 @@ class Links:
         if member not in self._lines:
             event(_log, logging.INFO, "connected", member=name)
         lines = self._lines.setdefault(member, [])
-        lines.insert(0 if first else len(lines), line)
+        lines.insert(0 if line.first else len(lines), line)
+        lines.sort(key=lambda one: one.stream.carrier == "tcp")
         try:
             self._tell(ev.Linked(member, line.card.reader))
             while True:
@@ -295,6 +271,8 @@ class Links:
                         if self.card.cluster:
                             raise NotProven(f"{name} has joined another cluster")
                         self._join(cluster)
+                    if len(data) > CONSUMED_BYTES and type(message) is Chosen and lines[-1].stream.carrier != "tcp":
+                        self._begin_spare(name)
                     self._tell(ev.Received(member, message))
         finally:
             lines.remove(line)

@@ -21,6 +21,7 @@ from rmb_peer.px.core.messages import Accept, Beaten, Chosen
 from rmb_peer.px.core.quorum import is_majority
 from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.disk import Disk
+from rmb_peer.px.gathering import Gathering
 from rmb_peer.px.history import History
 from rmb_peer.px.journal import Damaged, Journal, JournalError
 from rmb_peer.px.links import Links
@@ -68,6 +69,7 @@ class Node:
         card = pb.Card(application=application.name if application is not None else "", reader=settings.reader)
         card.life = secrets.randbits(62)
         self._links = Links(settings, card, self._heard, self._join)
+        self._gathering = Gathering(self._links.send)
         self._journal = Journal(settings.data, settings.name, card.application)
         try:
             self._restore()
@@ -239,6 +241,7 @@ class Node:
 
     def _heard(self, what: ev.Event) -> None:
         if type(what) is ev.Received:
+            self._gathering.heard(what.member, what.message)
             if type(what.message) is Beaten:
                 self._numbers[what.member] = what.message.number
             elif self._disk.is_behind() and type(what.message) in (Accept, Chosen, Snapshot):
@@ -258,7 +261,7 @@ class Node:
         for action in actions:
             if type(action) is ev.Send:
                 if action.after <= self._synced:
-                    self._links.send(action.member, action.message)
+                    self._gathering.send(action.member, action.message)
                 else:
                     self._held.append(action)
             elif type(action) is ev.Write:

@@ -28,6 +28,7 @@ AGAIN_S = 1.0
 GATHER_S = 0.01
 """Pause of an output that has caught up: the way to its thread costs as much as a round of the agreement."""
 
+PORTION_BYTES = 4 << 20
 PRINTED = "printed"
 _NOTE = Struct(f"<Q{CLUSTER_ID_BYTES}s")
 """The last number that was printed, and the last recovery that was told."""
@@ -119,7 +120,7 @@ class Pipes:
         form = FORMS[self._settings.format]
         try:
             with _thread("output") as call, (self._settings.data / PRINTED).open("r+b", buffering=0) as note:
-                async for portion in self._history.follow(self._printed + 1):
+                async for portion in self._history.follow(self._printed + 1, portion_bytes=PORTION_BYTES):
                     last = portion[-1]
                     if isinstance(last, Era) and last.cluster == self._told.hex():
                         continue

@@ -90,13 +90,17 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         if not self._has_read or self._unacknowledged > SHORT_BURST or self._quic.get_send_buffer_size():
             self.transmit()
         elif self._ack is None:
-            self._ack = self._loop.call_later(ACK_S, self.transmit)
+            self._ack = self._loop.call_later(ACK_S, self._acknowledge)
 
     def transmit(self) -> None:
-        if self._ack is not None:
-            self._ack.cancel()
-        self._ack, self._unacknowledged = None, 0
+        self._unacknowledged = 0
         super().transmit()
+
+    def _acknowledge(self) -> None:
+        """A timer that comes in vain costs less than a new one for each packet."""
+        self._ack = None
+        if self._unacknowledged:
+            self.transmit()
 
     def quic_event_received(self, event: events.QuicEvent) -> None:
         if isinstance(event, events.StreamDataReceived):

@@ -164,7 +164,8 @@ SHAPES = {
         "messages of 200 B",
         (("per s", "per_s"), ("p50, ms", "p50_ms"), ("processor µs", "cpu_us")),
         "Handed in at all three, a lone one at the leader; every vote is synced. µs: of all three servers. JetStream "
-        "has three replicas and `sync_interval: always`, without TLS. The skeleton only copies and syncs, over QUIC.",
+        "has three replicas and `sync_interval: always`, without TLS. The skeleton only copies and syncs, over QUIC. "
+        "The pause is 20 ms.",
     ),
     "px: follower": Shape("160 open at two members", "the third is", (("per s", "per_s"), ("p50, ms", "p50_ms"))),
     "px: idle": Shape("An idle leader", "program", (("% of a core", "percent"), ("MiB", "mib"))),

@@ -23,12 +23,15 @@ BY_COPY_MIN, BRIDGE_MIB_MAX = 0.5, 150.0
 BY_ENCODE_MIN, BY_QUIET_MAX = 0.9, 2.0
 DELIVERED_S_MIN, DELIVERY_BY_REQUEST_MAX, REDUNDANCY_MAX = 5000, 1.0, 0.25
 BRIDGED_S_MIN = 10_000
+_PAUSED = "1 after a pause"
 PX_TARGETS = (  # what, case, the case that it is divided by, figure, bound
     ("messages a second, at least", "px/px, 4800 open", "", "per_s", 20_000),
     ("the same x skeleton, at least", "px/px, 4800 open", "px/skeleton, 4800 open", "per_s", 0.5),
     ("160 open x JetStream, at least", "px/px, 160 open", "px/JetStream, 160 open", "per_s", 1),
     ("a lone message's time x skeleton, under", "px/px, 1 open", "px/skeleton, 1 open", "p50_ms", 1.5),
     ("a lone message's time x JetStream, under", "px/px, 1 open", "px/JetStream, 1 open", "p50_ms", 1),
+    ("the same after a pause x skeleton, under", f"px/px, {_PAUSED}", f"px/skeleton, {_PAUSED}", "p50_ms", 1.5),
+    ("the same after a pause x JetStream, under", f"px/px, {_PAUSED}", f"px/JetStream, {_PAUSED}", "p50_ms", 1),
     ("reads a second, at least", "px/px, 160 reads at a follower", "", "per_s", 20_000),
     ("rate with a slow follower x before, at least", "px: follower/slow", "px: follower/well", "per_s", 0.9),
     ("rate with a stopped follower x before, at least", "px: follower/stopped", "px: follower/well", "per_s", 0.9),

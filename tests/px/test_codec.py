@@ -43,6 +43,14 @@ def test_every_message_comes_back(message) -> None:
     assert (cluster, repr(again)) == ("ab", repr(message))
 
 
+def test_the_bytes_of_a_proposal() -> None:
+    """Members of different versions read each other."""
+    proposal = msg.Accept(Ballot(7, "a"), 4, (Batch((Submission(b"c", 9, (b"hi",), "b"),), 5), Nothing()), 3)
+    assert (
+        encode_message(proposal).hex() == "22230a05080712016110041a120a100a0c0a016310091a02686922016210051a021a002003"
+    )
+
+
 def test_every_kind_is_tried() -> None:
     """A new message needs an example here."""
     assert {type(message) for message in MESSAGES} == set(msg.Message.__args__)

@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.px import catching_up
-from rmb_peer.px.archive import Archive
+from rmb_peer.px import backup, catching_up
+from rmb_peer.px.archive import BEGINNING, Archive
 from rmb_peer.px.catching_up import Cursor
 from rmb_peer.px.checking import check
+from rmb_peer.px.codec import decode_message, encode_message
 from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Batch, Configuration, Nothing, Submission
 from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Stored
@@ -108,16 +109,22 @@ def test_a_start_reads_from_the_last_snapshot(tmp_path) -> None:
 
 
 def test_power_loss_before_each_sync(tmp_path, monkeypatch) -> None:
-    """With the end of the file that is being synced lost, or zeroed: every vote that was reported durable is there."""
+    """With the end of the write that is being synced lost or zeroed: every vote that was reported durable is there."""
     folder, images, durable = tmp_path / "data", [], [0]
+    synced = {}
 
     def lose_power(file: int) -> None:
         stat = os.fstat(file)
-        for lost in (b"", bytes(20)):
+        new = {path.name: path.read_bytes() for path in folder.iterdir() if os.path.samestat(path.stat(), stat)}
+        for keeps_length in (False, True):
             images.append((shutil.copytree(folder, tmp_path / str(len(images))), durable[-1]))
-            for path in folder.iterdir():
-                if os.path.samestat(path.stat(), stat) and stat.st_size:
-                    (images[-1][0] / path.name).write_bytes(path.read_bytes()[:-20] + lost)
+            for name, old in synced.items():
+                if name.endswith(".px"):
+                    (images[-1][0] / name).write_bytes(old)
+            for name, data in new.items():
+                if (written := data.rstrip(b"\0")) != synced.get(name, b"").rstrip(b"\0"):
+                    (images[-1][0] / name).write_bytes(written[:-20].ljust(len(data) * keeps_length, b"\0"))
+        synced.update(new)
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", lose_power)
@@ -209,10 +216,47 @@ def test_old_entries_are_found_in_the_middle(tmp_path, monkeypatch) -> None:
     with closing(Journal(tmp_path)) as journal:
         cursor = Cursor(journal.archive)
         for first, last in [(3, 5), (6, 8), (9, 10), (11, 13), (11, 13), (34, 35)]:
-            assert cursor.answer(first) == Chosen(first, tuple(map(batch, range(first, last + 1))))
+            _, answer = decode_message(encode_message(cursor.answer(first)))
+            assert answer == Chosen(first, tuple(map(batch, range(first, last + 1))))
         assert cursor.answer(36) is None, "accepted, and not chosen"
         journal.truncate(lambda number, *_: number <= 18)
         assert cursor.answer(3).slot == 20
+
+
+def test_room_at_the_end_is_no_damage(tmp_path) -> None:
+    """Not after a kill, and not for a reader that has seen zeros where blocks are by now."""
+    written = flat(filled(tmp_path / "a", 3))
+    with closing(Journal(tmp_path / "a")) as journal:
+        list(journal.read())
+        journal.append([Marked(3)])
+        [segment] = journal.folder.glob("*.px")
+        size = segment.stat().st_size
+        assert reopened(shutil.copytree(journal.folder, tmp_path / "killed")) == [*written, Marked(3)]
+        reader = journal.archive.records(BEGINNING)
+        first = next(reader)
+        for _ in range(300):
+            journal.append([Marked(3)])
+        assert segment.stat().st_size == size
+        assert [first, *reader][: len(written)] == written
+    assert segment.stat().st_size == journal.segment_bytes < size
+
+
+def test_a_backup_is_whole_when_the_writer_overtakes_it(tmp_path, monkeypatch) -> None:
+    """After each piece of the copy, more than a piece is written."""
+    filled(tmp_path / "a", 3)
+    with closing(Journal(tmp_path / "a")) as journal:
+        list(journal.read())
+        journal.identify(journal.identity._replace(cluster="ab"))
+        journal.append([Marked(3)])
+        copy = backup._copy
+
+        def write(_) -> None:
+            for _ in range(30):
+                journal.append([Marked(3)] * 200)
+
+        monkeypatch.setattr(backup, "COPY_BYTES", 40_000)
+        monkeypatch.setattr(backup, "_copy", lambda source, target, size, _: copy(source, target, size, write))
+        assert backup.back_up(journal.folder, tmp_path / "backup", 1).last == 1
 
 
 def test_a_full_disk_loses_nothing(tmp_path, monkeypatch) -> None:

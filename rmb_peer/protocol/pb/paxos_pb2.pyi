@@ -65,8 +65,8 @@ class Report(_message.Message):
     ENTRY_FIELD_NUMBER: _ClassVar[int]
     slot: int
     ballot: Ballot
-    entry: Entry
-    def __init__(self, slot: _Optional[int] = ..., ballot: _Optional[_Union[Ballot, _Mapping]] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ...) -> None: ...
+    entry: bytes
+    def __init__(self, slot: _Optional[int] = ..., ballot: _Optional[_Union[Ballot, _Mapping]] = ..., entry: _Optional[bytes] = ...) -> None: ...
 
 class Prepare(_message.Message):
     __slots__ = ("ballot",)
@@ -98,9 +98,9 @@ class Accept(_message.Message):
     MARK_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     first: int
-    entries: _containers.RepeatedCompositeFieldContainer[Entry]
+    entries: _containers.RepeatedScalarFieldContainer[bytes]
     mark: int
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., first: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., mark: _Optional[int] = ...) -> None: ...
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., first: _Optional[int] = ..., entries: _Optional[_Iterable[bytes]] = ..., mark: _Optional[int] = ...) -> None: ...
 
 class Accepted(_message.Message):
     __slots__ = ("ballot", "first", "last")
@@ -131,8 +131,8 @@ class Chosen(_message.Message):
     FIRST_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     first: int
-    entries: _containers.RepeatedCompositeFieldContainer[Entry]
-    def __init__(self, first: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ...) -> None: ...
+    entries: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, first: _Optional[int] = ..., entries: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Beat(_message.Message):
     __slots__ = ("round",)

@@ -65,6 +65,12 @@ class Acceptor:
             self._first += 1
         return entry
 
+    def forget_chosen(self) -> None:
+        """Keep none of the chosen entries in memory."""
+        for slot in range(self._first, self.mark + 1):
+            del self._slots[slot]
+        self._first, self._chosen_bytes = self.mark + 1, 0
+
     def learn(self, entry: Entry) -> list[Record]:
         """The chosen entry for the slot after the mark, from another member."""
         slot = self.mark + 1

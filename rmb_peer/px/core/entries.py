@@ -1,5 +1,6 @@
-"""What a slot of the log can hold."""
+"""What a slot of the log can hold. Nobody changes these; frozen classes would take four times as long to make."""
 
+from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 MESSAGE_OVERHEAD_BYTES = 48
@@ -7,7 +8,8 @@ SUBMISSION_OVERHEAD_BYTES = 320
 """What the objects take in memory, roughly: limits in bytes must hold for empty messages, too."""
 
 
-class Submission(NamedTuple):
+@dataclass(slots=True, unsafe_hash=True)
+class Submission:
     """Consecutive messages of one client. They travel and are judged together, so that each costs next to nothing.
 
     Attributes:
@@ -15,35 +17,47 @@ class Submission(NamedTuple):
         seq: of the first message; the client counts 1, 2, 3 …
         data: the messages, one at least.
         origin: the member that took them from the client.
+        last: the `seq` of the last message.
+        size_bytes: what counts against limits.
     """
 
     client: bytes
     seq: int
     data: tuple[bytes, ...]
     origin: str
+    last: int = field(init=False, repr=False, compare=False)
+    size_bytes: int = field(init=False, repr=False, compare=False)
 
-    @property
-    def last(self) -> int:
-        """The `seq` of the last message."""
-        return self.seq + len(self.data) - 1
-
-    @property
-    def size_bytes(self) -> int:
-        """What counts against limits."""
-        return sum(map(len, self.data)) + MESSAGE_OVERHEAD_BYTES * len(self.data) + SUBMISSION_OVERHEAD_BYTES
+    def __post_init__(self) -> None:
+        count = len(self.data)
+        self.last = self.seq + count - 1
+        self.size_bytes = sum(map(len, self.data)) + MESSAGE_OVERHEAD_BYTES * count + SUBMISSION_OVERHEAD_BYTES
 
     def from_seq(self, seq: int) -> "Submission | None":
         """The messages from this one on; None if it is not among them."""
         if seq == self.seq:
             return self
-        return self._replace(seq=seq, data=self.data[seq - self.seq :]) if self.seq < seq <= self.last else None
+        if not self.seq < seq <= self.last:
+            return None
+        return Submission(self.client, seq, self.data[seq - self.seq :], self.origin)
 
 
-class Batch(NamedTuple):
-    """Messages in their order, and the leader's clock, which informs and decides nothing."""
+@dataclass(slots=True, unsafe_hash=True)
+class Batch:
+    """Messages in their order, and the leader's clock, which informs and decides nothing.
+
+    Attributes:
+        encoded: the codec's: it keeps the bytes of this entry here, which go to the journal and to every member.
+    """
 
     messages: tuple[Submission, ...]
     time_ms: int
+    encoded: bytes = field(default=b"", repr=False, compare=False)
+    size_bytes: int = field(default=0, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        for submission in self.messages:
+            self.size_bytes += submission.size_bytes
 
 
 class Configuration(NamedTuple):
@@ -69,7 +83,7 @@ Entry: TypeAlias = Batch | Configuration | Nothing
 
 def size_bytes(entry: Entry) -> int:
     """How much the messages of an entry hold."""
-    return sum(submission.size_bytes for submission in entry.messages) if type(entry) is Batch else 0
+    return entry.size_bytes if type(entry) is Batch else 0
 
 
 def member_id(name: str, storage: str) -> str:

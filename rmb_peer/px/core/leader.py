@@ -67,6 +67,7 @@ class Leader:
         """The ballot, if there is one, proposes nothing any more."""
         self.proposer = None
         self._membership.change = None
+        self._membership.spared.clear()
         self.queue.clear()
 
     def resign_below(self, ballot: Ballot) -> None:
@@ -145,10 +146,12 @@ class Leader:
         return self._out.is_writing()
 
     def _audience(self) -> dict[str, None]:
-        """Voters, and readers that keep up."""
+        """Voters that are not far behind, and readers that keep up."""
         audience = dict.fromkeys(self._replica.voters())
         for member in self._replica.links:
-            if member not in audience and self._membership.keeps_up(member):
+            if member in self._membership.spared:
+                audience.pop(member, None)
+            elif member not in audience and self._membership.keeps_up(member):
                 audience[member] = None
         return audience
 
@@ -163,9 +166,10 @@ class Leader:
         mark = self._replica.acceptor.mark
         if self.proposer is not None and mark > self._told_mark:
             self._told_mark = mark
+            message = msg.Decided(self.proposer.ballot, mark)
             for member in self._audience():
                 if member != self._replica.me:
-                    self._out.tell(member, msg.Decided(self.proposer.ballot, mark))
+                    self._out.tell(member, message)
 
     def on_accepted(self, sender: str, message: msg.Accepted) -> None:
         """R4."""

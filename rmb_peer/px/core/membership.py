@@ -7,6 +7,8 @@ from rmb_peer.px.core.entries import Configuration, name_of
 from rmb_peer.px.core.quorum import is_majority
 from rmb_peer.px.core.replica import Replica
 
+FAR_SLOTS = 8 * AHEAD_MAX
+
 WISH_S = 5.0
 """So long a wish counts towards a majority; its member repeats it."""
 
@@ -16,12 +18,14 @@ class Membership:
 
     Attributes:
         change: to be proposed as soon as nothing else is open.
+        spared: members that are too far behind to accept anything, and that the majority can do without.
     """
 
     def __init__(self, replica: Replica) -> None:
         self.change: Configuration | None = None
         self._replica = replica
         self._marks_at_beats = (0, 0)
+        self.spared: set[str] = set()
         self._wishes: dict[str, tuple[frozenset[str], float]] = {}
 
     def keeps_up(self, member: str) -> bool:
@@ -49,6 +53,9 @@ class Membership:
         """Admit a member that has lost its disk, or that a recovery has invited."""
         replica, configuration = self._replica, self._replica.state.configuration
         self._marks_at_beats = (self._marks_at_beats[1], replica.acceptor.mark)
+        least, heard = self._marks_at_beats[0] - FAR_SLOTS, replica.election.heard
+        behind = {member for member in heard if replica.marks.get(member, least) < least}
+        self.spared = behind if is_majority(replica.voters(), {replica.me, *heard} - behind) else set()
         if configuration is None:
             return
         for member in replica.links:

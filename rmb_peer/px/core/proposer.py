@@ -48,7 +48,7 @@ class Proposer:
 
     def is_bound(self) -> bool:
         """Whether the next slot may need a proposal that no client has asked for: a reported entry, or the founding."""
-        return self.next <= max(self._last_reported, 1)
+        return self.next <= (self._last_reported or 1)
 
     def found(self, slot: int) -> Entry | None:
         """What must be proposed for a slot; None if the leader is free to choose (R3)."""
@@ -65,14 +65,13 @@ class Proposer:
 
     def accepted(self, member: str, ballot: Ballot, first: int, last: int) -> None:
         """A member has these slots on its disk."""
-        for slot in range(max(first, min(self.open, default=last + 1)), min(last, self.next - 1) + 1):
-            proposal = self.open.get(slot)
-            if proposal is not None:
+        for slot, proposal in self.open.items():
+            if first <= slot <= last:
                 proposal.votes.add(member, ballot)
 
     def barrier(self) -> bool:
         """Whether a configuration is open: nothing may be proposed above it (R7)."""
-        return any(type(proposal.entry) is Configuration for proposal in self.open.values())
+        return bool(self.open) and any(type(proposal.entry) is Configuration for proposal in self.open.values())
 
     def is_ready(self, mark: int) -> bool:
         """Whether everything that an earlier leader may have had chosen is known up to this mark."""

@@ -1,7 +1,7 @@
 """What the chosen entries have built, the same at every member that has applied the same slots."""
 
 from collections import OrderedDict
-from itertools import chain, count
+from itertools import count
 from struct import Struct
 from typing import NamedTuple
 
@@ -77,9 +77,10 @@ class State:
         self.time_ms = max(self.time_ms, batch.time_ms)
         if new:
             self.number += len(data)
-            heads = map(_HEAD.pack, count(first), map(len, data))
-            hashed = b"".join(chain.from_iterable(zip(heads, data, strict=True)))
-            self.digest = blake3(self.digest).update(hashed).digest(length=DIGEST_BYTES)
+            hashed = [self.digest] * (1 + 2 * len(data))
+            hashed[1::2] = map(_HEAD.pack, count(first), map(len, data))
+            hashed[2::2] = data
+            self.digest = blake3(b"".join(hashed)).digest(DIGEST_BYTES)
             self._digests[self.number] = self.digest
             if len(self._digests) > DIGESTS_KEPT:
                 self._digests.popitem(last=False)

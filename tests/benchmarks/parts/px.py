@@ -28,6 +28,7 @@ from tests.benchmarks.settings import Settings
 from tests.support.nats import connected, make_stream, nats_server
 
 SOME, MANY = 160, 4800
+PAUSE_S = 0.02
 KILLS = 100
 RESTS_AFTER_S = 2.0
 HISTORY_BYTES = 1 << 30
@@ -69,8 +70,13 @@ def _case(group: str, name: str, *call, once: bool = False) -> Case:
     return Case(group, name, partial(asyncio.to_thread, *call), once)
 
 
-def _for(seconds: float):
-    return lambda passed_s, _: passed_s >= seconds
+def _for(seconds: float, pause_s: float = 0):
+    def is_over(passed_s: float, _: int) -> bool:
+        if pause_s:
+            time.sleep(pause_s)
+        return passed_s >= seconds
+
+    return is_over
 
 
 # --- beside others ----------------------------------------------------------------------------------------------------
@@ -87,6 +93,7 @@ async def _beside(stack: AsyncExitStack, folder: Path, settings: Settings) -> Se
     rate = partial(_rate, settings.seconds)
     return [
         _case("px: idle", "px", _idle, quic, settings.watch_s, once=True),
+        *(_case("px", f"{name}, 1 after a pause", rate, *make, 1, PAUSE_S) for name, make in makes.items()),
         *(_case("px", f"{name}, {n} open", rate, *make, n) for n in (1, SOME, MANY) for name, make in makes.items()),
         _case(
             "px", f"px, {SOME} reads at a follower", rate, lambda: quic.lines(quic.whole()[2:], True), quic.pids, SOME
@@ -98,10 +105,10 @@ async def _beside(stack: AsyncExitStack, folder: Path, settings: Settings) -> Se
     ]
 
 
-def _rate(seconds: float, connect, pids, open_at_once: int) -> Figures:
+def _rate(seconds: float, connect, pids, open_at_once: int, pause_s: float = 0) -> Figures:
     lines = connect()[::-1]  # a lone message goes to the leader
     before_s = sum(map(cpu_s, pids()))
-    figures = load(lines, open_at_once, _for(seconds))
+    figures = load(lines, open_at_once, _for(seconds, pause_s))
     return figures | {"cpu_us": 1e6 * (sum(map(cpu_s, pids())) - before_s) / figures["count"]}
 
 
@@ -230,23 +237,26 @@ def _gap_ms(cluster: Cluster, how: int) -> float:
 
 
 async def _history(stack: AsyncExitStack, folder: Path, settings: Settings) -> Sequence[Case]:
-    cluster, size = Cluster(stack, folder / "history", keep_bytes=1 << 32), int(HISTORY_BYTES * settings.scale)
-    return [_case("px: history", f"{size >> 20} MiB", _catch_up, cluster, size, settings.seconds, once=True)]
+    size = int(HISTORY_BYTES * settings.scale)
+    cluster = Cluster(stack, folder / "history", keep_bytes=max(2 * size, 1 << 28))
+    return [_case("px: history", f"{size >> 20} MiB", _catch_up, cluster, size, settings.seconds)]
 
 
 def _catch_up(cluster: Cluster, size: int, seconds: float) -> Figures:
     *others, away = cluster.whole()
     before = load(cluster.lines(others), SOME, _for(seconds))
+    cluster.whole()
+    had = cluster.status(away)["number"]
     cluster.kill(away)
     count = load(cluster.lines(others), MANY, lambda _, count: count * len(PAYLOAD) >= size)["count"]
     cluster.start(away)
     _wait(lambda: cluster.status(away).get("carriers"), "it does not come back")
-    _wait(lambda: cluster.status(away)["number"] > before["count"], "it fetches nothing")
+    _wait(lambda: cluster.status(away)["number"] > had, "it fetches nothing")
     steps = [(cluster.status(away)["number"], time.monotonic())]
     during = load(cluster.lines(others), SOME, _for(min(seconds, size / 200e6)))
     steps.append((cluster.status(away)["number"], time.monotonic()))
     for tenth in range(1, 11):
-        _wait(lambda goal=count * tenth // 10: cluster.status(away)["number"] >= before["count"] + goal, "it is stuck")
+        _wait(lambda goal=count * tenth // 10: cluster.status(away)["number"] >= had + goal, "it is stuck")
     steps.append((cluster.status(away)["number"], time.monotonic()))
     beside, alone = ((b[0] - a[0]) * len(PAYLOAD) / 1e6 / (b[1] - a[1]) for a, b in pairwise(steps))
     cluster.whole()
@@ -264,10 +274,13 @@ def _catch_up(cluster: Cluster, size: int, seconds: float) -> Figures:
 
 PARTS = (
     Part(
-        "px", "one order on three members, beside JetStream", [_beside], lambda s: 15 + s.rounds * (3 + 16 * s.seconds)
+        "px", "one order on three members, beside JetStream", [_beside], lambda s: 15 + s.rounds * (3 + 20 * s.seconds)
     ),
     Part("px-leader", "the gap when px's leader is killed or stopped", [_leaders], lambda s: 3 + 165 * s.scale),
     Part(
-        "px-history", "a px member catches up, and starts, with a long history", [_history], lambda s: 8 + 60 * s.scale
+        "px-history",
+        "a px member catches up, and starts, with a long history",
+        [_history],
+        lambda s: s.rounds * (8 + 50 * s.scale),
     ),
 )

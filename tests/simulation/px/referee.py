@@ -153,7 +153,7 @@ class Referee:
 
     def agreed(self, node, answer: ev.Agreed) -> None:
         """A client hears its numbers. `applied` has seen that the slot is on a majority of disks."""
-        client, first, data, _ = answer.submission
+        client, first, data = answer.submission.client, answer.submission.seq, answer.submission.data
         for seq, number in zip(range(first, first + len(data)), answer.numbers, strict=True):
             if self.numbers.get((client, seq)) != number:
                 raise Broken(f"I4: {answer} is wrong")

@@ -1,0 +1,90 @@
+"""One stream to a member whose name is proven: frames, how much of them is read, and signs of life."""
+
+from rmb_peer.protocol.pb import paxos_pb2 as pb
+from rmb_peer.px.codec import Malformed, encode_message
+from rmb_peer.px.hello import LENGTH, frame
+from rmb_peer.px.streams import Stream
+
+SILENT_TICKS = 4
+"""A line on which nothing has come for so many seconds is made anew."""
+
+SPARE_TICKS = 10
+"""A spare line on which nothing large has come for so many seconds is closed."""
+
+MESSAGE_BYTES_MAX = 1 << 30
+
+CONSUMED_BYTES = 512 << 10
+"""After so many bytes the reader says how far it is."""
+
+
+class Line:
+    """Either end.
+
+    Attributes:
+        first: the lower name has dialled it.
+        sent, consumed: bytes, and how many of them the other end has read.
+    """
+
+    def __init__(self, stream: Stream, card: pb.Card, *, first: bool, spare: bool = False) -> None:
+        """`spare`: we have dialled it for old entries alone."""
+        self.stream = stream
+        self.card = card
+        self.first = first
+        self.sent = self.consumed = 0
+        self._spare = spare
+        self._read = self._told = self._silent_ticks = self._slack_ticks = self._sent_at_tick = 0
+        self._pieces: list[bytes] = []
+        self._missing_bytes = 0
+
+    def send(self, data: bytes) -> None:
+        """Write frames."""
+        self.stream.write(data)
+        self.sent += len(data)
+
+    async def frames(self) -> list[memoryview]:
+        """The messages that the next bytes complete.
+
+        Raises:
+            EOFError, OSError, Malformed: the line is broken.
+        """
+        data = await self.stream.reader.read(MESSAGE_BYTES_MAX)
+        if not data:
+            raise EOFError("no answer" if self._silent_ticks >= SILENT_TICKS else "it closed the connection")
+        self._read, self._silent_ticks = self._read + len(data), 0
+        if self._read >= self._told + CONSUMED_BYTES:
+            self._slack_ticks = 0
+            self._tell_consumed()
+        if self._pieces:
+            self._pieces.append(data)
+            self._missing_bytes -= len(data)
+            if self._missing_bytes > 0:
+                return []
+            data, self._pieces = b"".join(self._pieces), []
+        return self._split(memoryview(data))
+
+    def _split(self, rest: memoryview) -> list[memoryview]:
+        frames = []
+        while rest:
+            end = LENGTH.size + (LENGTH.unpack_from(rest)[0] if len(rest) >= LENGTH.size else 0)
+            if end > MESSAGE_BYTES_MAX:
+                raise Malformed(f"a message of {end} bytes; {MESSAGE_BYTES_MAX} are allowed")
+            if end > len(rest):
+                self._pieces, self._missing_bytes = [bytes(rest)], end - len(rest)
+                break
+            frames.append(rest[LENGTH.size : end])
+            rest = rest[end:]
+        return frames
+
+    def _tell_consumed(self) -> None:
+        self._told = self._read
+        self.send(frame(encode_message(self._read)))
+
+    def tick(self) -> None:
+        """To be called every second."""
+        self._silent_ticks += 1
+        self._slack_ticks += 1
+        if self._silent_ticks >= SILENT_TICKS or (self._spare and self._slack_ticks >= SPARE_TICKS):
+            self.stream.close()
+        elif self.sent == self._sent_at_tick:
+            self._tell_consumed()
+        self._sent_at_tick = self.sent
