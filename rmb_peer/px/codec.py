@@ -6,6 +6,7 @@ from typing import Any, cast
 
 from google.protobuf.message import DecodeError
 
+from rmb_peer.protocol.large_fields import head_of
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import Ballot
@@ -36,6 +37,7 @@ _KINDS: dict[str, Any] = {
     "snapshot": Snapshot,
 }
 _NAMES = {kind: name for name, kind in _KINDS.items()}
+_RECORDS, _STORED, _ENTRY = pb.Block.RECORDS_FIELD_NUMBER, pb.Record.STORED_FIELD_NUMBER, pb.Report.ENTRY_FIELD_NUMBER
 
 
 class Malformed(ValueError):
@@ -102,19 +104,23 @@ def decode_checkpoint(data: bytes) -> Checkpoint:
 
 
 def encode_records(records: Iterable[Record]) -> bytes:
-    """The bytes of what is written together."""
-    block = pb.Block()
+    """The bytes of what is written together. The library would copy each entry four times."""
+    pieces: list[bytes] = []
     for record in records:
-        line = block.records.add()
         if type(record) is Stored:
-            stored = line.stored
-            stored.slot, (stored.ballot.number, stored.ballot.member), entry = record
-            stored.entry = _encoded(entry)
-        elif type(record) is Marked:
-            (line.marked,) = record
-        elif type(record) is Promised:
-            _put_fields(record.ballot, line.promised)
-    return block.SerializeToString()
+            report, entry = pb.Report(), _encoded(record.entry)
+            report.slot, (report.ballot.number, report.ballot.member), _ = record
+            head = report.SerializeToString() + head_of(_ENTRY, len(entry))
+            head = head_of(_STORED, len(head) + len(entry)) + head
+        else:
+            line, entry = pb.Record(), b""
+            if type(record) is Marked:
+                (line.marked,) = record
+            elif type(record) is Promised:
+                _put_fields(record.ballot, line.promised)
+            head = line.SerializeToString()
+        pieces += (head_of(_RECORDS, len(head) + len(entry)), head, entry)
+    return b"".join(pieces)
 
 
 def decode_records(data: bytes, *, unread: bool = False) -> list[Record]:

@@ -251,12 +251,15 @@ class Journal:
         files = [
             (index, self._path(index, kind)) for kind in (SNAPSHOT, SEGMENT) for index in self.archive.numbered(kind)
         ]
+        end = self._end
         stats = {path: path.stat() for _, path in files}
+        growing = stats.get(self._path(end.segment)) if self._file >= 0 else None
+        room_bytes = growing.st_size - end.end if growing else 0
         for start in self.archive.starts():
             older = {path: stats.pop(path) for index, path in files if index < start.segment and path in stats}
             if older:
                 written_s = max(stat.st_mtime for stat in older.values())
-                if not may_go(start.number, sum(stat.st_size for stat in stats.values()), written_s):
+                if not may_go(start.number, sum(stat.st_size for stat in stats.values()) - room_bytes, written_s):
                     return
                 sync_path(self.folder)  # the snapshot's name first
                 for path in older:

@@ -241,6 +241,16 @@ def test_room_at_the_end_is_no_damage(tmp_path) -> None:
     assert segment.stat().st_size == journal.segment_bytes < size
 
 
+def test_room_at_the_end_is_no_history(tmp_path) -> None:
+    """It does not count towards `keep_bytes`."""
+    compacted(tmp_path)
+    with closing(Journal(tmp_path)) as journal:
+        list(journal.read())
+        journal.append([])
+        journal.truncate(lambda _, staying_bytes, __: staying_bytes >= 1 << 16)
+    assert numbers(tmp_path, 1) == list(range(1, 34))
+
+
 def test_a_backup_is_whole_when_the_writer_overtakes_it(tmp_path, monkeypatch) -> None:
     """After each piece of the copy, more than a piece is written."""
     filled(tmp_path / "a", 3)
