@@ -57,8 +57,11 @@ def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
         vote = out.accepted
         (vote.ballot.number, vote.ballot.member), vote.first, vote.last = message
     elif type(message) is msg.Chosen:
-        out.chosen.first = message.first
-        out.chosen.entries.extend(map(_encoded, message.entries))
+        pieces = [pb.Chosen(first=message.first).SerializeToString()]  # as in `encode_records`
+        for data in map(_encoded, message.entries):
+            pieces += (head_of(pb.Chosen.ENTRIES_FIELD_NUMBER, len(data)), data)
+        head = head_of(pb.Message.CHOSEN_FIELD_NUMBER, sum(map(len, pieces)))
+        return b"".join((head, *pieces, out.SerializeToString()))
     elif isinstance(message, int):
         out.consumed = message
     else:
