@@ -109,8 +109,8 @@ class StoreConnection(asyncio.Protocol):
         Raises:
             exceptions.ConnectionError: the connection has ended.
         """
-        if self.ready and not self._unanswered and len(packed) == 1 and len(packed[0]) <= _SLICE_BYTES:
-            assert self._transport is not None
+        alone = not self._unanswered and len(packed) == 1 and len(packed[0]) <= _SLICE_BYTES
+        if alone and self._transport is not None and not self._transport.is_closing():
             self._transport.write(packed[0])
             packed = []
         future = self._loop.create_future()

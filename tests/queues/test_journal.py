@@ -30,6 +30,23 @@ async def test_notes_are_written_in_batches() -> None:
     assert (events[0].at_ms, events[0].code, events[0].fields) == (12345, "taken", {"ref": None})
 
 
+async def test_notes_that_come_during_a_write_wait_for_the_next(monkeypatch) -> None:
+    """Else a busy gateway would write a small chunk for each round trip to its store."""
+    store, journal = queues(), Journal(LIMITS)
+    append, uids = store.append_journal, ["two\nlines"]
+
+    async def busy(*chunk) -> None:
+        if uids:
+            journal.note(uids.pop(), "taken")
+        await append(*chunk)
+
+    monkeypatch.setattr(store, "append_journal", busy)
+    journal.note("first", "taken")
+    for written in (["first"], ["first", "two\nlines"]):
+        await journal.flush(store)
+        assert [event.uid for chunk in store.journal for event in unpack(chunk)] == written
+
+
 async def test_without_a_journal_notes_are_counted() -> None:
     """0 bytes: nothing is kept or written, and the numbers are there all the same."""
     store, journal = queues(), Journal(JournalLimits(0, 3600))
