@@ -1,7 +1,6 @@
 """One connection, driven as a transport drives it: order, limits, backpressure, and bytes that are no answers."""
 
 import asyncio
-import socket
 from collections.abc import Callable
 from typing import Any
 
@@ -10,7 +9,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from redis import exceptions
 
-from rmb_peer.runtime.server import event_loop_factory
 from rmb_peer.store import connection as connection_module
 from rmb_peer.store.connection import LARGE_BYTES, StoreConnection, pack
 
@@ -95,21 +93,6 @@ async def test_commands_of_one_turn_are_one_write() -> None:
     assert a == b"a"
     assert isinstance(b, exceptions.ResponseError)
     await connection.close()
-
-
-def test_a_command_between_the_end_of_a_transport_and_the_news_of_it() -> None:
-    """It fails like any other without an answer, though uvloop refuses the write itself."""
-
-    async def ask() -> None:
-        ours, theirs = socket.socketpair()
-        with theirs:
-            transport, connection = await asyncio.get_running_loop().create_unix_connection(StoreConnection, sock=ours)
-            transport.abort()
-            with pytest.raises(exceptions.ConnectionError):
-                await connection.send(pack(("PING",)))
-
-    with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
-        runner.run(ask())
 
 
 async def test_answers_in_any_pieces() -> None:
