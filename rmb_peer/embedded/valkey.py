@@ -22,6 +22,9 @@ MEMORY_SHARE = 0.75
 """Of the machine's memory, which a server may fill by default. A full one refuses writes and keeps what it has; without
 a limit the system would end a program of its own choice."""
 
+REWRITE_BYTES_MIN = 256 * 1024 * 1024
+"""A smaller append-only file is not rewritten. With Valkey's 64 MiB, large payloads start a rewrite every second."""
+
 _ANSWER_BYTES_MAX = 64 * 1024
 _LOADED_PERCENT = re.compile(rb"loading_loaded_perc:([\d.]+)")
 
@@ -91,6 +94,7 @@ class EmbeddedValkey(EmbeddedServer):
             "appendonly": "yes",
             "appendfsync": self._fsync,
             "save": "",
+            "auto-aof-rewrite-min-size": str(REWRITE_BYTES_MIN),
             "maxmemory": str(self._memory_bytes_max),
             "maxmemory-policy": "noeviction",
             "loglevel": "warning",
