@@ -32,10 +32,16 @@ class Clients:
             asyncio.get_running_loop().call_soon(self._hand_over)
         self._new.append(Submission(client, seq, tuple(data), self._me))
 
+    def hurry(self) -> None:
+        """A client has said all for now. If nobody else waits, its messages need not wait for company."""
+        if len(self._waiting) == 1:
+            self._hand_over()
+
     def _hand_over(self) -> None:
         """Everything that has come in this turn of the event loop."""
         new, self._new = self._new, []
-        self._submit(tuple(new))
+        if new:
+            self._submit(tuple(new))
 
     def answer(self, outcome: Outcome) -> None:
         """The core has an answer."""

@@ -1,9 +1,12 @@
 """One stream to a member whose name is proven: frames, how much of them is read, and signs of life."""
 
+from collections.abc import Callable
+from typing import NoReturn
+
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.codec import Malformed, encode_message
 from rmb_peer.px.hello import LENGTH, frame
-from rmb_peer.px.streams import Stream
+from rmb_peer.px.streams import Stream, pour
 
 SILENT_TICKS = 4
 """A line on which nothing has come for so many seconds is made anew."""
@@ -41,15 +44,21 @@ class Line:
         self.stream.write(data)
         self.sent += len(data)
 
-    async def frames(self) -> list[memoryview]:
-        """The messages that the next bytes complete.
+    async def read(self, take: Callable[[memoryview], None]) -> NoReturn:
+        """Hand on every message.
 
         Raises:
-            EOFError, OSError, Malformed: the line is broken.
+            EOFError, OSError, Malformed: the line is broken. Also what `take` raises.
         """
-        data = await self.stream.reader.read(MESSAGE_BYTES_MAX)
-        if not data:
-            raise EOFError("no answer" if self._silent_ticks >= SILENT_TICKS else "it closed the connection")
+
+        def came(data: bytes) -> None:
+            for message in self._completed_by(data):
+                take(message)
+
+        await pour(self.stream.reader, came)
+        raise EOFError("no answer" if self._silent_ticks >= SILENT_TICKS else "it closed the connection")
+
+    def _completed_by(self, data: bytes) -> list[memoryview]:
         self._read, self._silent_ticks = self._read + len(data), 0
         if self._read >= self._told + CONSUMED_BYTES:
             self._slack_ticks = 0

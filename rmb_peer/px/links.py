@@ -12,6 +12,7 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 
 from google.protobuf.message import DecodeError
 
@@ -261,24 +262,25 @@ class Links:
         lines.sort(key=lambda one: one.stream.carrier == "tcp")
         try:
             self._tell(ev.Linked(member, line.card.reader))
-            while True:
-                for data in await line.frames():
-                    cluster, message = decode_message(data)
-                    if isinstance(message, int):
-                        line.consumed = message
-                        continue
-                    if cluster and cluster != self.card.cluster:
-                        if self.card.cluster:
-                            raise NotProven(f"{name} has joined another cluster")
-                        self._join(cluster)
-                    if len(data) > CONSUMED_BYTES and type(message) is Chosen and lines[-1].stream.carrier != "tcp":
-                        self._begin_spare(name)
-                    self._tell(ev.Received(member, message))
+            await line.read(partial(self._take, line, member))
         finally:
             lines.remove(line)
             if not lines:
                 del self._lines[member]
                 self._tell(ev.Unlinked(member))
+
+    def _take(self, line: Line, member: str, data: memoryview) -> None:
+        cluster, message = decode_message(data)
+        if isinstance(message, int):
+            line.consumed = message
+            return
+        if cluster and cluster != self.card.cluster:
+            if self.card.cluster:
+                raise NotProven(f"{name_of(member)} has joined another cluster")
+            self._join(cluster)
+        if type(message) is Chosen and len(data) > CONSUMED_BYTES and self._lines[member][-1].stream.carrier != "tcp":
+            self._begin_spare(name_of(member))
+        self._tell(ev.Received(member, message))
 
 
 async def _attempt(carrier: Carrier, peer: Peer) -> Stream:

@@ -103,6 +103,7 @@ class _Program:
                     answer = self._member.operate(question)
                     self._write(json_line({"error": _USAGE} if answer is None else answer))
             self._hand_in()
+            self._clients.hurry()
             await self._writer.drain()
             await self._lines.window.wait_below()
         async with asyncio.timeout(LAST_ANSWERS_S):

@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from struct import Struct
@@ -153,6 +153,9 @@ def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]
 
 async def _write(call: Call, file: int, data: bytes) -> None:
     view = memoryview(data)
+    if hasattr(os, "RWF_NOWAIT"):
+        with suppress(OSError):  # it would block, or the system cannot tell; other errors come again
+            view = view[os.pwritev(file, [view], -1, os.RWF_NOWAIT) :]
     while view:
         try:
             view = view[await call(partial(os.write, file, view)) :]

@@ -42,6 +42,7 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
     def __init__(self, quic: QuicConnection, begun: "Callable[[_Connection], None] | None" = None) -> None:
         """`begun` is for the server: it hears when the stream has come."""
         super().__init__(quic)
+        self._due_s, quic.get_timer = quic.get_timer, self._next_look_s
         self._begun = begun
         self._reader = asyncio.StreamReader()
         self._stream_id: int | None = None
@@ -68,7 +69,7 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         if not self._ended:
             try:
                 self._quic.send_stream_data(self._stream_id, data)
-                self._transmit_soon()
+                self.transmit()
             except (QuicConnectionError, ValueError):
                 self.end()
 
@@ -85,8 +86,10 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
     def datagrams_received(self, data: list[bytes], addr: Any) -> None:
         self._has_read = False
         self._quic.receive_many_datagrams(data, addr, now=self._loop.time())
-        self._process_events()
         self._unacknowledged += len(data)
+        self._process_events()
+        if not self._unacknowledged:
+            return  # an answer has taken the acknowledgement along
         if not self._has_read or self._unacknowledged > SHORT_BURST or self._quic.get_send_buffer_size():
             self.transmit()
         elif self._ack is None:
@@ -95,6 +98,11 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
     def transmit(self) -> None:
         self._unacknowledged = 0
         super().transmit()
+
+    def _next_look_s(self) -> float | None:
+        """qh3 makes a new timer whenever this changes. One that comes too early costs less."""
+        due_s: float | None = self._due_s()
+        return self._timer_at if self._timer is not None and due_s is not None and self._timer_at < due_s else due_s
 
     def _acknowledge(self) -> None:
         """A timer that comes in vain costs less than a new one for each packet."""
@@ -108,8 +116,8 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
                 self._stream_id = event.stream_id
                 self._begun(self)
             if event.stream_id == self._stream_id and not self._ended:
-                self._reader.feed_data(event.data)
                 self._has_read = True
+                self._reader.feed_data(event.data)
                 if event.end_stream or (self._guest and len(self._reader._buffer) > GUEST_UNREAD_BYTES_MAX):  # type: ignore[attr-defined]
                     self.end()
         elif isinstance(event, events.HandshakeCompleted):

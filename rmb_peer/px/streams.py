@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -31,6 +32,29 @@ class Stream(NamedTuple):
     carrier: str
     certificate: bytes = b""
     guest: bool = False
+
+
+async def pour(reader: asyncio.StreamReader, take: Callable[[bytes], None]) -> None:
+    """Give `take` all bytes until the end of the stream, without a copy or a turn of the event loop in between.
+
+    Raises:
+        Exception: what the stream or `take` has raised; nothing is taken after that.
+    """
+    pouring = True
+
+    def feed(data: bytes) -> None:
+        if pouring and data and reader.exception() is None:
+            try:
+                take(data)
+            except Exception as error:  # noqa: BLE001 - raised below
+                reader.set_exception(error)
+
+    try:
+        feed(await reader.read(sys.maxsize))
+        reader.feed_data = feed  # type: ignore[method-assign,assignment]
+        await reader.read(1)
+    finally:
+        pouring = False
 
 
 @contextmanager

@@ -61,10 +61,12 @@ async def test_frames_come_in_any_pieces(step):
     reader, messages, found = asyncio.StreamReader(), [b"one", b"", b"a longer one" * 3, b"x"], []
     end = line.Line(Stream(reader, pytest.fail, pytest.fail, "tcp"), pb.Card(), first=True)
     data = b"".join(map(frame, messages))
+    reading = asyncio.ensure_future(end.read(found.append))
     for at in range(0, len(data), step):
         reader.feed_data(data[at : at + step])
-        found += await end.frames()
-    assert found == messages
+        await asyncio.sleep(0)
     reader.feed_data(LENGTH.pack(line.MESSAGE_BYTES_MAX))
+    reader.feed_data(frame(b"behind the error"))
     with pytest.raises(Malformed, match="are allowed"):
-        await end.frames()
+        await reading
+    assert found == messages
