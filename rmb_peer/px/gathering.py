@@ -11,7 +11,7 @@ from collections.abc import Callable
 from math import inf
 
 from rmb_peer.px.core.entries import size_bytes
-from rmb_peer.px.core.messages import Accept, Accepted, AskMark, Decided, Message, Submit
+from rmb_peer.px.core.messages import Accept, Accepted, AskMark, Decided, Message, Submit, TakeOver
 
 SOON_S = 0.001
 """Gathering begins when a proposal follows a mark within this time, and ends with the first that does not."""
@@ -65,6 +65,8 @@ class Gathering:
             if self._gathers and may_wait and self._was_late.get(member) and self._hold(member, message):
                 self._release_later()
                 return
+        elif type(message) is TakeOver:
+            self._release_all()
         self._release(member)
         self._send(member, message)
 
@@ -90,6 +92,8 @@ class Gathering:
         self._timer = self._timer or asyncio.get_running_loop().call_later(HELD_S, self._release_all)
 
     def _release_all(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
         self._timer = None
         for member in {*self._proposals, *self._marks}:
             self._release(member)

@@ -99,3 +99,11 @@ async def test_no_more_is_held_than_a_member_accepts_at_once():
     leader = Leader()
     leader.agree(*range(2, ENTRIES_MAX + 3))
     assert len(leader.got["c"][0].entries) == ENTRIES_MAX
+
+
+async def test_a_leader_that_hands_over_holds_nothing_back():
+    """Its proposals would be refused a moment later."""
+    leader = Leader()
+    leader.agree(2)
+    leader.gathering.send("b", TakeOver())
+    assert leader.got["c"] == [proposal(2), Decided(BALLOT, 2)]

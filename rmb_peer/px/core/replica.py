@@ -48,7 +48,7 @@ class Replica:
         self.marks: dict[str, int] = {}
         self.applied: list[Callable[[Entry], None]] = []
         self._out = outbox
-        self._asked_s = float("-inf")
+        self._asked, self._asked_s = (0, self.acceptor.promised), float("-inf")
 
     def voters(self) -> tuple[str, ...]:
         """Who votes on the next slot. Before the cluster is founded: everybody, if everybody can be reached."""
@@ -95,13 +95,13 @@ class Replica:
         self._out.act(Load(snapshot))
 
     def want(self, member: str) -> None:
-        """Ask for what is chosen and missing here, one question at a time."""
-        if self.now_s >= self._asked_s + self.resend_s and not self.disk_is_full:
-            self._asked_s = self.now_s
+        """Ask for what is chosen and missing here, once for each slot and leader until it may be lost."""
+        asking = (self.acceptor.mark, self.acceptor.promised)
+        if (asking != self._asked or self.now_s >= self._asked_s + self.resend_s) and not self.disk_is_full:
+            self._asked, self._asked_s = asking, self.now_s
             self._out.tell(member, Want(self.acceptor.mark + 1))
 
     def want_more(self, member: str) -> None:
         """The last question was answered."""
-        self._asked_s = float("-inf")
         if self.acceptor.mark < self.marks.get(member, 0):
             self.want(member)
