@@ -20,7 +20,7 @@ IDLE_S = 10.0
 """When nobody has asked for so long, the files are closed."""
 
 BESIDE_BYTES_PER_S = 53_000_000
-"""Old entries travel at this rate while new ones are agreed: it takes a fifth of a processor."""
+"""Old entries travel at this rate while new ones are agreed: that takes their sender a sixth of a processor."""
 
 LEAD = 4
 """But so many times as fast as new ones come, or nobody would ever catch up."""

@@ -184,6 +184,7 @@ SHAPES = {
             ("their rate x before", "by_before"),
             ("start, s", "start_s"),
         ),
+        "Before: a second cluster with three members that are well, a moment earlier. "
         "Start: with all that history on its disk.",
     ),
     "topics": Shape(

@@ -239,16 +239,19 @@ def _gap_ms(cluster: Cluster, how: int) -> float:
 async def _history(stack: AsyncExitStack, folder: Path, settings: Settings) -> Sequence[Case]:
     size = int(HISTORY_BYTES * settings.scale)
     cluster = Cluster(stack, folder / "history", keep_bytes=max(2 * size, 1 << 28))
-    return [_case("px: history", f"{size >> 20} MiB", _catch_up, cluster, size, settings.seconds)]
+    well = Cluster(stack, folder / "well")
+    return [_case("px: history", f"{size >> 20} MiB", _catch_up, cluster, well, size, settings.seconds)]
 
 
-def _catch_up(cluster: Cluster, size: int, seconds: float) -> Figures:
+def _catch_up(cluster: Cluster, well: Cluster, size: int, seconds: float) -> Figures:
+    """The rate before is that of a second cluster, a moment before: to fill the history takes half a minute."""
     *others, away = cluster.whole()
-    before = load(cluster.lines(others), SOME, _for(seconds))
+    load(cluster.lines(others), SOME, _for(0))
     cluster.whole()
     had = cluster.status(away)["number"]
     cluster.kill(away)
     count = load(cluster.lines(others), MANY, lambda _, count: count * len(PAYLOAD) >= size)["count"]
+    before = load(well.lines(well.whole()[:2]), SOME, _for(seconds))
     cluster.start(away)
     _wait(lambda: cluster.status(away).get("carriers"), "it does not come back")
     _wait(lambda: cluster.status(away)["number"] > had, "it fetches nothing")
