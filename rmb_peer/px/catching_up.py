@@ -28,16 +28,21 @@ LEAD = 4
 MAKE_UP_S = 0.1
 """Of time that was lost, so much is made up for."""
 
+QUIET_S = 0.05
+"""The order counts as idle when it has written nothing for so long. Less may be the fault of the last piece."""
+
 
 class Pace:
     """How long the next piece waits. Pure."""
 
     def __init__(self) -> None:
-        self._due_s = -inf
+        self._due_s = self._written_s = -inf
 
     def pause_s(self, piece_bytes: int, new_bytes: int, now_s: float) -> float:
         """`new_bytes`: what the order has added to the journal since the last piece."""
-        if not 0 < new_bytes < piece_bytes / LEAD:
+        if new_bytes > 0:
+            self._written_s = now_s
+        if now_s > self._written_s + QUIET_S or new_bytes >= piece_bytes / LEAD:
             return 0.0
         self._due_s = max(self._due_s, now_s - MAKE_UP_S) + piece_bytes / BESIDE_BYTES_PER_S
         return max(0.0, self._due_s - now_s)

@@ -91,7 +91,7 @@ class Line:
     def tick(self) -> None:
         """To be called every second."""
         self._silent_ticks += 1
-        self._slack_ticks += 1
+        self._slack_ticks = 0 if self._pieces else self._slack_ticks + 1
         if self._silent_ticks >= SILENT_TICKS or (self._spare and self._slack_ticks >= SPARE_TICKS):
             self.stream.close()
         elif self.sent == self._sent_at_tick:

@@ -30,6 +30,33 @@ def test_the_pace(new_bytes, took_s):
     assert now_s == pytest.approx(took_s)
 
 
+def test_an_order_that_is_held_up_for_a_moment_is_not_idle():
+    pace, now_s = Pace(), 0.0
+    for new_bytes in [1000, 0, 1000, -PIECE] * 125:
+        now_s += pace.pause_s(PIECE, new_bytes, now_s)
+    assert now_s == pytest.approx(500 * PIECE / BESIDE_BYTES_PER_S - MAKE_UP_S)
+    assert [pace.pause_s(PIECE, 0, now_s + 1) for _ in range(100)] == [0] * 100
+
+
+async def test_a_spare_line_stays_while_a_piece_trickles_in():
+    reader, found, closed = asyncio.StreamReader(), [], []
+    end = line.Line(Stream(reader, len, lambda: closed.append(True), "tcp"), pb.Card(), first=False, spare=True)
+    reading = asyncio.ensure_future(end.read(found.append))
+
+    async def seconds(arrivals):
+        for data in arrivals:
+            reader.feed_data(data)
+            await asyncio.sleep(0)
+            end.tick()
+
+    piece = frame(bytes(PIECE))
+    await seconds(piece[at : at + 10_000] for at in range(0, len(piece), 10_000))
+    assert (found, closed) == ([bytes(PIECE)], [])
+    await seconds([frame(b"alive")] * line.SPARE_TICKS)
+    assert closed
+    reading.cancel()
+
+
 @pytest.mark.parametrize("tcp_gets_through", [True, False])
 async def test_who_lacks_much_fetches_over_tcp_if_it_can(members, monkeypatch, tcp_gets_through):
     """The agreement stays on QUIC, and the spare line ends when it is not needed."""
