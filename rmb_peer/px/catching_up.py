@@ -19,7 +19,7 @@ from rmb_peer.px.links import Links
 IDLE_S = 10.0
 """When nobody has asked for so long, the files are closed."""
 
-BESIDE_BYTES_PER_S = 53_000_000
+BESIDE_BYTES_PER_S = 52_000_000
 """Old entries travel at this rate while new ones are agreed: that takes their sender a sixth of a processor."""
 
 LEAD = 4
@@ -43,6 +43,7 @@ class Pace:
         if new_bytes > 0:
             self._written_s = now_s
         if now_s > self._written_s + QUIET_S or new_bytes >= piece_bytes / LEAD:
+            self._due_s = now_s  # at full speed nothing is lost that had to be made up for
             return 0.0
         self._due_s = max(self._due_s, now_s - MAKE_UP_S) + piece_bytes / BESIDE_BYTES_PER_S
         return max(0.0, self._due_s - now_s)

@@ -36,6 +36,7 @@ def test_an_order_that_is_held_up_for_a_moment_is_not_idle():
         now_s += pace.pause_s(PIECE, new_bytes, now_s)
     assert now_s == pytest.approx(500 * PIECE / BESIDE_BYTES_PER_S - MAKE_UP_S)
     assert [pace.pause_s(PIECE, 0, now_s + 1) for _ in range(100)] == [0] * 100
+    assert pace.pause_s(PIECE, 1000, now_s + 1) == pytest.approx(PIECE / BESIDE_BYTES_PER_S)
 
 
 async def test_a_spare_line_stays_while_a_piece_trickles_in():
