@@ -17,10 +17,13 @@ from rmb_peer.px.pipes import read_note
 def keep_what_is_whole(journal: Journal, member: Member, application: Application | None) -> None:
     """Votes may be gone, so the member is another one from now on (R9). What it has read as chosen stays."""
     journal.identify(journal.identity._replace(storage=new_storage_id()))
-    replica = member.replica
-    state = application.snapshot()() if application is not None else b""
-    snapshot = replica.state.snapshot(replica.acceptor.mark)._replace(application=state)
-    journal.go_on_from(Checkpoint(snapshot, NO_BALLOT, (), installed=True))
+    journal.go_on_from(chosen_part(member, application.snapshot()() if application is not None else b""))
+
+
+def chosen_part(member: Member, application_state: bytes) -> Checkpoint:
+    """What a member knows, without its promise and its votes."""
+    snapshot = member.replica.state.snapshot(member.replica.acceptor.mark)
+    return Checkpoint(snapshot._replace(application=application_state), NO_BALLOT, (), installed=True)
 
 
 class Recovery:

@@ -34,6 +34,7 @@ class Chaos(Cluster):
             self.reader_asks: 1,
             self.operator_changes: 0.5,
             self.disk_is_lost: 0.2,
+            self.byte_changes: 0.1,
             self.member_compacts: r.choice((0, 1, 4)),
             self.disk_fills: 0.5,
             self.clock_jumps: 0.2,
@@ -105,6 +106,7 @@ class Chaos(Cluster):
         self.random.choice(self.nodes).now_s += 60
 
     def member_crashes(self) -> None:
+        """Also by a sync that fails. A torn block is one of those that do not survive."""
         node = self.random.choice(self.nodes)
         node.crash(self.random.randint(0, node.unsynced()))
         self.link()
@@ -124,13 +126,19 @@ class Chaos(Cluster):
             node.handle(ev.Change(tuple(voter.id for voter in voters)))
 
     def disk_is_lost(self) -> None:
+        self._votes_are_lost(lambda node: node.blank())
+
+    def byte_changes(self) -> None:
+        self._votes_are_lost(lambda node: node.damage(self.random.randint(0, node.synced)))
+
+    def _votes_are_lost(self, strike) -> None:
         """Never of a majority of those that any member counts on."""
         node = self.random.choice(self.nodes)
         lost = self.lost | {node.id}
         if all(2 * len(lost.intersection(voters)) < len(voters) for voters in self.configurations()):
             self.lost = lost
             old = node.id
-            node.blank()
+            strike(node)
             self.unlink(old)
             self.link()
 

@@ -6,6 +6,8 @@ from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import member_id
 from rmb_peer.px.core.member import Member
 from rmb_peer.px.core.messages import Chosen, Message
+from rmb_peer.px.history import onlooker
+from rmb_peer.px.recovery import chosen_part
 
 Carry = Callable[[str, str, Message], None]
 
@@ -29,13 +31,19 @@ class Node:
         self.queries = 0
         self.blank()
 
-    def blank(self) -> None:
-        """Begin with an empty disk, which has a new id."""
+    def blank(self, *blocks: tuple[ev.Record, ...]) -> None:
+        """Begin with a disk that has a new id, and nothing but these blocks."""
         self.disks += 1
         self.id = member_id(self.name, str(self.disks))
-        self.blocks: list[tuple[ev.Record, ...]] = []
-        self.synced = 0
+        self.blocks = list(blocks)
+        self.synced = len(blocks)
         self.start()
+
+    def damage(self, block: int) -> None:
+        """Start again, and find a changed byte in a block."""
+        self.synced, reader = block, onlooker()
+        list(reader.restore(self._since_checkpoint()))
+        self.blank((chosen_part(reader, b""),))
 
     def start(self) -> None:
         """Begin with what is on the disk."""
@@ -45,9 +53,12 @@ class Node:
         self.member = Member(self.id, self.names, self.clock_ms, self.beat_s, life=self.lives << 32)
         self.member.replica.applied.append(lambda entry: self.referee.applied(self, entry))
         self.referee.restarts(self)
-        records = self.records()
-        self.act(self.member.restore(records[max(checkpoints(records), default=0) :]))
+        self.act(self.member.restore(self._since_checkpoint()))
         self.referee.restarted(self)
+
+    def _since_checkpoint(self) -> list[ev.Record]:
+        records = self.records()
+        return records[max(checkpoints(records), default=0) :]
 
     def records(self) -> list[ev.Record]:
         return [record for block in self.blocks[: self.synced] for record in block]
