@@ -7,7 +7,6 @@ Requests go both ways. The driver chooses part, fault and instant from a seed; t
 """
 
 import asyncio
-import base64
 import os
 import random
 import signal
@@ -22,7 +21,7 @@ from rmb_peer.embedded.folder import free_port
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.ss58 import encode_account
 from tests.faults.parts import Line, Part, line, python, valkey
-from tests.faults.programs_side import ProgramsSide
+from tests.faults.programs_side import ProgramsSide, key_of
 from tests.faults.verdict import Verdict, judge
 from tests.support.programs import new_secret
 
@@ -208,7 +207,7 @@ class Campaign:
         sent, answers, seen = [], [], []
         for side in self.sides:
             sent += [f"{side.name}:{number}" for number in range(side.pushed)]
-            answers += [answer | {"dat": _text(answer["dat"])} for answer in await side.answers()]
+            answers += [answer | {"dat": key_of(answer["dat"])} for answer in await side.answers()]
             seen += await side.seen()
         verdict = judge(sent, answers, seen)
         lines = {part.name: list(part.last_lines) for part in self._parts}
@@ -241,10 +240,6 @@ def _record(twin: int, secret: str, relays: Sequence[str]) -> str:
 
 def _url(port: int) -> str:
     return f"redis://127.0.0.1:{port}"
-
-
-def _text(data: str) -> str:
-    return base64.b64decode(data or "").decode(errors="replace")
 
 
 async def run(plan: Plan, folder: Path, progress: Callable[[Campaign], None] = lambda _: None) -> Report:

@@ -7,6 +7,8 @@ does nothing. What was seen and what was answered stays in the store, and is rea
 import asyncio
 import base64
 import json
+import random
+import re
 import time
 from collections.abc import Awaitable
 from typing import Any
@@ -21,6 +23,8 @@ RETURNS = "faults-ret"
 PUSHED, SEEN, ANSWERS = "faults-pushed", "faults-seen", "faults-answers"
 EXPIRES_S = 1800
 BATCH = 100
+LARGE_BYTES = {13: 30_000, 14: 65_536, 15: 65_536, 40: 300_000, 77: 1_100_000}
+"""By the number of a request modulo 101: each of these sizes takes a way of its own through store and link."""
 
 _PUSH = """
 for i = 1, #ARGV, 2 do
@@ -52,6 +56,17 @@ return count
 """
 
 
+def _payload(key: str) -> bytes:
+    return f"{key} ".encode() + random.Random(key).randbytes(LARGE_BYTES.get(int(key.rpartition(":")[2]) % 101, 0))
+
+
+def key_of(dat: str | bytes | None) -> str:
+    """The request whose payload this is, to the last byte; else empty."""
+    payload = base64.b64decode(dat or "")
+    found = re.match(rb"([\w-]+:\d+) ", payload)
+    return found[1].decode() if found and payload == _payload(found[1].decode()) else ""
+
+
 class ProgramsSide:
     """The local programs of one site. Calls wait out a store that is away.
 
@@ -81,7 +96,7 @@ class ProgramsSide:
                 "ref": key,
                 "cmd": LEASED if number % 2 else PLAIN,
                 "exp": EXPIRES_S,
-                "dat": base64.b64encode(key.encode()).decode(),
+                "dat": base64.b64encode(_payload(key)).decode(),
                 "dst": [receiver],
                 "ret": RETURNS,
                 "now": int(time.time()),
@@ -103,7 +118,7 @@ class ProgramsSide:
 
     async def seen(self) -> list[str]:
         """What the plain service was given, a name for each delivery."""
-        return [base64.b64decode(item).decode() for item in await self._all(SEEN)]
+        return [key_of(item) for item in await self._all(SEEN)]
 
     async def answers(self) -> list[dict[str, Any]]:
         """What came back."""
@@ -116,6 +131,7 @@ class ProgramsSide:
         for name in names:
             call = self._redis.xlen if name == "rmb:outbox" else self._redis.llen
             counts[name] = await self._until_done(lambda call=call, name=name: call(name))
+        counts["rmb:outbox:large:*"] = len(await self._until_done(lambda: self._redis.keys("rmb:outbox:large:*")))
         return {name: count for name, count in counts.items() if count}
 
     async def close(self) -> None:
