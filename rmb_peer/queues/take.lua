@@ -11,7 +11,12 @@
 local APART_BYTES = 32768 -- items of this mean size get a key of their own, too: a move adds no copy to the append-only file
 local OUTBOX, TAKES = KEYS[5], KEYS[6]
 local unseen = redis.call("EXISTS", KEYS[1], KEYS[2], KEYS[3], KEYS[4]) -- lists that hold something
-if unseen == 0 then return { tonumber(redis.pcall("GET", TAKES)) or 0, 0 } end
+if unseen == 0 then
+  local last = redis.pcall("GET", TAKES)
+  if type(last) == "string" and #last < 16 and last:find("^%d+$") then return { tonumber(last), 0 } end
+  if last then redis.call("DEL", TAKES) end -- damaged: the gateway would read another number from it, and ask for ever
+  return { 0, 0 }
+end
 
 -- The first write fails when memory is full, so that nothing is taken.
 local number = redis.pcall("INCR", TAKES)

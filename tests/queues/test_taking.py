@@ -146,6 +146,15 @@ async def test_a_damaged_number_costs_no_item(tmp_path: Path, damage: Callable[[
         assert [item.raw for item in items] == [b"%d" % number for number in range(8)]
 
 
+@pytest.mark.parametrize("number", ["-5", "1.5", "1e3", " 7", "0x10", "no number", str(2**63 - 1)])
+async def test_a_damaged_number_lets_an_idle_gateway_rest(tmp_path: Path, number: str) -> None:
+    async with setup(tmp_path) as (queues, program):
+        await program.set(keys.TAKES, number)
+        waiting = await asyncio.wait_for(armed(queues, program), 20)
+        await program.lpush(keys.LOCAL_REQUESTS, "0")
+        assert [item.raw for item in await waiting] == [b"0"]
+
+
 async def test_connections_that_break_again_and_again_lose_nothing(tmp_path: Path) -> None:
     """While all connections are closed time and again, each list's items come once and in their order."""
     async with setup(tmp_path) as (queues, program):
