@@ -80,6 +80,12 @@ def _problems(live: Mapping[str, Any], store_problem: str | None) -> list[str]:
         if not relay["connected"]:
             why = relay["last_error"]["text"] if relay["last_error"] else "it has not answered yet"
             found.append(f"{relay['url']} is not connected: {why}")
+    if order := live.get("order"):
+        if order["trouble"]:
+            found.append(f"Nothing is ordered: {order['trouble']}")
+        found += [
+            f"The ordered list {one['name']} waits: {one['obstacle']}" for one in order["groups"] if one["obstacle"]
+        ]
     error = live["last_error"]
     if error is not None and live["at_s"] - error["at_s"] < RECENT_S:
         found.append(f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {error['text']}")

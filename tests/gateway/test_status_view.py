@@ -32,6 +32,13 @@ def test_problems() -> None:
     assert view_of(live(last_error=old), 7, (True, {"relay_ms": 1.0}), [], None).problems == ()
 
 
+def test_ordered_lists_that_stand_still() -> None:
+    groups = [{"name": "well", "obstacle": None}, {"name": "bookings", "obstacle": "its list is full"}]
+    for trouble, told in ((None, ()), ("no majority", ("Nothing is ordered: no majority",))):
+        view = view_of(live(order={"trouble": trouble, "groups": groups}), 7, (True, {"relay_ms": 1.0}), [], None)
+        assert view.problems == (*told, "The ordered list bookings waits: its list is full")
+
+
 def test_what_waits() -> None:
     """The oldest first, no empty lists, and a number for those that have no room."""
     queues = [Queue("empty", "service", 0), *(Queue(f"q{n}", "service", 1, float(n)) for n in range(ROWS_MAX + 5))]
