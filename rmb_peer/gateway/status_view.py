@@ -84,7 +84,9 @@ def _problems(live: Mapping[str, Any], store_problem: str | None) -> list[str]:
         if order["trouble"]:
             found.append(f"Nothing is ordered: {order['trouble']}")
         found += [
-            f"The ordered list {one['name']} waits: {one['obstacle']}" for one in order["groups"] if one["obstacle"]
+            f"The ordered list {one['name']} takes no more: {one['obstacle']}"
+            for one in order["groups"]
+            if one["obstacle"]
         ]
     error = live["last_error"]
     if error is not None and live["at_s"] - error["at_s"] < RECENT_S:

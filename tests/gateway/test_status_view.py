@@ -33,10 +33,10 @@ def test_problems() -> None:
 
 
 def test_ordered_lists_that_stand_still() -> None:
-    groups = [{"name": "well", "obstacle": None}, {"name": "bookings", "obstacle": "its list is full"}]
+    groups = [{"name": "well", "obstacle": None}, {"name": "bookings", "obstacle": "full"}]
     for trouble, told in ((None, ()), ("no majority", ("Nothing is ordered: no majority",))):
         view = view_of(live(order={"trouble": trouble, "groups": groups}), 7, (True, {"relay_ms": 1.0}), [], None)
-        assert view.problems == (*told, "The ordered list bookings waits: its list is full")
+        assert view.problems == (*told, "The ordered list bookings takes no more: full")
 
 
 def test_what_waits() -> None:
