@@ -40,7 +40,7 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
     """Either end. What comes on a second stream is thrown away."""
 
     def __init__(self, quic: QuicConnection, begun: "Callable[[_Connection], None] | None" = None) -> None:
-        """`begun` is for the server: it hears when the stream has come."""
+        """`begun` is for the server: it hears when the stream has come, or a guest."""
         super().__init__(quic)
         self._due_s, quic.get_timer = quic.get_timer, self._next_look_s
         self._begun = begun
@@ -123,6 +123,8 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         elif isinstance(event, events.HandshakeCompleted):
             self._guest = event.alpn_protocol == GUEST_ALPN
             self._shaken.set()
+            if self._guest and self._begun is not None:
+                self._begun(self)  # it owes no hello, and falls silent for good when it writes to a closed connection
         elif isinstance(event, events.ConnectionTerminated):
             self._reason = event.reason_phrase
             self.end()

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+from dataclasses import replace
 
 import pytest
 
@@ -18,6 +19,7 @@ from rmb_peer.px.dev import _free_ports
 from rmb_peer.px.founding import make_cluster
 from rmb_peer.px.links import Links
 from rmb_peer.px.settings import read_settings
+from rmb_peer.px.streams import ALPN
 
 
 class Original:
@@ -50,7 +52,8 @@ class Original:
         return message
 
 
-async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog) -> None:
+@pytest.mark.parametrize("silent_at_first", [False, pytest.param(True, marks=pytest.mark.slow)])
+async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog, silent_at_first) -> None:
     """Its pings are answered, ours reach it, and its Paxos is told once in the log."""
     caplog.set_level(logging.INFO, "rmb")
     ports = _free_ports(2)
@@ -65,6 +68,11 @@ async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog) -> Non
         assert await original.hear(Ping) == GuestMessage("new", "old", Ping(1, "are you there?"))
         configuration = QuicConfiguration(alpn_protocols=["h3"], server_name="new", cafile=str(theirs.roots))
         async with connect("127.0.0.1", ours.port, configuration=configuration) as connection:
+            if silent_at_first:  # for longer than a member may be
+                async with connect(
+                    "127.0.0.1", ours.port, configuration=replace(configuration, alpn_protocols=[ALPN])
+                ) as later:
+                    await asyncio.wait_for(later.wait_closed(), 20)
             _, writer = await connection.create_stream(is_unidirectional=True)
             vote = {"from": "old", "to": "new", "content": {PAXOS[0]: {"ballot": {"leader": "old", "number": 3}}}}
             writer.write(2 * (json.dumps(vote).encode() + b"\r"))

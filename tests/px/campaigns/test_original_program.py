@@ -1,0 +1,80 @@
+"""Members beside the original px itself. `tests/README.md` says how it is built."""
+
+import asyncio
+import os
+import re
+from asyncio.subprocess import PIPE
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.px.campaigns.cluster import THREE, cluster, outputs_of, short_and_long, start
+from tests.px.campaigns.test_original import PING_S
+from tests.px.campaigns.verdict import findings
+from tests.px.campaigns.writers import writing
+from tests.support.px_members import eventually
+
+
+def program(variable: str) -> Path:
+    return Path(os.environ.get(variable) or pytest.skip(f"{variable} names no build of the original px")).resolve()
+
+
+@asynccontextmanager
+async def running(path: Path, files):
+    """Its input stays open: at the end of that it would take a whole core."""
+    with files.config.with_suffix(".log").open("wb") as log:
+        files.process = await asyncio.create_subprocess_exec(
+            path, files.config, stdin=PIPE, stdout=log, stderr=log, cwd=files.config.parent
+        )
+    try:
+        yield
+    finally:
+        await files.kill()
+
+
+def pongs(original, name: str) -> int:
+    """The last one that it has logged; it asks for the next only when it has this one."""
+    return max(map(int, re.findall(rf"from: {name}, to: old <> Pong \{{ seqnum: (\d+)", original.log)), default=0)
+
+
+@short_and_long
+async def test_it_gets_its_pongs_and_the_order_does_not_notice(seconds: int) -> None:
+    path = program("RMB_PX_PINGPONG")
+    async with cluster([*THREE, "old"]) as (*members, original), running(path, original):
+        await start(members)
+        async with writing(members) as writers:
+            await eventually(lambda: min(pongs(original, name) for name in THREE) > seconds // PING_S, seconds + 60)
+        print(f"{[pongs(original, name) for name in THREE]} pongs, {len(writers.confirmed)} messages")
+        for member in members:
+            assert (await member.until(lambda status: "old" in status["guests_ms"]))["voters"] == list(THREE)
+        assert findings(await outputs_of(members), set(writers.confirmed), writers.confirmed) == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+async def test_pongs_come_again_after_a_kill_of_either() -> None:
+    path = program("RMB_PX_PINGPONG")
+    async with cluster(["new", "old"]) as (member, original):
+        async with running(path, original):
+            await start([member])
+            await eventually(lambda: pongs(original, "new"))
+        async with running(path, original):
+            await eventually(lambda: pongs(original, "new"), 90)
+            await member.kill()
+            before = pongs(original, "new")
+            await member.start()
+            await eventually(lambda: pongs(original, "new") > before + 1, 90)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+async def test_its_paxos_gets_no_vote() -> None:
+    path = program("RMB_PX_PAXOS")
+    async with cluster([*THREE, "old"]) as (*members, original), running(path, original):
+        await start(members)
+        async with writing(members) as writers:
+            await eventually(lambda: all("asks for votes in its own Paxos" in one.log for one in members), 120)
+        assert findings(await outputs_of(members), set(writers.confirmed), writers.confirmed) == []
+        assert original.process.returncode is None
+        assert not re.search(r"ElectionReply|elected!", original.log)
