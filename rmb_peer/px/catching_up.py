@@ -19,7 +19,7 @@ from rmb_peer.px.links import Links
 IDLE_S = 10.0
 """When nobody has asked for so long, the files are closed."""
 
-BESIDE_BYTES_PER_S = 52_000_000
+BESIDE_BYTES_PER_S = 54_000_000
 """Old entries travel at this rate while new ones are agreed: that takes their sender a sixth of a processor."""
 
 LEAD = 4
