@@ -38,8 +38,8 @@ examples:
   test -z "$(rmb-peer dead list --json)" || echo "something could not be delivered" | mail -s rmb root
 
 A letter is a request or a response of a program here, something received for a list here that could not take it, work
-that no worker could finish, or a record of the gateway that was found damaged. The newest 10,000 are kept, for
-a week; see --dead-age and --dead-bytes of the gateway.
+that no worker could finish, or a record of the gateway that was found damaged. The newest 10,000 are kept;
+see --dead-age and --dead-bytes of the gateway.
 
 retry puts a letter back into the list it came from, or was for, and removes it here, at one instant. A request gets a
 new id, and its `now` and `exp` still count. What came from another gateway and could not be checked stays here: its

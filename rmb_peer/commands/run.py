@@ -186,9 +186,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--dead-bytes", type=int, metavar="N", help="dead letters that are kept (default 256 MiB; 0: no limit)"
     )
-    parser.add_argument(
-        "--dead-age", type=int, metavar="SECONDS", help="how long they are kept (default a week; 0: no limit)"
-    )
+    parser.add_argument("--dead-age", type=int, metavar="SECONDS", help="how long they are kept (default 0: no limit)")
     parser.add_argument(
         "--workers",
         type=int,

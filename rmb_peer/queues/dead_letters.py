@@ -27,7 +27,7 @@ class DeadLetterLimits:
     """
 
     bytes_max: int = 256 * 1024 * 1024
-    age_s_max: int = 7 * 24 * 3600
+    age_s_max: int = 0
 
 
 class DeadLetterTrimmer:

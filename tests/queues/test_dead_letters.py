@@ -55,3 +55,14 @@ async def test_without_limits_all_stay(tmp_path: Path) -> None:
         await queues.dead_letters.trim()
         assert await redis.xlen(keys.DEAD) == 2
         await queues.close()
+
+
+async def test_age_is_no_limit_by_default(tmp_path: Path) -> None:
+    """A letter from 1970 is old on any date."""
+    async with valkey(tmp_path) as (server, client):
+        redis: Any = client
+        await redis.xadd(keys.DEAD, {"kind": "request", "raw": "old"}, id="1-0")
+        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        await queues.dead_letters.trim()
+        assert await redis.xlen(keys.DEAD) == 1
+        await queues.close()
