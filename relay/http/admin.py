@@ -8,6 +8,7 @@ from aiohttp import hdrs, web
 from relay.mailboxes.base import Mailboxes, MailboxFailed
 from relay.monitoring.readiness import Readiness
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
+from rmb_peer.monitoring.status_page.access import FOREIGN_HOST, may_be_rebound
 
 
 def add_admin_routes(
@@ -23,6 +24,8 @@ def add_admin_routes(
     """
 
     async def show_metrics(request: web.Request) -> web.StreamResponse:
+        if may_be_rebound(request.remote, request.headers):
+            return web.Response(status=403, text=FOREIGN_HOST)
         return web.Response(body=await scrape(), headers={hdrs.CONTENT_TYPE: CONTENT_TYPE})
 
     async def show_health(request: web.Request) -> web.StreamResponse:

@@ -66,7 +66,7 @@ def add_operating_flags(parser: argparse.ArgumentParser) -> None:
         "--status-token-file",
         type=path_type,
         metavar="FILE",
-        help="token by which the status page opens from other machines (default: from this one only)",
+        help="token that the status page requires from every client (default: local clients only)",
     )
 
 

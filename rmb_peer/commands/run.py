@@ -153,7 +153,7 @@ def build_parser() -> argparse.ArgumentParser:
         "--status-token-file",
         type=path_type,
         metavar="FILE",
-        help="token by which the status page opens from other machines (default: from this one only)",
+        help="token that the status page requires from every client (default: local clients only)",
     )
     parser.add_argument(
         "--topic-peers",

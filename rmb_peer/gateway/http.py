@@ -41,7 +41,7 @@ async def listening(
         address: see `parse_http_address`.
         observation: answers.
         redis_url: the store of the gateway, for the status page.
-        token_file: what opens the status page from elsewhere, see `status_page.access`.
+        token_file: holds the token that the status page requires, see `status_page.access`.
 
     Raises:
         BadRequest: `address` is none, or the token file cannot be used.

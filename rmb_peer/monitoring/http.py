@@ -49,8 +49,12 @@ async def serve_pages(
     """
     from aiohttp import hdrs, web
 
+    from rmb_peer.monitoring.status_page.access import FOREIGN_HOST, may_be_rebound
+
     def route(page: Callable[[], Awaitable[Page]]) -> Callable[[web.Request], Awaitable[web.Response]]:
         async def answer(request: web.Request) -> web.Response:
+            if request.path == "/metrics" and may_be_rebound(request.remote, request.headers):
+                return web.Response(status=403, text=FOREIGN_HOST)
             status, body, content_type = await page()
             return web.Response(status=status, body=body, headers={hdrs.CONTENT_TYPE: content_type})
 

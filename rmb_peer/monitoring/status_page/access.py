@@ -1,11 +1,9 @@
-"""Who may see a status page: whoever sits at the machine, and whoever has the token. Pure.
+"""Access control for status pages and metrics. Pure.
 
-A request that comes from the machine itself may be a stranger's all the same: passed on by a web server, or sent by a
-page of another site that the operator's browser has open, under a name that leads to 127.0.0.1. Such requests carry the
-header of a proxy or another host name, and need the token.
+With a token, every request for the status page needs it: a plain reverse proxy makes remote requests look local.
+Without one, the page is served only to loopback clients that use a loopback host name and send no proxy header.
 """
 
-import binascii
 import hashlib
 import hmac
 from base64 import b64decode
@@ -26,6 +24,9 @@ TOKEN_BYTES_MAX = 4096
 
 _OF_PROXIES = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP")
 
+FOREIGN_HOST = "a browser must use localhost or 127.0.0.1 for this address, or reach it over HTTPS"
+"""The response text when `may_be_rebound` is true."""
+
 Answer = Literal["welcome", "who are you", "closed"]
 
 
@@ -34,8 +35,8 @@ class Access:
     """The rule of one port.
 
     Attributes:
-        token: what opens the page from anywhere; `None`: nothing does.
-        at_machine: whether those at the machine need none.
+        token: required from every client, local ones included; `None` if there is none.
+        at_machine: whether local clients may see the page when there is no token.
     """
 
     token: str | None = field(default=None, repr=False)
@@ -53,12 +54,22 @@ class Access:
             peer: the address from which the connection came.
             headers: of the request; letter case of their names must not matter.
         """
+        if self.token is not None:
+            return "welcome" if _same(_password(headers.get("Authorization", "")), self.token) else "who are you"
         passed_on = any(name in headers for name in _OF_PROXIES)
-        if self.at_machine and not passed_on and _is_local(peer) and _names_us(headers.get("Host", "")):
-            return "welcome"
-        if self.token is None:
-            return "closed"
-        return "welcome" if _same(_password(headers.get("Authorization", "")), self.token) else "who are you"
+        is_local = not passed_on and _is_local(peer) and _names_us(headers.get("Host", ""))
+        return "welcome" if self.at_machine and is_local else "closed"
+
+
+def may_be_rebound(peer: str | None, headers: Mapping[str, str]) -> bool:
+    """Whether this may come from a web page in a local browser whose host name was pointed at loopback (DNS rebinding).
+
+    Scrapers and proxies may use any host name, so only browsers are matched. A script can change `User-Agent` in some
+    browsers, but cannot remove `Accept-Language`. It cannot set `Sec-Fetch-Mode` either, which browsers send only to
+    HTTPS and localhost URLs, where rebinding does not work.
+    """
+    is_browser = "Accept-Language" in headers or headers.get("User-Agent", "").startswith("Mozilla/")
+    return is_browser and "Sec-Fetch-Mode" not in headers and _is_local(peer) and not _names_us(headers.get("Host", ""))
 
 
 def is_from_the_page(headers: Mapping[str, str]) -> bool:
@@ -114,7 +125,7 @@ def _password(authorization: str) -> str:
         return ""
     try:
         return b64decode(value.strip(), validate=True).decode().partition(":")[2]
-    except (binascii.Error, UnicodeDecodeError):
+    except ValueError:  # not ASCII, not base64, or not UTF-8
         return ""
 
 

@@ -21,7 +21,13 @@ def basic(password: str) -> str:
 def test_at_the_machine(peer: str, host: str) -> None:
     """No token, whatever the address is called."""
     assert Access().answer(peer, CIMultiDict(Host=host)) == "welcome"
-    assert Access(TOKEN, at_machine=False).answer(peer, CIMultiDict(Host=host)) == "who are you"
+    assert Access(at_machine=False).answer(peer, CIMultiDict(Host=host)) == "closed"
+
+
+def test_a_token_is_required_from_local_clients_too() -> None:
+    """A plain `proxy_pass` of nginx sends exactly this."""
+    assert Access(TOKEN).answer("127.0.0.1", CIMultiDict(Host="127.0.0.1:9100")) == "who are you"
+    assert Access(TOKEN).answer("127.0.0.1", CIMultiDict(Host="127.0.0.1", Authorization=basic(TOKEN))) == "welcome"
 
 
 @pytest.mark.parametrize(
@@ -46,7 +52,19 @@ def test_who_is_elsewhere(peer: str | None, headers: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize(
-    "wrong", ["", "Basic", "Basic ?", "Basic /w==", basic("x"), basic(""), "Bearer ", f"Digest {TOKEN}"]
+    "wrong",
+    [
+        "",
+        "Basic",
+        "Basic ?",
+        "Basic ää",
+        "Basic \udce4",
+        "Basic /w==",
+        basic("x"),
+        basic(""),
+        "Bearer ",
+        f"Digest {TOKEN}",
+    ],
 )
 def test_wrong_tokens(wrong: str) -> None:
     """Also what cannot be read is only wrong."""

@@ -9,6 +9,7 @@ from aiohttp import ClientSession
 
 from relay.settings.operating import Operating
 from tests.monitoring.status_page.sample import relay_that_waits
+from tests.monitoring.test_http import check_metrics_clients
 from tests.support.relay import Directory, relay, until
 
 TOKEN = "0123456789abcdefg"
@@ -77,3 +78,15 @@ async def test_retry_now(tmp_path: Path) -> None:
                 assert answer.status == status
                 assert "Access-Control-Allow-Origin" not in answer.headers
         await until(lambda: far.uids == ["waits"])
+
+
+async def test_the_admin_port_with_a_token(tmp_path):
+    """Local clients need it for the page. Scrapers and `rmb-relay status` need none."""
+    (tmp_path / "token").write_text(TOKEN)
+    operating = Operating(admin_host="127.0.0.1", status_token_file=tmp_path / "token")
+    async with relay(tmp_path, Directory(7), operating=operating) as bed:
+        async with ClientSession(f"http://{bed.app.admin_address}", headers={"RMB-Page": "1"}) as http:
+            for method, path, status in [("GET", "/", 401), ("POST", "/page/retry", 401), ("GET", "/readyz", 200)]:
+                async with http.request(method, path) as response:
+                    assert response.status == status
+        await check_metrics_clients(bed.app.admin_address)
