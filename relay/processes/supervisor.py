@@ -15,7 +15,6 @@ import random
 import secrets
 import signal
 import socket
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
@@ -28,6 +27,7 @@ from relay.settings.listening import reserve
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.program import end_with_parent
 from rmb_peer.runtime.service_manager import READY, kept_alive, tell
@@ -216,8 +216,8 @@ class Supervisor:
         place = Place(child.number, self._port, theirs.fileno(), self._admin_port)
         try:
             process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-m", "relay", *self._argv),
-                env={**os.environ, **place.variable()},
+                *(*PYTHON, "-m", "relay", *self._argv),
+                env=with_own_packages(os.environ) | place.variable(),
                 stdin=asyncio.subprocess.DEVNULL,
                 pass_fds=(theirs.fileno(),),
                 start_new_session=True,  # Ctrl-C is for us; we pass it on

@@ -9,10 +9,13 @@ import shlex
 import sys
 from urllib.parse import urlsplit
 
+from rmb_peer.runtime.interpreter import PACKAGES, PYTHON
+
 PAYLOAD = b"hello"
 LIFETIME_S = 30
 WAIT_S = 10
-_PYTHON = shlex.quote(sys.executable)
+_PYTHON = shlex.quote(sys.executable) if sys.path[0] == PACKAGES else shlex.join(PYTHON)
+"""Without `-P` only when running from a checkout, where the working directory provides the package."""
 
 
 def examples(redis_url: str, twin: int, command: str) -> dict[str, str]:

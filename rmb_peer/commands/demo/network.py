@@ -9,7 +9,6 @@ side B: store ── gateway ──┘
 import asyncio
 import os
 import shutil
-import sys
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +18,7 @@ from rmb_peer.commands.shared.secret import read_secret, write_secret
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.secret import mnemonic_of
 from rmb_peer.protocol.signatures import KeyType
+from rmb_peer.runtime.interpreter import PYTHON
 
 READY_S_MAX = 30.0
 """Longest wait for a part to become ready; measured: about a second, a loaded machine needs more."""
@@ -202,7 +202,7 @@ def _secret(path: Path | None) -> str:
 def _echo_program() -> list[str]:
     if shutil.which("cat"):
         return ["cat"]
-    return [sys.executable, "-c", "import shutil, sys; shutil.copyfileobj(sys.stdin.buffer, sys.stdout.buffer)"]
+    return [*PYTHON, "-c", "import shutil, sys; shutil.copyfileobj(sys.stdin.buffer, sys.stdout.buffer)"]
 
 
 def _loopback(address: str) -> str:

@@ -4,16 +4,14 @@ import asyncio
 import contextlib
 import os
 import signal
-import site
-import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
-import rmb_peer
 from rmb_peer.commands.demo.log_lines import LineCutter, LogLine
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE
+from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.program import end_with_parent
 
 LAST_LINES = 20
@@ -58,7 +56,7 @@ class Part:
         listener: LineListener,
         secret: str | None = None,
     ) -> Self:
-        """Start `python -m <arguments>`.
+        """Start `python -P -m <arguments>`.
 
         Args:
             name: how to call it.
@@ -68,7 +66,7 @@ class Part:
             secret: mnemonic for a gateway; goes through the environment, which only we can read.
         """
         process = await asyncio.create_subprocess_exec(
-            sys.executable,
+            *PYTHON,
             "-m",
             *arguments,
             cwd=folder,
@@ -145,10 +143,7 @@ class Part:
 
 def _environment(base: Mapping[str, str], secret: str | None) -> dict[str, str]:
     """Ours without settings for our commands, and such that the child finds the same packages as we do."""
-    made = {name: value for name, value in base.items() if not name.startswith("RMB_")}
-    packages = str(Path(rmb_peer.__file__).parents[1])
-    if packages not in site.getsitepackages():  # there they are found anyway, and would hide the standard library
-        made["PYTHONPATH"] = os.pathsep.join(filter(None, [packages, base.get("PYTHONPATH")]))
+    made = with_own_packages({name: value for name, value in base.items() if not name.startswith("RMB_")})
     if secret is not None:
         made[SECRET_VARIABLE] = secret
     return made

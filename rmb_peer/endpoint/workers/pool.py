@@ -11,11 +11,9 @@ import os
 import random
 import signal
 import socket
-import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from pathlib import Path
 
 from rmb_peer.endpoint.crypto import Crypto
 from rmb_peer.endpoint.workers.frames import EXIT_NOISE, HEAD, BrokenPipeData, FrameReader, encode, encode_all
@@ -42,6 +40,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.lifetime import stamp_envelope
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.logs import event, get_logger
 
 JOB_BYTES_MAX = 16 * 1024
@@ -67,9 +66,8 @@ END_S_MAX = 1.0
 READ_BYTES = 256 * 1024
 """As in `worker`."""
 
-COMMAND = (sys.executable, "-m", "rmb_peer.endpoint.workers.worker")
+COMMAND = (*PYTHON, "-m", "rmb_peer.endpoint.workers.worker")
 
-_PACKAGES = str(Path(__file__).parents[3])
 _OUR_VARIABLES = "RMB_"
 """What they begin with. Some hold secrets, and a worker needs none of them."""
 
@@ -421,8 +419,7 @@ def cannot_start(count: int, why: str) -> BadRequest:
 def _environment() -> dict[str, str]:
     """Ours without what may hold secrets, and so that the worker's code is the one that runs here."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(_OUR_VARIABLES)}
-    paths = [_PACKAGES, *filter(None, [kept.get("PYTHONPATH")])]
-    return kept | {"PYTHONPATH": os.pathsep.join(paths)}
+    return with_own_packages(kept)
 
 
 def _kill(place: _Place) -> None:

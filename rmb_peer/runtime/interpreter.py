@@ -1,0 +1,20 @@
+"""Command and environment for child Python interpreters."""
+
+import os
+import site
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+PYTHON = (sys.executable, "-P")
+"""`-P` keeps the working directory off the module path, so that a file there cannot replace one of our modules."""
+
+PACKAGES = str(Path(__file__).parents[2])
+"""The directory that contains `rmb_peer` and `relay`."""
+
+
+def with_own_packages(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return a copy in which a child imports the same code as this process, also from a checkout."""
+    if PACKAGES in site.getsitepackages():  # found anyway; on PYTHONPATH it would shadow the standard library
+        return dict(environment)
+    return {**environment, "PYTHONPATH": os.pathsep.join(filter(None, [PACKAGES, environment.get("PYTHONPATH")]))}
