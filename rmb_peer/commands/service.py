@@ -12,7 +12,7 @@ from pathlib import Path
 
 from rmb_peer.commands.check_config import UNNAMED
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, add_action, complain, make_parser
-from rmb_peer.commands.shared.unit_file import Unit
+from rmb_peer.commands.shared.unit_file import Unit, check_word
 from rmb_peer.runtime.settings import path_type
 
 PROG = "rmb-peer service"
@@ -109,6 +109,11 @@ def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root:
         raise CannotServe("--user is for root, whose services run as somebody else: use sudo, or leave it out")
     program = Path(sys.executable).with_name(kind.words[0])
     path = config.expanduser().absolute()
+    try:
+        check_word(str(program))
+        check_word(str(path))
+    except ValueError as error:
+        raise CannotServe(f"{error}; rename it") from None
     settled = _check([str(program), "check-config", "--config", str(path)], runs_as)
     homes = any(home in text for home in ("/home/", "/root/") for text in (settled, str(program), str(path)))
     return Unit(

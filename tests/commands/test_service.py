@@ -12,6 +12,7 @@ from rmb_peer.commands import service
 from rmb_peer.commands.shared.unit_file import Unit, quoted
 
 ME = pwd.getpwuid(os.geteuid()).pw_name
+AS_ME = ("--user", ME) if os.geteuid() == 0 else ()
 EXPOSURE_MAX = 3.0
 """By `systemd-analyze security`: below 5 is ok, and a unit without a sandbox has 9.6."""
 
@@ -119,3 +120,12 @@ def test_words_mean_themselves() -> None:
     assert [quoted(word) for word in ("a", "a b", 'a"b', "50%", "$HOME", "")] == [
         "a", '"a b"', '"a\\"b"', "50%%", "$$HOME", '""',
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize("char", ["\n", "\r", "\x1b", "\x7f", "\udcff"])
+def test_control_characters_never_reach_a_unit(char, tmp_path, capsys):
+    with pytest.raises(ValueError, match="control characters"):
+        quoted(f"a{char}b")
+    assert service.main(["show", "relay", "--config", str(tmp_path / f"a{char}ExecStartPre=x"), *AS_ME]) == 1
+    output = capsys.readouterr()
+    assert not output.out and "control characters" in output.err and output.err[:-1].isprintable()

@@ -1,5 +1,6 @@
 """The text of a systemd unit for a gateway, bridge or relay. Pure."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -8,6 +9,9 @@ WATCHDOG_S = 60
 
 STOP_S = 60
 """Time to stop in order: longer than a relay with the default `--drain-s` needs, and its store."""
+
+_FORBIDDEN = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
+"""Control characters except tab, and bytes of a file name that are not UTF-8."""
 
 _SYSTEM = """\
 User={user}
@@ -100,7 +104,22 @@ WantedBy={"default.target" if self.user is None else "multi-user.target"}
 """
 
 
+def check_word(word: str) -> None:
+    """Reject text that could start a new line of a unit, or that systemd cannot read.
+
+    Raises:
+        ValueError: it contains such a character.
+    """
+    if _FORBIDDEN.search(word):
+        raise ValueError(f"{word!r} cannot be used in a unit: expected UTF-8 text without control characters")
+
+
 def quoted(word: str) -> str:
-    """A word of ExecStart, in which `%`, `$`, quotes and backslashes have a meaning (systemd.service(5))."""
+    """A word of ExecStart, in which `%`, `$`, quotes and backslashes have a meaning (systemd.service(5)).
+
+    Raises:
+        ValueError: see `check_word`.
+    """
+    check_word(word)
     text = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")
     return text if text and not any(char in " \t'\";" for char in word) else f'"{text}"'
