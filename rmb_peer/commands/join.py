@@ -9,6 +9,7 @@ import os
 import shlex
 import socket
 import sys
+import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,6 +23,8 @@ from rmb_peer.commands.shared.command_line import (
     print_fields,
 )
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.protocol.errors import BadRequest, LocalError
+from rmb_peer.runtime.setting_values import plain, several
 from rmb_peer.runtime.settings import path_type
 
 if TYPE_CHECKING:
@@ -37,6 +40,9 @@ SYSTEMD = Path("/run/systemd/system")
 
 REDIS_PORT = 6379
 """Where programs look for Redis by themselves."""
+
+INPUT_CHARS_MAX = 64 * 1024
+"""Longest standard input: far more than an invitation with any line wrapping."""
 
 _EPILOG = f"""\
 examples:
@@ -82,21 +88,22 @@ def main(argv: list[str]) -> int:
     import asyncio
     import logging
 
-    from rmb_peer.protocol.errors import BadRequest, LocalError
     from rmb_peer.protocol.invitation import read_invitation
     from rmb_peer.registry.base import RegistryUnavailable
     from rmb_peer.sdk.errors import RelayUnavailable
 
     logging.getLogger("rmb").setLevel(logging.ERROR)  # what matters is in the lines below
-    text = sys.stdin.read() if arguments.invitation == ["-"] else " ".join(arguments.invitation)
     folder = arguments.folder.absolute()
     try:
-        invitation = read_invitation(text)
+        invitation = read_invitation(_read_input() if arguments.invitation == ["-"] else " ".join(arguments.invitation))
+        check_invitation(invitation)
         asyncio.run(_check_relay(invitation))
-        config = prepare(folder, invitation, arguments.redis)
+        _prepare_identity(folder, invitation, arguments.redis)
         twin, took_s = asyncio.run(_connect(folder, invitation))
+        config = prepare(folder, invitation, arguments.redis)  # only now: a rejected ticket must not replace a good one
+        registry = _configured_registry(config)
     except BadRequest as error:
-        complain(PROG, str(error))
+        complain(PROG, printable(str(error)))
         return EXIT_USAGE
     except OSError as error:
         complain(PROG, f"cannot write {error.filename or folder}: {error.strerror}")
@@ -109,12 +116,14 @@ def main(argv: list[str]) -> int:
         return EXIT_FAILED
     start = f"rmb-peer --config {shlex.quote(str(config))}"
     if arguments.json:
-        print(json.dumps({"twin": twin, "relay": invitation.relay, "config": str(config), "start": start}))
+        result = {"twin": twin, "relay": invitation.relay, "registry": registry, "config": str(config), "start": start}
+        print(json.dumps(result))
         return EXIT_OK
     print_fields(
         {
             "your twin": str(twin),
             "relay": f"{printable(invitation.relay)}; a message went there and back in {took_s * 1000:.0f} ms",
+            "registry": f"{printable(', '.join(registry)) or 'chosen by the relay'}; it says which key each twin has",
             "your identity": f"{folder / MNEMONIC}: keep a copy in a safe place",
             "start your gateway": start,
             "or let systemd do it": start.replace("rmb-peer", "rmb-peer service install", 1),
@@ -138,39 +147,92 @@ def offer_service(config: Path) -> int:
     return service.main(["install", "--config", str(config)])
 
 
-def prepare(folder: Path, invitation: "Invitation", redis: str | None) -> Path:
-    """Write the files of a gateway that are not there yet; the path of its configuration.
+def check_invitation(invitation: "Invitation") -> None:
+    """Check that a gateway would read each value back from its files as it is, and that the registry is a server.
 
     Raises:
-        BadRequest: the folder has the configuration of another gateway.
+        BadRequest: a value cannot be used. The text never shows the ticket.
+    """
+    from rmb_peer.registry.tfchain.urls import check_node_urls
+    from rmb_peer.registry.urls import parse_registry_url
+    from rmb_peer.transport.tickets import check_ticket
+
+    try:
+        for url in (invitation.relay, *invitation.registry):
+            if not url.isprintable() or " " in url or several(url) != (url,):
+                raise BadRequest("a URL contains control characters, spaces or list separators")
+        if all(url.startswith(("ws://", "wss://")) for url in invitation.registry):
+            if invitation.registry:
+                check_node_urls(invitation.registry)
+        elif len(invitation.registry) == 1 and invitation.registry[0].lower().startswith(("http://", "https://")):
+            parse_registry_url(invitation.registry[0])
+        else:
+            raise BadRequest("its registry must be one http(s):// URL, or ws(s):// URLs of tfchain nodes")
+        ticket = invitation.ticket
+        if ticket is not None and (plain(check_ticket(ticket)) != ticket or " " in ticket or "#" in ticket):
+            raise BadRequest("its ticket contains spaces, quotes or #")
+    except BadRequest as error:
+        raise BadRequest(f"the invitation cannot be used ({error}): ask for another one") from None
+
+
+def prepare(folder: Path, invitation: "Invitation", redis: str | None) -> Path:
+    """Write the missing files of a gateway with mode 600, and replace its ticket; return the configuration's path.
+
+    Raises:
+        BadRequest: the invitation cannot be used, or the folder has the configuration of another gateway.
         OSError: a file cannot be written.
     """
-    from rmb_peer.commands.shared.secret import write_secret
-    from rmb_peer.protocol.errors import BadRequest
-    from rmb_peer.protocol.secret import mnemonic_of
+    check_invitation(invitation)
+    _prepare_identity(folder, invitation, redis)
+    config = folder / CONFIG
+    if invitation.ticket is not None:
+        _replace(folder / TICKET, invitation.ticket + "\n")
+    if not config.exists():
+        _replace(config, config_text(folder, invitation, redis or _redis_of_this_machine()))
+    return config
 
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    config, ticket, mnemonic = folder / CONFIG, folder / TICKET, folder / MNEMONIC
+
+def _prepare_identity(folder: Path, invitation: "Invitation", redis: str | None) -> None:
+    """Check the folder, and create the mnemonic. It must be on disk before a twin is registered for it."""
+    from rmb_peer.commands.shared.secret import write_secret
+    from rmb_peer.protocol.secret import mnemonic_of
+    from rmb_peer.runtime.relay_values import relay_url
+
+    config = folder / CONFIG
     if config.exists():
         from rmb_peer.gateway.config import config_of, read_config_file
 
-        if config_of([(str(config), read_config_file(config))]).relay != (invitation.relay,):
+        if config_of([(str(config), read_config_file(config))]).relay != (relay_url(invitation.relay),):
             raise BadRequest(
                 f"{config} is of a gateway on another relay: name a new folder with --folder, or add "
                 f"{invitation.relay} to `relay` in that file"
             )
-    if not mnemonic.exists():
-        write_secret(mnemonic, mnemonic_of(os.urandom(16)))
-    if invitation.ticket is not None:
-        ticket.unlink(missing_ok=True)  # a new invitation to the same relay brings a new one
-        write_secret(ticket, invitation.ticket)
-    if not config.exists():
-        config.write_text(config_text(folder, invitation, redis or _redis_of_this_machine()), encoding="utf-8")
-    return config
+    else:
+        _toml([str(folder), redis or ""])  # fail before anything is created
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not (folder / MNEMONIC).exists():
+        write_secret(folder / MNEMONIC, mnemonic_of(os.urandom(16)))
+
+
+def _replace(path: Path, text: str) -> None:
+    """Write a file atomically, with mode 600."""
+    handle, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
+    try:
+        with os.fdopen(handle, "w", encoding="utf-8") as file:
+            file.write(text)
+            file.flush()
+            os.fsync(handle)
+        Path(name).replace(path)
+    finally:
+        Path(name).unlink(missing_ok=True)
 
 
 def config_text(folder: Path, invitation: "Invitation", redis: str) -> str:
-    """The configuration of a gateway that was invited. Pure."""
+    """The configuration of a gateway that was invited. Pure.
+
+    Raises:
+        BadRequest: a value is not UTF-8.
+    """
     settings: dict[str, str | list[str]] = {
         "mnemonic-file": str(folder / MNEMONIC),
         "relay": [invitation.relay],
@@ -183,8 +245,34 @@ def config_text(folder: Path, invitation: "Invitation", redis: str) -> str:
     if invitation.registry:
         on_chain = invitation.registry[0].startswith(("ws://", "wss://"))
         settings |= {"substrate": list(invitation.registry)} if on_chain else {"registry": invitation.registry[0]}
-    lines = [f"{name} = {json.dumps(value, ensure_ascii=False)}\n" for name, value in settings.items()]
+    lines = [f"{name} = {_toml(value)}\n" for name, value in settings.items()]
     return "# made by `rmb-peer join`; `rmb-peer --help` lists all settings\n" + "".join(lines)
+
+
+def _toml(value: str | list[str]) -> str:
+    """JSON is valid TOML, except that TOML requires an escape for DEL and has no surrogates."""
+    text = json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+    if any("\ud800" <= char <= "\udfff" for char in text):
+        raise BadRequest(f"--folder and --redis must be valid UTF-8 to be written to {CONFIG}")
+    return text
+
+
+def _configured_registry(config: Path) -> list[str]:
+    """The registry that the gateway will use. An existing configuration is kept, so it may not be the invitation's."""
+    from rmb_peer.gateway.config import read_config_file
+
+    settings = read_config_file(config)
+    return list(several(settings.get("substrate") or settings.get("registry") or ()))
+
+
+def _read_input() -> str:
+    try:
+        text = sys.stdin.read(INPUT_CHARS_MAX + 1)
+    except UnicodeDecodeError:
+        raise BadRequest("standard input is not text: expected an invitation") from None
+    if len(text) > INPUT_CHARS_MAX:
+        raise BadRequest(f"standard input is longer than {INPUT_CHARS_MAX} characters: expected an invitation only")
+    return text
 
 
 def _redis_of_this_machine() -> str:

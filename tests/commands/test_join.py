@@ -1,7 +1,10 @@
 """From `rmb-relay invite` to a message through the relay, as two people do it; and invitations that lead nowhere."""
 
 import json
+import shutil
 import sys
+import tomllib
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -29,10 +32,25 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
         assert (joined.code, joined.err) == (0, "")
         told = json.loads(joined.out)
         assert told["twin"] == 1 and told["start"] == f"rmb-peer --config '{folder}/gateway.toml'"
-        assert {path.name: path.stat().st_mode & 0o77 for path in folder.iterdir() if path.suffix != ".toml"} == {
+        assert {path.name: path.stat().st_mode & 0o77 for path in folder.iterdir()} == {
+            "gateway.toml": 0,
             "me.mnemonic": 0,
             "ticket": 0,
         }
+        assert told["registry"] == []
+        good = (folder / "ticket").read_text()
+        wrong = replace(read_invitation(text), ticket="wrong").text()
+        for place in (folder, tmp_path / "new"):
+            rejected = await run_here(join.main, wrong, "--folder", str(place), "--redis", "embedded:0")
+            assert rejected.code != 0 and "ticket" in rejected.err
+        assert (folder / "ticket").read_text() == good
+        assert [path.name for path in (tmp_path / "new").iterdir()] == ["me.mnemonic"]
+        registry = read_invitation(text).relay.replace("ws://", "http://")
+        named = replace(read_invitation(text), registry=(registry,)).text()
+        (tmp_path / "named").mkdir()
+        shutil.copy(folder / "me.mnemonic", tmp_path / "named")
+        shown = await run_here(join.main, named, "--folder", str(tmp_path / "named"), "--redis", "embedded:0")
+        assert f"{'registry:':22}{registry};" in shown.out.decode()
         again = await run_here(join.main, *joining[1:])
         assert json.loads(again.out)["twin"] == 1
         listed = await run_here(relay_main, "invite", "--list", "--json", *data)
@@ -105,3 +123,35 @@ def test_a_registry_elsewhere(registry: tuple[str, ...], line: str) -> None:
     """It is named in the configuration."""
     text = join.config_text(Path("/etc/rmb"), Invitation("ws://a", bytes(32), registry), "redis://h")
     assert [one for one in text.splitlines() if one.startswith(("registry", "substrate"))] == ([line] if line else [])
+
+
+@pytest.mark.parametrize(
+    "registry",
+    [
+        ("file:/etc/twins",),
+        ("memory:",),
+        ("https://a.test", "https://b.test"),
+        ("wss://a", "file:x"),
+        ("wss://a/\x7f",),
+    ],
+)
+def test_a_registry_must_be_a_server(registry, tmp_path):
+    with pytest.raises(BadRequest, match="cannot be used"):
+        join.prepare(tmp_path / "x", Invitation("ws://a.test", bytes(32), registry), "embedded")
+    assert not (tmp_path / "x").exists()
+
+
+def test_the_configuration_is_toml_for_every_character():
+    invitation = Invitation("ws://a.test", bytes(32))
+    redis = "".join(map(chr, [*range(0xD800), *range(0xE000, 0x10100), 0x10FFFF]))
+    assert tomllib.loads(join.config_text(Path("/etc/rmb"), invitation, redis))["redis"] == redis
+    with pytest.raises(BadRequest, match="UTF-8"):
+        join.config_text(Path("/etc/\udcff"), invitation, "embedded")
+
+
+async def test_standard_input_is_not_read_to_its_end(tmp_path, monkeypatch):
+    (tmp_path / "input").write_text("y\n" * 1_000_000)
+    with (tmp_path / "input").open() as stream:
+        monkeypatch.setattr(sys, "stdin", stream)
+        ended = await run_here(join.main, "-", "--folder", str(tmp_path / "x"))
+        assert ended.code == 2 and "longer than" in ended.err and stream.read(1)
