@@ -1,7 +1,8 @@
 """Who each twin was, beyond the life of this process: what `known_hosts` is for ssh.
 
 A table (`pin_tables.py`) has the account and the latest version of each twin that was looked up. A second one has
-those whose record contradicts it, until the operator has accepted them (`rmb-peer twin accept`).
+those whose record contradicts it, until the operator has accepted them (`rmb-peer twin accept`). A third
+has signed records, for a registry that is restored from a backup (`newer_records.py`).
 
 Ids mean something within one registry only. So each entry names the registry by what the operator has chosen: its
 host, or the relays that are asked for it. What a relay offers does not count, or it could begin anew by offering
@@ -9,6 +10,7 @@ another one.
 """
 
 import asyncio
+import json
 import logging
 import shlex
 from collections.abc import AsyncIterator, Sequence
@@ -18,8 +20,10 @@ from pathlib import Path
 
 from redis.exceptions import NoPermissionError, RedisError
 
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.kept import Call
 from rmb_peer.registry.pin_tables import FilePinTable, PinTable, RedisPinTable
@@ -27,7 +31,7 @@ from rmb_peer.registry.pins import Pin, another_account
 from rmb_peer.runtime.logs import event, get_logger
 
 KNOWN_TWINS = "rmb:known-twins"
-"""The hash in a gateway's Redis; with `:changed` behind it, the second one."""
+"""The hash in a gateway's Redis; the other two end in `:changed` and `:records`."""
 
 FILE = "known-twins.db"
 """In the data folder of a program without Redis."""
@@ -35,6 +39,9 @@ FILE = "known-twins.db"
 KNOWN_MAX = 100_000
 """Twins that are remembered, about 15 MB. Anybody can make twins, so later ones must not push out earlier ones: they
 are believed anew after each start."""
+
+RECORDS_MAX = 10_000
+"""Signed records that are stored: typically under 1 kB each, at most 8 kB."""
 
 STORE_S_MAX = 5.0
 """Longest wait for the store. What it does not say is no reason to believe a registry."""
@@ -59,7 +66,14 @@ class Change:
 class KnownTwins:
     """What is known of the twins of one registry. Nothing is read before it is needed."""
 
-    def __init__(self, pins: PinTable, changed: PinTable, names: Sequence[str] = (), flags: str = "") -> None:
+    def __init__(
+        self,
+        pins: PinTable,
+        changed: PinTable,
+        names: Sequence[str] = (),
+        flags: str = "",
+        records: PinTable | None = None,
+    ) -> None:
         """See `in_redis` and `in_folder`.
 
         Args:
@@ -67,29 +81,32 @@ class KnownTwins:
             changed: what waits to be accepted.
             names: of the registry; new entries get the first.
             flags: what `twin accept` needs to find these tables.
+            records: the latest signed records; `None` to store none.
         """
         self._pins = pins
         self._changed = changed
         self._names = tuple(names)
         self._flags = flags
+        self._records = records
         self._contradicted: set[int] = set()
         self._told = False
 
     @classmethod
     def in_redis(cls, call: Call) -> "KnownTwins":
         """Those of a gateway; `call` sends one command to its store."""
-        return cls(RedisPinTable(call, KNOWN_TWINS), RedisPinTable(call, f"{KNOWN_TWINS}:changed"))
+        pins, changed, records = (RedisPinTable(call, KNOWN_TWINS + end) for end in ("", ":changed", ":records"))
+        return cls(pins, changed, records=records)
 
     @classmethod
     def in_folder(cls, folder: Path) -> "KnownTwins":
         """Those of a program without Redis."""
         folder = folder.absolute()
-        pins, changed = (FilePinTable(folder / FILE, kind) for kind in ("known", "changed"))
-        return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}")
+        pins, changed, records = (FilePinTable(folder / FILE, kind) for kind in ("known", "changed", "records"))
+        return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}", records=records)
 
     def under(self, names: Sequence[str]) -> "KnownTwins":
         """The same store, for the registry of these names."""
-        return KnownTwins(self._pins, self._changed, names, self._flags)
+        return KnownTwins(self._pins, self._changed, names, self._flags, self._records)
 
     def advice(self, twin_id: int) -> str:
         """What to do about a twin that has changed."""
@@ -155,6 +172,34 @@ class KnownTwins:
         except _FAILURES as error:
             event(_LOG, logging.WARNING, "a twin cannot be remembered", twin=twin.id, reason=str(error))
 
+    async def save_record(self, record: SignedTwin) -> None:
+        """Store a verified record. A failure is logged, and does not affect the look-up."""
+        if self._records is None:
+            return
+        field = _field(record.twin.id, self._names[0])
+        try:
+            async with asyncio.timeout(STORE_S_MAX):
+                if await self._records.count() < RECORDS_MAX or (await self._records.get([field]))[0] is not None:
+                    await self._records.put(field, json.dumps(record.with_prekey(b"").to_json()))
+                else:
+                    event(_LOG, logging.DEBUG, "too many records to store another", twin=record.twin.id)
+        except NoPermissionError:
+            return  # `read` has logged it
+        except _FAILURES as error:
+            event(_LOG, logging.WARNING, "cannot store the record of a twin", twin=record.twin.id, reason=str(error))
+
+    async def saved_record(self, twin_id: int) -> SignedTwin | None:
+        """Return the record from `save_record`, or `None` if there is none or it cannot be read."""
+        if self._records is None:
+            return None
+        try:
+            async with asyncio.timeout(STORE_S_MAX):
+                found = await self._records.get([_field(twin_id, name) for name in self._names])
+            return next((SignedTwin.from_json(json.loads(raw)) for raw in found if raw), None)
+        except (*_FAILURES, ValueError, BadRequest) as error:
+            event(_LOG, logging.WARNING, "cannot read the stored record of a twin", twin=twin_id, reason=str(error))
+            return None
+
     async def contradicted(self, twin: Twin) -> None:
         """Keep a record that was not believed, so that the operator can accept it."""
         self._contradicted.add(twin.id)
@@ -188,6 +233,8 @@ class KnownTwins:
         known = await self._pins.count()
         await self._pins.clear()
         await self._changed.clear()
+        if self._records is not None:
+            await self._records.clear()
         return known
 
 

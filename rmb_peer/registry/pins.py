@@ -78,6 +78,11 @@ class Pins:
         seen = self._seen.get(twin_id)
         return 0 if seen is None else seen.version
 
+    def pin(self, twin_id: int) -> Pin | None:
+        """The pin of the latest record seen of a twin, if any."""
+        seen = self._seen.get(twin_id)
+        return None if seen is None else Pin.of(seen)
+
     def accept(self, twin: Twin) -> None:
         """Remember a record whatever was seen before: our own, which the host has just taken."""
         self._seen.put(twin.id, twin)

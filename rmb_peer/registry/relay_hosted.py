@@ -25,7 +25,8 @@ from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.hosts import STRANGER, Hosts
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
-from rmb_peer.registry.pins import Contradiction, Dishonest, Pins
+from rmb_peer.registry.newer_records import NewerRecords
+from rmb_peer.registry.pins import Contradiction, Dishonest, Pin, Pins
 from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
@@ -92,6 +93,7 @@ class RelayHostedRegistry(Registry):
         self._poll_s = poll_s
         self._held_back_s = held_back_s
         self._pins = Pins()
+        self._newer = NewerRecords(self.hosts)
         self._known: KnownTwins | None = None
         self._ours: dict[bytes, Twin] = {}
         """The latest records of accounts whose keys we hold."""
@@ -334,11 +336,16 @@ class RelayHostedRegistry(Registry):
         except Dishonest as error:
             if not isinstance(error, Contradiction):
                 raise self._dishonest(str(error)) from None
+            pin = known or self._pins.pin(twin_id)
+            if pin is not None and (newer := await self._newer.send_back(error.twin, pin, store)) is not None:
+                return await self._checked(newer, asked_knowing=pin.version, remember=remember)
             if store is not None:
                 await store.contradicted(error.twin)
             raise TwinChanged(self._dishonest(str(error)).detail) from None
         if store is not None and (remember or known is not None):
             await store.note(twin, known)
+        if self._pins.pin(twin_id) == Pin.of(record.twin):
+            await self._newer.note(record, store)
         for key, ours in self._ours.items():  # so that no revoked key is given back to a host that loses its data
             if ours.id == twin_id and ours.version < record.twin.version and (ours.keys or record.twin.keys):
                 self._ours[key] = _with_copy(record)

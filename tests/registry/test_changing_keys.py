@@ -10,8 +10,9 @@ from relay.registry.store import RegistryStore
 from relay.store.keys import REGISTRY_KEYS
 from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.protocol.working_keys import with_new_key, with_new_root, without_keys
-from rmb_peer.registry.base import RegistryRefused
+from rmb_peer.registry.base import RegistryRefused, TwinChanged
 from rmb_peer.registry.kept import decode_twin, encode_twin
+from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.pins import Contradiction, Pins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from tests.support.hosted_registry import hosted, prekey, record, scripted_host, signer
@@ -110,3 +111,46 @@ async def test_an_older_host(client, twin):
         assert await client(url).put_prekey(1, prekey(ROOT, NOW)) is None
         with pytest.raises(RegistryRefused, match="upgrade"):
             await client(url).put_keys(sign_twin(twin, ROOT))
+
+
+async def restored_after(change, client, redis, reader):
+    """The reader sees a change, and then the host is restored to its state before it."""
+    backup = {key: await redis.dump(key) for key in await redis.keys()}
+    await client().put_keys(change)
+    assert await reader.get(1) == change.twin
+    await redis.flushall()
+    for key, value in backup.items():
+        await redis.restore(key, 0, value)
+
+
+@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("undone", ["revocation", "new root"])
+async def test_another_gateway_sends_a_newer_record_back(client, twin, redis, tmp_path, undone, restart):
+    def gateway():
+        registry = client()
+        if restart:
+            registry.remember(KnownTwins.in_folder(tmp_path))
+        return registry
+
+    if undone == "revocation":
+        change, stolen = sign_twin(without_keys(twin, {WORKER.account}, NOW), ROOT), WORKER
+    else:
+        change, stolen = sign_twin(with_new_root(twin, ROOT, HEIR.account, b"", NOW), HEIR), ROOT
+    reader = gateway()
+    await restored_after(change, client, redis, reader)
+    assert await RegistryStore(redis).id_of_signer(stolen.account) == 1
+    assert await (gateway() if restart else reader).get(1) == change.twin
+    assert await RegistryStore(redis).id_of_signer(stolen.account) is None
+    assert await client().get(1) == change.twin
+
+
+async def test_a_host_that_rejects_the_newer_record_gets_it_once(client):
+    async with scripted_host() as (host, url):
+        reader = client(url)
+        host.answers["GET /twins/1"] = 200, record("root", 1, 5).to_json()
+        await reader.get(1)
+        host.answers["GET /twins/1"] = 200, record("root", 1, 4).to_json()
+        for _ in range(3):
+            with pytest.raises(TwinChanged, match="older"):
+                await reader.get(1)
+        assert host.asked.count("PUT /twins/1") == 1

@@ -1,0 +1,72 @@
+"""Sends a registry host the newer record of a twin when it serves an older one, as it does after a restore.
+
+This puts revoked keys out of use again without their owner. A record is signed by its twin, so anyone may submit it.
+A twin that the host does not have at all is not sent: the operator may have deleted it.
+"""
+
+import logging
+import time
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import TYPE_CHECKING
+
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.hosts import Hosts
+from rmb_peer.registry.pins import PINS_MAX, Pin
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.lru import Lru
+
+if TYPE_CHECKING:
+    from rmb_peer.registry.known_twins import KnownTwins
+
+RETRY_S = 60.0
+"""Minimum time between two attempts for one twin, because hosts limit the writes per address."""
+
+_LOG = get_logger("registry")
+
+
+class NewerRecords:
+    """The latest signed records seen from one registry."""
+
+    def __init__(self, hosts: Hosts, clock: Callable[[], float] = time.monotonic) -> None:
+        self._hosts = hosts
+        self._clock = clock
+        self._records: Lru[int, SignedTwin] = Lru(PINS_MAX)
+        self._retry_at: Lru[int, float] = Lru(PINS_MAX)
+
+    async def note(self, record: SignedTwin, store: "KnownTwins | None") -> None:
+        """Remember a record that passed all checks. Version 1 is never newer than another."""
+        before = self._records.get(record.twin.id)
+        if record.twin.version > 1 and (before is None or before.twin != record.twin):
+            self._records.put(record.twin.id, record)
+            if store is not None:
+                await store.save_record(record)
+
+    async def send_back(self, served: Twin, pin: Pin, store: "KnownTwins | None") -> SignedTwin | None:
+        """Send the pinned record if it supersedes the served one.
+
+        Returns:
+            that record if the host now has it or a later one, otherwise `None`.
+        """
+        if served.version >= pin.version or self._clock() < (self._retry_at.get(served.id) or 0):
+            return None
+        record = self._records.get(served.id)
+        if store is not None and (record is None or Pin.of(record.twin) != pin):
+            record = await store.saved_record(served.id)
+        if record is None or Pin.of(record.twin) != pin or not record.twin.descends_from(served.account):
+            return None
+        self._retry_at.put(served.id, self._clock() + RETRY_S)
+        facts = {"twin": served.id, "served": served.version, "sent": pin.version, "registry": self._hosts.base}
+        try:
+            reply = await self._hosts.request("PUT", f"/twins/{served.id}", body=record.with_prekey(b"").to_json())
+        except RegistryUnavailable as error:
+            reason = error.detail
+        else:
+            if reply.status in (HTTPStatus.OK, HTTPStatus.CREATED, HTTPStatus.CONFLICT):  # conflict: another was first
+                event(_LOG, logging.WARNING, "sent a newer record back to the registry", **facts)
+                return record
+            reason = reply.error or f"status {reply.status}"
+        event(_LOG, logging.WARNING, "the registry did not accept a newer record", reason=reason, **facts)
+        return None
