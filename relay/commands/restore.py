@@ -10,12 +10,23 @@ from rmb_peer.runtime.settings import path_type
 
 NAME = "restore"
 
+_UNDONE = """\
+Changes made after that time are undone, so access that was withdrawn may work again.
+Start the relay, then check and repeat (with the same --data or --redis):
+  suspended or deleted twins   rmb-relay twins list; rmb-relay twins suspend ID; rmb-relay twins delete ID
+  withdrawn invitations        rmb-relay invite --list; rmb-relay invite --revoke NAME
+  revoked or replaced keys     gateways that saw the newer record send it back. Ask the owners to check with
+                               rmb-peer twin show ID, and to repeat rmb-peer keys revoke or rmb-peer keys root
+"""
+
 _EPILOG = """\
 examples:
   rmb-relay restore relay.backup --data /var/lib/rmb-relay
   rmb-relay restore relay.backup --redis redis://10.0.0.5:6379
 
 Start the relay afterwards. A store that holds something of a relay is left as it is.
+Revocations, suspensions and withdrawals of invitations made after the backup are undone: the output says how to
+repeat them.
 
 exit codes:
   0  everything is restored
@@ -35,4 +46,4 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run the command; see the help for exit codes."""
     arguments = build_parser().parse_args(argv)
-    return restore_command(f"rmb-relay {NAME}", RELAY, arguments.file, arguments.redis, arguments.data)
+    return restore_command(f"rmb-relay {NAME}", RELAY, arguments.file, arguments.redis, arguments.data, _UNDONE)

@@ -4,12 +4,16 @@ import argparse
 import asyncio
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
+
+from redis.exceptions import ResponseError
 
 from rmb_peer.embedded.folder import EmbeddedServerFailed
 from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey, url_in
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.store.backup import PAUSE_S_DEFAULT, Copied, Kept, back_up, restore
 from rmb_peer.store.errors import reason_of
@@ -62,14 +66,20 @@ def back_up_command(prog: str, kept: Kept, arguments: argparse.Namespace, url: s
     return _run(prog, copy, told, arguments.file, url, folder)
 
 
-def restore_command(prog: str, kept: Kept, file: Path, url: str | None, folder: Path) -> int:
-    """Fill an empty store from a backup; arguments as for `back_up_command`."""
+def restore_command(prog: str, kept: Kept, file: Path, url: str | None, folder: Path, advice: str = "") -> int:
+    """Fill an empty store from a backup; arguments as for `back_up_command`. `advice` is printed after a success."""
+
+    def copy(redis: "Redis", alone: bool) -> Copied:
+        if url is None:  # our own server: have it validate each value in depth
+            with suppress(ResponseError):  # recent versions of Valkey always do, and have no such setting
+                redis.config_set("sanitize-dump-payload", "yes")
+        return restore(redis, kept, file)
 
     def told(done: Copied) -> str:
         expired = f"; {done.expired} more had expired" if done.expired else ""
-        return f"restored {done.keys} keys of a {kept.of} as of {done.header.made_at}{expired}"
+        return f"restored {done.keys} keys of a {kept.of} as of {done.header.made_at}{expired}\n{advice}".rstrip()
 
-    return _run(prog, lambda redis, _: restore(redis, kept, file), told, file, url, folder)
+    return _run(prog, copy, told, file, url, folder)
 
 
 def _run(
@@ -89,6 +99,8 @@ def _run(
         reason = str(error)
     except OSError as error:
         reason = f"cannot use {file}: {error.strerror or error}"
+    except MemoryError:
+        reason = f"not enough memory for the largest key of {file}"
     except AWAY as error:
         reason = f"the store cannot be used: {reason_of(error)}"
     except ValueError as error:
@@ -96,7 +108,7 @@ def _run(
     else:
         sys.stdout.write(f"{told(done)}\n")
         return EXIT_OK
-    sys.stderr.write(f"{prog}: {reason}\n")
+    sys.stderr.write(f"{prog}: {printable(reason)}\n")
     return EXIT_FAILED
 
 

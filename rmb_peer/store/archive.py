@@ -8,13 +8,14 @@ import json
 import os
 import struct
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.printable import printable
 
 MARK = "rmb-backup"
 VERSION = 1
@@ -23,6 +24,12 @@ VERSION = 1
 _HEADER_BYTES_MAX = 4096
 _ENTRY = struct.Struct(">IQQ")
 """Lengths of key and value, and the Unix millisecond at which the key expires; 0 for never."""
+
+_KEY_BYTES_MAX = 512 * 1024 * 1024
+_EXPIRES_MS_MAX = 2**63 - 1
+"""The limits of Redis."""
+
+_CHUNK_BYTES = 1024 * 1024
 
 _END = 0xFFFF_FFFF
 """In the place of a key's length: what follows is the number of entries, and the digest."""
@@ -113,8 +120,12 @@ def new_archive(path: Path, header: Header) -> Iterator[ArchiveWriter]:
         part.unlink(missing_ok=True)
 
 
-def check_archive(path: Path) -> tuple[Header, int]:
-    """Read a whole backup: what it is of, and how many keys it has.
+def check_archive(path: Path, on_key: Callable[[bytes], None] = lambda key: None) -> tuple[Header, int]:
+    """Read a whole backup: what it is of, and how many keys it has. Values are not held in memory.
+
+    Args:
+        path: the file.
+        on_key: called with each key, before the digest is verified.
 
     Raises:
         BackupBad: it is none, or damaged.
@@ -122,7 +133,11 @@ def check_archive(path: Path) -> tuple[Header, int]:
     """
     with path.open("rb") as file:
         header = _read_header(file, path)
-        return header, sum(1 for _ in _entries(file, path))
+        count = 0
+        for entry in _entries(file, path, with_values=False):
+            on_key(entry.key)
+            count += 1
+        return header, count
 
 
 def entries_of(path: Path) -> Iterator[Entry]:
@@ -140,17 +155,22 @@ def _read_header(file: BinaryIO, path: Path) -> Header:
     try:
         told = json.loads(file.readline(_HEADER_BYTES_MAX))
         version = told.pop(MARK)
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise BackupBad(f"{path} is no backup of a gateway or relay") from None
     if version != VERSION:
-        raise BackupBad(f"{path} was written by release {told.get('release')}: restore it with that one, or a later")
-    try:
-        return Header(**{field.name: told[field.name] for field in fields(Header)})
-    except KeyError as missing:
-        raise BackupBad(f"{path} is damaged: its first line lacks {missing}") from None
+        release = printable(told["release"][:40]) if isinstance(told.get("release"), str) else "unknown"
+        raise BackupBad(f"{path} was written by release {release}: restore it with that one, or a later")
+    for field in fields(Header):
+        if field.name not in told:
+            raise BackupBad(f"{path} is damaged: its first line lacks {field.name!r}")
+        value = told[field.name]
+        if type(value) is not field.type or not str(value).isprintable():
+            expected = "an integer" if field.type is int else "text without control characters"
+            raise BackupBad(f"{path} is damaged: {field.name!r} in its first line must be {expected}")
+    return Header(**{field.name: told[field.name] for field in fields(Header)})
 
 
-def _entries(file: BinaryIO, path: Path) -> Iterator[Entry]:
+def _entries(file: BinaryIO, path: Path, *, with_values: bool = True) -> Iterator[Entry]:
     size = os.fstat(file.fileno()).st_size
     start = file.tell()
     file.seek(0)
@@ -171,9 +191,16 @@ def _entries(file: BinaryIO, path: Path) -> Iterator[Entry]:
             if value_bytes != count or read(digest.digest_size) != digest.digest():
                 raise BackupBad(f"{path} is damaged: its content does not match its digest")
             return
-        key, value = read(key_bytes), read(value_bytes)
+        if key_bytes > _KEY_BYTES_MAX or expires_ms > _EXPIRES_MS_MAX:
+            raise BackupBad(f"{path} is damaged: key {count + 1} has an impossible length or expiry time")
+        key, value = read(key_bytes), b""
         digest.update(key)
-        digest.update(value)
+        if with_values:
+            value = read(value_bytes)
+            digest.update(value)
+        else:
+            for offset in range(0, value_bytes, _CHUNK_BYTES):
+                digest.update(read(min(_CHUNK_BYTES, value_bytes - offset)))
         count += 1
         yield Entry(key, value, expires_ms)
 

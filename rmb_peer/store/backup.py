@@ -130,9 +130,17 @@ def restore(redis: "Redis", kept: Kept, path: Path) -> Copied:
         BackupFailed, BackupBad, DataUnfit: the backup does not fit, or the store holds something.
         OSError, exceptions.RedisError: the file, or the store, cannot be used.
     """
-    header, count = check_archive(path)
+    foreign: list[bytes] = []
+
+    def check_key(key: bytes) -> None:
+        if not foreign and (key == kept.format_key.encode() or not key.startswith(kept.prefixes or b"")):
+            foreign.append(key[:80])
+
+    header, _ = check_archive(path, check_key)
     if header.of != kept.of:
         raise BackupBad(f"{path} is a backup of a {header.of}, not of a {kept.of}")
+    if foreign:  # it would overwrite the data of another program in the same database
+        raise BackupBad(f"{path} contains the key {foreign[0]!r}, which no backup of a {kept.of} has: use another file")
     check_fields({VERSION.encode(): str(header.format).encode(), RELEASE.encode(): header.release.encode()}, str(path))
     if redis.hexists(kept.format_key, RESTORING):
         for key in kept.keys(redis):
@@ -142,13 +150,15 @@ def restore(redis: "Redis", kept: Kept, path: Path) -> Copied:
     _server_version(redis)
     redis.hset(kept.format_key, mapping={VERSION: FORMAT, RELEASE: FORMAT_SINCE, RESTORING: 1})
     now_ms = time.time() * 1000
-    expired = 0
-    for batch in _batches(entries_of(path)):
+    restored = expired = 0
+    skipped = {key.encode() for key in kept.made_anew}
+    for batch in _batches(entry for entry in entries_of(path) if entry.key not in skipped):
         alive = [entry for entry in batch if not entry.expires_ms or entry.expires_ms > now_ms]
         expired += len(batch) - len(alive)
         _write(redis, alive, header)
+        restored += len(alive)
     redis.hdel(kept.format_key, RESTORING)
-    return Copied(header, count - expired, expired=expired)
+    return Copied(header, restored, expired=expired)
 
 
 def _pause(redis: "Redis", pause_s: float) -> None:
@@ -205,7 +215,7 @@ def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
     length = 0
     for entry in entries:
         batch.append(entry)
-        length += len(entry.value)
+        length += len(entry.key) + len(entry.value)
         if len(batch) >= BATCH_KEYS_MAX or length >= BATCH_BYTES:
             yield batch
             batch, length = [], 0
@@ -218,14 +228,15 @@ def _write(redis: "Redis", entries: list[Entry], header: Header) -> None:
     with redis.pipeline(transaction=False) as orders:
         for entry in entries:
             orders.restore(entry.key, entry.expires_ms, entry.value, replace=True, absttl=bool(entry.expires_ms))
-        try:
-            orders.execute()
-        except exceptions.ResponseError as error:
-            if "DUMP payload" not in str(error):
-                raise
+        results = orders.execute(raise_on_error=False)  # a raised error would quote the value, which may be a secret
+    for entry, result in zip(entries, results, strict=True):
+        if not isinstance(result, Exception):
+            continue
+        if "DUMP payload" in str(result):
             raise BackupFailed(
                 f"this store cannot read data of {header.server or 'the store of the backup'}: use one at least as new"
-            ) from None
+            )
+        raise BackupFailed(f"the store rejected the key {entry.key[:80]!r}: {result}")
 
 
 def _server_version(redis: "Redis") -> str:

@@ -1,6 +1,7 @@
 """The file of a backup: complete and right, or refused; an older one stays until the new one is."""
 
 import random
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -56,3 +57,18 @@ def test_a_file_of_a_later_form_names_its_release(tmp_path: Path) -> None:
     (tmp_path / "x").write_bytes(b'{"rmb-backup": 2, "release": "3.1.0"}\n')
     with pytest.raises(BackupBad, match=r"release 3\.1\.0"):
         check_archive(tmp_path / "x")
+
+
+@pytest.mark.parametrize("change", [{"release": 1}, {"format": "1"}, {"format": True}, {"of": "\x1b[2J"}])
+def test_header_fields_are_checked(change, tmp_path):
+    with pytest.raises(BackupBad, match="first line") as error, new_archive(tmp_path / "x", replace(HEADER, **change)):
+        pass
+    assert str(error.value).isprintable()
+
+
+@pytest.mark.parametrize("line", [b"[" * 4000, b'{"rmb-backup": 2, "release": "\\u001b[2J"}'], ids=["deep", "escape"])
+def test_a_hostile_first_line(line, tmp_path):
+    (tmp_path / "x").write_bytes(line + b"\n")
+    with pytest.raises(BackupBad) as error:
+        check_archive(tmp_path / "x")
+    assert str(error.value).isprintable()
