@@ -140,6 +140,13 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--most-format", type=int, metavar="N", help="1: speak only the old sealed format (default 2)")
     parser.add_argument(
+        "--legacy-twins",
+        action="append",
+        metavar="TWINS",
+        help="twins that have used format 2, but now or also run another RMB implementation: accept their unencrypted "
+        "messages and any session id, and let them return to format 1",
+    )
+    parser.add_argument(
         "--any-schema",
         action="store_true",
         help="take requests whose `shm` is no content type such as application/json",

@@ -17,6 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 from rmb_peer.endpoint.allowance import Allowance
@@ -24,15 +25,16 @@ from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.built_in import answer_built_in
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.crypto import Crypto, InlineCrypto
+from rmb_peer.endpoint.format_1 import Format1Policy
 from rmb_peer.endpoint.receiver import Receiver, Receivers
 from rmb_peer.endpoint.repeats import Repeats
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
 from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, error_reply, source_of
-from rmb_peer.protocol.errors import Displaced, NoAnswer, NotSealed, OldFormat, PeerError, PeerSideFailure, RmbError
+from rmb_peer.protocol.errors import NoAnswer, PeerError, PeerSideFailure, RmbError
+from rmb_peer.protocol.forgery import without_command
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.token import make_token
@@ -59,6 +61,9 @@ ANSWERS_BYTES_MAX = 256 * 1024 * 1024
 
 TOO_MANY = 429
 """As in HTTP."""
+
+ERROR_WITHHELD = "error withheld"
+"""Counts rejected requests whose error was not sent because its signature could be misused."""
 
 REFRESHES_MAX = 64
 """Records that are looked up anew at the same time because their twin could not use what we sent. Further ones expire
@@ -159,13 +164,14 @@ class Endpoint:
         )
         self._keyring = keyring or who.new_keyring()
         self._keyring.renew(int(time.time()))
+        self._format_1 = Format1Policy(who, self._keyring)
         negotiation = None
         if who.most_format > 1:
             negotiation = Negotiation(self._keyring, self._exchange, self.pool.anyone_connected, tasks)
         self._sender = Sender(
             who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation
         )
-        to = Receivers(self._handle, self.refuse, self._unverified)
+        to = Receivers(self._handle, partial(self.refuse, verified=False), self._unverified)
         self._receiver = Receiver(who, registry, self.pool.inbox, self._crypto, tasks, journal, to, negotiation)
         self._requests: list[tuple[str, _Route]] = []
         self._answers: _Route | None = None
@@ -323,7 +329,7 @@ class Endpoint:
 
     def _admit(self, arrival: Arrival) -> None:
         """Refuse a request, or turn an answer into an error, that this twin does not take."""
-        if arrival.epoch is None and arrival.kind != "error" and (refusal := self._why_unfit(arrival)) is not None:
+        if arrival.epoch is None and arrival.kind != "error" and (refusal := self._format_1.rejection(arrival)):
             if arrival.kind == "request":
                 raise refusal
             self.counts[type(refusal).__name__] += 1
@@ -331,18 +337,6 @@ class Endpoint:
         # Whom we ask has to get our keys, even if it may ask for nothing else.
         if self._admission and arrival.kind == "request" and arrival.envelope.request.command != PREKEY_COMMAND:
             self._admission(arrival)
-
-    def _why_unfit(self, arrival: Arrival) -> PeerError | None:
-        """What speaks against a message of format 1."""
-        if self.who.least_format > 1:
-            return OldFormat()
-        if self.who.sealed_only and not arrival.sealed:
-            return NotSealed()
-        try:
-            check_boundaries(arrival.envelope, any_schema=self.who.any_schema)
-        except Displaced as error:
-            return error
-        return None
 
     def _handle(self, arrival: Arrival) -> bool:
         """Give a message to its handler; see `Receivers.genuine`."""
@@ -392,12 +386,13 @@ class Endpoint:
 
     # --- what goes wrong ----------------------------------------------------------------------------------------------
 
-    def refuse(self, error: PeerError, about: Envelope | None) -> None:
+    def refuse(self, error: PeerError, about: Envelope | None, *, verified: bool = True) -> None:
         """Count a failure, and answer it when it concerns a request (spec rmb 5.9). The caller settles the message.
 
         Args:
             error: its code and text are the answer.
             about: the message that failed.
+            verified: whether its source is authenticated.
         """
         self.counts[type(error).__name__] += 1
         event(_LOG, logging.DEBUG, "refused", uid=about.uid if about else None, code=error.code, reason=str(error))
@@ -406,7 +401,10 @@ class Endpoint:
         self._journal.note(about.uid, "refused", source=str(source_of(about)), code=error.code, why=str(error))
         if about.WhichOneof("message") != "request" or not about.source.twin:
             return
-        reply = error_reply(about, error.code, str(error))
+        if not self._format_1.may_reject(about, verified=verified):
+            self.counts[ERROR_WITHHELD] += 1
+            return
+        reply = error_reply(about, error.code, without_command(str(error), about.request.command))
         if not self._send_back(reply, self._errors_left, any_format=not about.epoch):
             self.counts["answer dropped"] += 1
 

@@ -27,7 +27,9 @@ from rmb_peer.protocol.errors import (
     RefusedByRelay,
     RmbError,
     UnknownDestination,
+    UnsafeToSign,
 )
+from rmb_peer.protocol.forgery import is_safe_to_repeat, tag_plaintext
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.lifetime import stamp_envelope
 from rmb_peer.protocol.link.outcomes import LinkOutcome
@@ -68,6 +70,7 @@ class LocalTwin:
         sealed_only: send and take no payload in clear.
         any_schema: take requests whose content type is none.
         least_format, most_format: the sealed formats that it sends and takes, 1 or 2.
+        legacy_twins: twins that may use another RMB implementation; the checks against forgery are relaxed for them.
     """
 
     twin_id: int
@@ -78,6 +81,7 @@ class LocalTwin:
     any_schema: bool = False
     least_format: int = 1
     most_format: int = 2
+    legacy_twins: frozenset[int] = frozenset()
 
     @property
     def address(self) -> Address:
@@ -90,7 +94,12 @@ class LocalTwin:
 
     def new_keyring(self) -> Keyring:
         """An empty one."""
-        return Keyring(self.address, self.identity.signer, self.least_format, os.urandom)
+        return Keyring(self.address, self.identity.signer, self.least_format, os.urandom, self.legacy_twins)
+
+    def may_sign_reply(self, uid: str, caller: Address) -> bool:
+        """Return whether a format 1 response or error with this uid may be signed for this caller."""
+        session = None if caller.twin in self.legacy_twins else caller.session
+        return is_safe_to_repeat(uid, session, self.twin_id)
 
 
 @dataclass(slots=True, repr=False)
@@ -314,7 +323,11 @@ class Sender:
         return seal_message(envelope, payload, epoch, os.urandom(NONCE_BYTES), proof)
 
     def _may_be_sent(self, draft: Draft, receiver: Twin) -> bool:
-        """Fill in the source, unless the receiver could not open what we seal, or we would have to send in clear."""
+        """Prepare a draft for a format 1 signature, or fail it if it must not be sent in that format."""
+        envelope = draft.envelope
+        if not envelope.HasField("request") and not self._who.may_sign_reply(envelope.uid, destination_of(envelope)):
+            self._fail(draft, UnsafeToSign())
+            return False
         if receiver.public_key is not None and not self._who.publishes_key:
             reason = "our record publishes no key or another one: run once without --no-update"
             self._fail(draft, CannotEncrypt(reason))
@@ -322,7 +335,9 @@ class Sender:
         if receiver.public_key is None and self._who.sealed_only and draft.envelope.WhichOneof("message") != "error":
             self._fail(draft, CannotEncrypt(f"twin {receiver.id} publishes no key, and nothing is sent in clear here"))
             return False
-        self._source.write_to(draft.envelope.source)
+        if receiver.public_key is None:
+            tag_plaintext(envelope, large=draft.large is not None)
+        self._source.write_to(envelope.source)
         return True
 
     def _fits(self, draft: Draft, size_bytes: int) -> bool:

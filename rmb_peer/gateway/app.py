@@ -201,6 +201,7 @@ class Gateway:
             any_schema=config.any_schema,
             least_format=config.least_format,
             most_format=config.most_format,
+            legacy_twins=frozenset(config.legacy_twins),
         ).under(twin)
         keyring = who.new_keyring()
         keeper = Keeper(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)

@@ -85,6 +85,7 @@ class GatewayConfig:
         sealed_only: send and take no payload in clear.
         any_schema: take requests whose content type is none.
         least_format, most_format: the sealed formats that are sent and taken, 1 or 2.
+        legacy_twins: twins that may use another RMB implementation, see `LocalTwin`.
         topic_peers: twins that are asked for topics, when a program names none.
         order: configuration file or socket of the px member for ordered lists.
         order_groups: whose lists are filled; none means the default group.
@@ -140,6 +141,7 @@ class GatewayConfig:
     log_format: LogFormat = "auto"
     least_format: int = 1
     most_format: int = 2
+    legacy_twins: tuple[int, ...] = ()
 
     @property
     def relay_names(self) -> frozenset[str]:

@@ -36,6 +36,8 @@ REFUSALS = {
     "not allowed": errors.NotAllowed,
     "unknown command": UnknownCommand,
     "in clear": errors.NotSealed,
+    "unexpected plaintext": errors.UnexpectedPlaintext,
+    "unsafe to sign": errors.UnsafeToSign,
     "queue full": errors.ServiceQueueFull,
     "no room": errors.NoRoom,
 }

@@ -231,6 +231,22 @@ class NotSealed(PeerError):
         super().__init__("the payload came in clear, and this twin takes only sealed ones")
 
 
+class UnexpectedPlaintext(NotSealed):
+    """An unencrypted message in the name of a twin that always encrypts."""
+
+    def __init__(self, twin: int) -> None:
+        PeerError.__init__(self, f"twin {twin} uses sealed format 2, so its unencrypted messages are rejected")
+
+
+class UnsafeToSign(PeerError):
+    """A request whose reply could be turned into another message with our format 1 signature."""
+
+    code = 400
+
+    def __init__(self) -> None:
+        super().__init__("the uid or the session id spells part of an envelope, so no reply can be signed for it")
+
+
 class OldFormat(PeerError):
     """A message of format 1 for a twin that takes only format 2."""
 

@@ -39,6 +39,18 @@ TREE = [
     (errors.Displaced("x"), PeerError, 400, "the message may have been changed on the way: x"),
     (errors.NotAllowed(7, "a"), PeerError, 403, "twin 7 may not ask for 'a' here"),
     (errors.NoRoom(7), PeerError, 429, "too much of twin 7 waits for services here: try again later"),
+    (
+        errors.UnexpectedPlaintext(7),
+        PeerError,
+        106,
+        "twin 7 uses sealed format 2, so its unencrypted messages are rejected",
+    ),
+    (
+        errors.UnsafeToSign(),
+        PeerError,
+        400,
+        "the uid or the session id spells part of an envelope, so no reply can be signed for it",
+    ),
     (errors.OldFormat(), PeerError, 106, "the message came in format 1, and this twin takes only sealed format 2"),
     (
         errors.NotSealed(),

@@ -1,6 +1,6 @@
 """Who has shown that it speaks format 2, and with which prekey (spec sealed 5). Pure; `keeper` stores it."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from google.protobuf.message import DecodeError
 
@@ -27,10 +27,19 @@ class FormatPins:
         self._lasting_max, self._passing_max = lasting_max, passing_max
         self._lasting: dict[bytes, bytes] = {}
         self._passing: dict[bytes, bytes] = {}
+        self._names_of_twin: dict[bytes, set[bytes]] = {}
 
     def get(self, address: Address) -> FormatPin | None:
         """The pin of an address, unless there is none or it is damaged."""
-        name = str(address).encode()
+        return self._read(str(address).encode())
+
+    def of_twin(self, twin: int) -> Iterator[FormatPin]:
+        """Yield the pins of a twin's gateway and of all its sessions."""
+        key = b"%d" % twin
+        pins = map(self._read, (key, *self._names_of_twin.get(key, ())))
+        return (pin for pin in pins if pin is not None)
+
+    def _read(self, name: bytes) -> FormatPin | None:
         value = self._lasting.get(name) or self._passing.get(name)
         try:
             return FormatPin.FromString(value) if value else None
@@ -50,7 +59,16 @@ class FormatPins:
             return
         self._passing.pop(name, None)
         self._passing[name] = value
+        self._names_of_twin.setdefault(_twin_of(name), set()).add(name)
         if len(self._passing) > self._passing_max:
             oldest = next(iter(self._passing))
             del self._passing[oldest]
+            names = self._names_of_twin[_twin_of(oldest)]
+            names.remove(oldest)
+            if not names:
+                del self._names_of_twin[_twin_of(oldest)]
             self.on_change(oldest, b"")
+
+
+def _twin_of(name: bytes) -> bytes:
+    return name.partition(b":")[0]

@@ -81,8 +81,16 @@ class Keyring:
         pins: those of others.
     """
 
-    def __init__(self, owner: Address, signer: Signer, least_format: int, random_bytes: Callable[[int], bytes]) -> None:
-        """Begin with nothing."""
+    def __init__(
+        self,
+        owner: Address,
+        signer: Signer,
+        least_format: int,
+        random_bytes: Callable[[int], bytes],
+        legacy_twins: frozenset[int] = frozenset(),
+    ) -> None:
+        """Start empty. `legacy_twins` may return to format 1 without a signed proof."""
+        self._legacy_twins = legacy_twins
         self.own = OwnPrekeys(owner, signer, least_format, random_bytes)
         self.pins = FormatPins()
         self._owner = owner
@@ -188,6 +196,18 @@ class Keyring:
 
     # --- pins ---------------------------------------------------------------------------------------------------------
 
+    def is_pinned(self, address: Address) -> bool:
+        """Return whether messages to this address use format 2."""
+        pin = self.pins.get(address)
+        return pin is not None and not pin.lifted
+
+    def uses_format_2(self, twin: Twin) -> bool:
+        """Return whether the twin's record, its gateway or any of its sessions has shown format 2."""
+        gateway = self.pins.get(Address(twin.id))
+        if twin.keys or (twin.prekey and not (gateway is not None and gateway.lifted)):
+            return True
+        return any(not pin.lifted and twin.descends_from(pin.account) for pin in self.pins.of_twin(twin.id))
+
     def learn(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
         """Use this prekey from now on."""
         if prekey != contact.prekey and _is_remembered(contact.address):
@@ -199,10 +219,10 @@ class Keyring:
             return
         is_over = now_s >= contact.prekey.until_s
         was_in_doubt, contact.in_doubt = contact.in_doubt, False
-        # Clients of other makes answer nothing to what they cannot verify. A session has no pins after a restart, so
-        # a relay that brings this about gains no more than at a first meeting.
-        may_be_another = was_in_doubt and not answered and (is_over or contact.address.session is not None)
-        if may_be_another and self.lift_pin(contact, now_s):
+        # The Go and TypeScript clients ignore what they cannot verify. A relay can cause the same silence, so it counts
+        # only for twins that the operator has named.
+        may_be_replaced = was_in_doubt and not answered and contact.address.twin in self._legacy_twins
+        if may_be_replaced and self.lift_pin(contact, now_s):
             return
         if is_over or not answered:
             contact.pause_until_s = now_s + ASK_AGAIN_S

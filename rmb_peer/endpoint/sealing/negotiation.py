@@ -110,7 +110,7 @@ class Negotiation:
 
     async def _ask_prekey(self, contact: Contact) -> None:
         await self._connected.wait()
-        answered = False
+        answered, was_pinned = False, self.keyring.is_pinned(contact.address)
         try:
             answer = await self._ask(contact.address, b"", FAIL_FAST)
         except RmbError as error:
@@ -120,9 +120,15 @@ class Negotiation:
             refused = answer.source == contact.address and answer.envelope.error.code == InvalidSignature.code
             if refused and not answered:
                 trouble = "it speaks format 1 only"
-                if self.keyring.lift_pin(contact, int(time.time())):
-                    event(_LOG, logging.WARNING, "a twin has gone back to format 1", twin=str(contact.address))
+                self.keyring.lift_pin(contact, int(time.time()))
+        suspicious = contact.in_doubt and not answered
         self.keyring.asked(contact, int(time.time()), answered=answered)
+        if was_pinned and not self.keyring.is_pinned(contact.address):
+            event(_LOG, logging.WARNING, "a twin has gone back to format 1", twin=str(contact.address))
+        elif suspicious:
+            text = "a pinned twin sent format 1 and does not respond in format 2"
+            advice = f"if it now runs another RMB implementation, set --legacy-twins {contact.address.twin}"
+            event(_LOG, logging.WARNING, text, twin=str(contact.address), advice=advice)
         self._release(self.held.pop(contact.address), trouble)
 
     def unlock(self, arrival: Arrival, then: Callable[[Arrival], None]) -> None:

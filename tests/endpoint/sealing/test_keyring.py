@@ -229,12 +229,25 @@ def test_strangers_do_not_push_out_pins():
     assert [twin for twin in range(1, 6) if pins.get(Address(twin))] == [1, 4, 5]
 
 
-@pytest.mark.parametrize(
-    ("session", "later_s", "wrote", "stays"),
-    [("web", 0, True, False), ("web", 2 * DAY, False, True), (None, DAY, True, True), (None, 2 * DAY, True, False)],
-)
-def test_a_silent_make_can_take_over_an_address(session, later_s, wrote, stays):
+def test_a_twin_uses_format_2_while_any_of_its_sessions_is_pinned():
     a, b = Side(1), Side(2)
+    a.ring.pins, unpublished = FormatPins(passing_max=1), replace(b.twin, prekey=b"")
+    assert (a.ring.uses_format_2(b.twin), a.ring.uses_format_2(unpublished)) == (True, False)
+    a.ring.pins.put(Address(2, "web"), FormatPin(account=b.twin.account))
+    assert a.ring.uses_format_2(unpublished)
+    assert not a.ring.uses_format_2(replace(unpublished, account=bytes(32)))
+    a.ring.pins.put(Address(3, "web"), FormatPin(account=b"other"))
+    assert not a.ring.uses_format_2(unpublished)
+
+
+@pytest.mark.parametrize(
+    ("legacy", "wrote", "stays"), [({2}, True, False), ({2}, False, True), ({3}, True, True), (set(), True, True)]
+)
+@pytest.mark.parametrize("later_s", [0, 2 * DAY])
+@pytest.mark.parametrize("session", [None, "web"])
+def test_silence_lifts_the_pin_of_a_legacy_twin_only(session, later_s, legacy, wrote, stays):
+    a, b = Side(1), Side(2)
+    a.ring = Keyring(a.address, a.key, 1, os.urandom, frozenset(legacy))
     contact = a.ring.contact(Address(2, session), b.twin, NOW)
     a.ring.learn(contact, b.ring.own.current, NOW)
     if wrote:

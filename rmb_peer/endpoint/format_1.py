@@ -1,0 +1,69 @@
+"""Decides which format 1 messages an endpoint accepts, and which rejections it signs (spec sealed 9)."""
+
+import logging
+
+from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.sealing.keyring import Keyring
+from rmb_peer.endpoint.sender import LocalTwin
+from rmb_peer.protocol.boundaries import check_boundaries
+from rmb_peer.protocol.envelope import Envelope, source_of
+from rmb_peer.protocol.errors import Displaced, NotSealed, OldFormat, PeerError, UnexpectedPlaintext, UnsafeToSign
+from rmb_peer.protocol.forgery import contains_header, is_simple_session
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.lru import Lru
+
+WARNED_MAX = 1024
+"""Twins that are remembered so that each causes one warning, not one per message."""
+
+_LOG = get_logger("gateway")
+
+
+class Format1Policy:
+    """The format 1 rules of one endpoint."""
+
+    def __init__(self, who: LocalTwin, keyring: Keyring) -> None:
+        self._who = who
+        self._keyring = keyring
+        self._warned: Lru[int, bool] = Lru(WARNED_MAX)
+
+    def rejection(self, arrival: Arrival) -> PeerError | None:
+        """Return why a verified format 1 request or response must be rejected, or `None` to accept it."""
+        who, envelope, sealed = self._who, arrival.envelope, arrival.sealed
+        if who.least_format > 1:
+            return OldFormat()
+        if not sealed and who.sealed_only:
+            return NotSealed()
+        if not sealed and self._always_encrypts(arrival):
+            return self._warn(arrival, UnexpectedPlaintext(arrival.source.twin))
+        unsafe = arrival.kind == "request" and not who.may_sign_reply(envelope.uid, arrival.source)
+        if unsafe and not self._keyring.is_pinned(arrival.source):
+            return self._warn(arrival, UnsafeToSign())
+        try:
+            check_boundaries(envelope, any_schema=who.any_schema, sealed=sealed)
+        except Displaced as error:
+            return error
+        return None
+
+    def may_reject(self, request: Envelope, *, verified: bool) -> bool:
+        """Return whether an error may be sent for a request. An unverified request can claim any source."""
+        source = source_of(request)
+        if self._keyring.is_pinned(source):
+            return True
+        if self._who.least_format > 1 and not request.epoch:
+            return source.session is None and not contains_header(request.uid, self._who.twin_id)
+        return (verified or is_simple_session(source.session)) and self._who.may_sign_reply(request.uid, source)
+
+    def _always_encrypts(self, arrival: Arrival) -> bool:
+        """Every release of this project encrypts for a twin that publishes a key."""
+        who, sender = self._who, arrival.sender
+        if sender is None or not who.publishes_key or sender.id in who.legacy_twins:
+            return False
+        return sender.id == who.twin_id or self._keyring.uses_format_2(sender)
+
+    def _warn(self, arrival: Arrival, error: PeerError) -> PeerError:
+        twin = arrival.source.twin
+        if self._warned.get(twin) is None:
+            self._warned.put(twin, True)
+            advice = f"if twin {twin} runs another RMB implementation and you trust it, set --legacy-twins {twin}"
+            event(_LOG, logging.WARNING, "rejected a possibly forged message", reason=str(error), advice=advice)
+        return error

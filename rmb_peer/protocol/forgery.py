@@ -1,0 +1,74 @@
+"""Keeps callers from choosing the text that we sign in format 1 (spec sealed 9).
+
+A format 1 signature covers the fields without separators, so the same bytes can be split into another envelope. A reply
+repeats the caller's uid and session, and an error may repeat its command. These checks find values that spell parts of
+an envelope. `boundaries` has the receiver's checks.
+"""
+
+import re
+
+from rmb_peer.protocol.names import BUILTIN_PREFIX, COMMAND_CHARS_MAX
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
+
+PLAINTEXT_TAG = "rmb-plaintext"
+"""Signed as the `tags` of an unencrypted message whose bytes could contain a ciphertext."""
+
+_TIME_DIGITS_MIN = 11
+"""Fewest digits of a timestamp and an expiration that add up to a time after 2001."""
+
+_DIGIT_RUN = re.compile(rf"[0-9]{{{_TIME_DIGITS_MIN + 1},}}")
+_LETTER = re.compile(r"[A-Za-z]")
+_RANDOM_HEX = re.compile(r"[0-9a-f]{32,64}")
+_COMMAND_OR_JSON = re.compile(r"[0-9][A-Za-z_][\w-]{0,255}\.[A-Za-z_]|[{\"]")
+_SIMPLE_NAME = re.compile(r"[A-Za-z0-9_-]{0,64}")
+_TWIN_THEN_COMMAND = re.compile(r"[0-9][^0-9.\s]")
+_PRINTABLE = bytes(range(0x20, 0x7F)) + b"\t\n\r"
+
+
+def contains_header(text: str, signer_twin: int) -> bool:
+    """Return whether `text` contains a timestamp, an expiration and this source twin, with a letter after them."""
+    source = str(signer_twin)
+    for run in _DIGIT_RUN.finditer(text):
+        if run[0].find(source, _TIME_DIGITS_MIN) >= 0:
+            return _LETTER.search(text, run.end()) is not None
+    return False
+
+
+def is_safe_to_repeat(uid: str, session: str | None, signer_twin: int) -> bool:
+    """Return whether a reply with this uid, addressed to this session, may be signed.
+
+    One random hexadecimal uid in 200 looks like a header by chance, so those are always accepted.
+    """
+    if session and _COMMAND_OR_JSON.search(session):
+        return False
+    return not contains_header(uid, signer_twin) or _RANDOM_HEX.fullmatch(uid) is not None
+
+
+def is_simple_session(session: str | None) -> bool:
+    """Return whether a session cannot spell a dotted command, whichever twin id precedes it."""
+    return session is None or _SIMPLE_NAME.fullmatch(session) is not None
+
+
+def without_command(text: str, command: str) -> str:
+    """Remove a command from an error text if it could be read as a twin id followed by another command."""
+    shown = command[:COMMAND_CHARS_MAX]
+    if not _TWIN_THEN_COMMAND.search(shown):
+        return text
+    return text.replace(f"'{command}'", "'...'").replace(f"'{shown}'", "'...'")
+
+
+def tag_plaintext(envelope: Envelope, *, large: bool = False) -> None:
+    """Set `PLAINTEXT_TAG` on a message that is sent unencrypted, unless it is printable ASCII.
+
+    A caller could otherwise have a recorded ciphertext echoed, and present the result as an encrypted message. Requests
+    of local programs keep their own tags.
+
+    Args:
+        envelope: changed in place.
+        large: its payload is not in the envelope.
+    """
+    if envelope.HasField("request") and not envelope.request.command.startswith(BUILTIN_PREFIX):
+        return
+    parts = (envelope.error.message.encode(), envelope.schema.encode(), envelope.plain)
+    if large or any(part.translate(None, _PRINTABLE) for part in parts):
+        envelope.tags = f"{envelope.tags},{PLAINTEXT_TAG}" if envelope.tags else PLAINTEXT_TAG
