@@ -144,8 +144,15 @@ def _show(message: "TopicMessage", arguments: argparse.Namespace) -> None:
         return
     if message.missed:
         print(f"{message.twin}\t({len(message.missed)} messages are missing here)", flush=True)
-    time = f"{datetime.fromtimestamp(message.sent_at_s):%H:%M:%S}\t" if sys.stdout.isatty() else ""
+    time = f"{_time_of_day(message.sent_at_s)}\t" if sys.stdout.isatty() else ""
     print(f"{time}{message.twin}\t{one_line(message.payload)}", flush=True)
+
+
+def _time_of_day(unix_s: float) -> str:
+    try:
+        return f"{datetime.fromtimestamp(unix_s):%H:%M:%S}"
+    except (ValueError, OverflowError, OSError):  # the author chooses the time
+        return "??:??:??"
 
 
 async def _say(arguments: argparse.Namespace) -> int:

@@ -62,9 +62,13 @@ class Access:
 
     def permits(self, twin: int, command: str) -> bool:
         """Whether a twin may ask for a command."""
-        if any(rule.covers(twin, command) for rule in self._deny):
+        if self.denies(twin, command):
             return False
         return not self._allow or any(rule.covers(twin, command) for rule in self._allow)
+
+    def denies(self, twin: int, command: str) -> bool:
+        """Whether a rule in `deny` covers a twin and a command."""
+        return any(rule.covers(twin, command) for rule in self._deny)
 
     def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
         """What `Endpoint.admit_by` takes; raises `CommandRefused`. Our own twin may ask everything."""

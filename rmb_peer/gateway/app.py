@@ -229,6 +229,7 @@ class Gateway:
                 closed=self._closed_topics,
                 socket=socket,
                 permits=lambda twin, command: self._access.permits(twin, command),
+                denies=lambda twin, command: self._access.denies(twin, command),
             )
             address = StoreAddress.of(open_redis(self.redis_url))
             observation.ordered = OrderedLists(self._order_socket, config.order_groups, twin.id, address, queues)

@@ -10,18 +10,18 @@ from collections.abc import Callable
 from itertools import count
 from typing import NamedTuple, Protocol
 
-from rmb_peer.endpoint.allowance import Allowance
 from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.large_data import PATIENCE_S, LargeData
 from rmb_peer.gossip.membership import Topic
+from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import Position
 
 GAP_S = 60.0
 """How long the first message after a restart waits for those before it, unless the core knows of them."""
 
-WAITING_MAX, WAITING_BYTES_MAX = 100_000, 64 * 1024 * 1024
-"""Publications that wait, and their data. More are missed."""
+WAITING_BYTES_MAX = 64 * 1024 * 1024
+"""Memory for the waiting publications of one author; see `Quota.has_capacity`. More are reported as missed."""
 
 AUTHORS_MAX = 16_384
 """Authors in a topic of whom the last number is remembered: as many as the core remembers."""
@@ -65,26 +65,38 @@ class Arrivals:
         give: Give,
         tasks: asyncio.TaskGroup,
         lacks: Callable[[TopicId, PeerId], bool] = lambda topic, author: False,
+        *,
+        is_closed: Callable[[TopicId], bool] = lambda topic: False,
+        missed: Callable[[Topic, PeerId, Publication], None] = lambda topic, author, publication: None,
     ) -> None:
-        """`tasks` owns what waits; for `lacks` see `GossipNode`."""
-        self._lacks = lacks
+        """`tasks` owns what waits; for `lacks` see `GossipNode`; `missed` tells subscribers what the quota dropped."""
+        self._lacks, self._missed = lacks, missed
         self._large, self._give, self._tasks = large, give, tasks
         self._waiting: dict[Lane, list[tuple[int, int, int, Arrival]]] = {}
         """Heaps, by epoch, number and order of arrival."""
         self._order = count()
-        self._room = Allowance(WAITING_MAX, WAITING_BYTES_MAX)
+        self._quota: Quota[Topic] = Quota(WAITING_BYTES_MAX, lambda topic: is_closed(topic.id))
+        self._dropped: dict[Lane, Arrival] = {}
+        """The last publication that the quota dropped, until those before it are delivered."""
 
     def came(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
         """Give it to subscribers, now or in its turn."""
         lane, publication = (topic, author), arrival.publication
-        if lane not in self._waiting:
-            if publication.reference is None and not _is_early(topic.positions.get(author), arrival):
-                self._hand_over(topic, author, arrival, publication)
-                return
-            self._waiting[lane] = []
-            self._tasks.create_task(self._in_turn(topic, author))
-        if self._room.enter(len(publication.data)):
+        is_next = lane not in self._waiting and not _is_early(topic.positions.get(author), arrival)
+        if is_next and publication.reference is None:
+            self._hand_over(topic, author, arrival, publication)
+        elif self._quota.has_capacity(topic, author):
+            if lane not in self._waiting:
+                self._waiting[lane] = []
+                self._tasks.create_task(self._in_turn(topic, author))
+            self._quota.add(topic, author, _size_of(publication))
             heapq.heappush(self._waiting[lane], (publication.epoch, publication.number, next(self._order), arrival))
+        else:
+            topic.counts["over quota"] += 1
+            if lane in self._waiting:
+                self._dropped[lane] = arrival
+            else:
+                self._report_dropped(topic, author, arrival)
 
     async def _in_turn(self, topic: Topic, author: PeerId) -> None:
         waiting = self._waiting[topic, author]
@@ -98,16 +110,33 @@ class Arrivals:
                 await asyncio.sleep(0.05)
                 continue
             heapq.heappop(waiting)
-            self._room.leave(len(first.publication.data))
+            self._quota.remove(topic, author, _size_of(first.publication))
             publication = await self._large.fill(
                 topic, first.publication, (first.via, author), moved_s + PATIENCE_S - clock()
             )
-            if publication is not None:
+            if publication is None:
+                topic.counts["not found"] += 1
+            else:
                 self._hand_over(topic, author, first, publication)
                 moved_s = clock()
         del self._waiting[topic, author]
+        if dropped := self._dropped.pop((topic, author), None):
+            self._report_dropped(topic, author, dropped)
+
+    def _report_dropped(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
+        """Do not wait for the author's next publication to reveal the loss: there may be none."""
+        last = topic.positions.get(author)
+        if last is None or last[:2] < arrival.publication[:2]:
+            self._advance(topic, author, arrival)
+            topic.counts["missed"] += 1
+            self._missed(topic, author, arrival.publication)
 
     def _hand_over(self, topic: Topic, author: PeerId, arrival: Arrival, publication: Publication) -> None:
+        self._advance(topic, author, arrival)
+        self._give(topic, author, publication, replayed=arrival.replayed)
+
+    def _advance(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
+        publication = arrival.publication
         now = Position(publication.epoch, publication.number, arrival.life, arrival.batch)
         last = topic.positions.pop(author, now)
         topic.positions[author] = max(last, now)
@@ -115,7 +144,11 @@ class Arrivals:
             del topic.positions[next(iter(topic.positions))]
         if now.epoch == last.epoch and now.number > last.number + 1:
             topic.counts["missed"] += now.number - last.number - 1
-        self._give(topic, author, publication, replayed=arrival.replayed)
+
+
+def _size_of(publication: Publication) -> int:
+    """The memory of its variable parts. A string takes up to four bytes per character."""
+    return len(publication.data) + 4 * len(publication.schema or "")
 
 
 def _is_early(last: Position | None, arrival: Arrival) -> bool:

@@ -17,7 +17,11 @@ BUNDLE_BYTES_MAX = 63 * 1024
 """What a frame on a direct link holds."""
 
 WAITING_BYTES_MAX = 8 * 1024 * 1024
-"""Bytes for one peer, waiting or on their way. More are dropped, and repair finds them."""
+"""Bytes for one peer, waiting or on their way. More are dropped, and repair finds them. Closed topics may use twice as
+much, so that open ones cannot displace them."""
+
+PEERS_MAX = 8192
+"""Peers with a queue; the least recently used one is evicted. Shuffles can name any number of peers to contact."""
 
 IDLE_S = 60.0
 """A peer to which nothing was sent for so long is forgotten; errors of relays come sooner."""
@@ -71,12 +75,16 @@ class Bundles:
         self._lines: dict[PeerId, _Line] = {}
         self._clock = asyncio.get_running_loop().time
 
-    def add(self, peer: PeerId, message: bytes) -> bool:
-        """Send a message soon. Returns whether there was room for it."""
+    def add(self, peer: PeerId, message: bytes, *, closed: bool = False) -> bool:
+        """Send a message soon. Returns whether there was room for it. `closed`: it belongs to a closed topic."""
+        if len(message) > BUNDLE_BYTES_MAX:
+            return False
         line = self._lines.get(peer)
         if line is None:
+            if len(self._lines) >= PEERS_MAX:
+                self._forget(next(iter(self._lines)))
             line = self._lines[peer] = _Line(Pacer(PAUSE_S, lambda: self._flush(peer)))
-        if line.size_bytes > WAITING_BYTES_MAX:
+        if line.size_bytes > WAITING_BYTES_MAX * (2 if closed else 1):
             return False
         line.size_bytes += len(message) + _FRAMING_BYTES
         line.messages.append(message)
@@ -92,11 +100,18 @@ class Bundles:
         """Forget peers that are not talked to any more."""
         before_s = self._clock() - IDLE_S
         for peer in [peer for peer, line in self._lines.items() if not line.size_bytes and line.used_at_s < before_s]:
-            del self._lines[peer]
-            self._route.forget(peer)
+            self._forget(peer)
+
+    def _forget(self, peer: PeerId) -> None:
+        self._flush(peer)
+        self._lines.pop(peer, None)
+        self._route.forget(peer)
 
     def _flush(self, peer: PeerId) -> None:
-        line = self._lines[peer]
+        line = self._lines.pop(peer, None)
+        if line is None:
+            return
+        self._lines[peer] = line  # most recently used
         line.used_at_s = self._clock()
         while line.messages:
             self._send_one(peer, line)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from google.protobuf.message import DecodeError
 
-from rmb_peer.gossip.bundles import Bundles
+from rmb_peer.gossip.bundles import BUNDLE_BYTES_MAX, Bundles
 from rmb_peer.gossip.closed import ClosedTopics
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.config import GATEWAY_MESSAGE_BYTES_MAX
@@ -39,10 +39,11 @@ class GatewayCarrier:
         if not closed.lists(message.topic, peer) and type(message.body) is not Disconnect:
             self._received(peer, Message(message.topic, _NOT_HERE))  # so the core forgets it
             return
+        is_closed = closed.is_closed(message.topic)
         message = closed.outgoing(self._me, peer, message)
         if message is not self._last[0]:
             self._last = message, codec.encode(message)
-        if not self._bundles.add(peer, self._last[1]):
+        if not self._bundles.add(peer, self._last[1], closed=is_closed):
             self._counts["dropped"] += 1
 
     def leave(self, peer: PeerId) -> None:
@@ -57,13 +58,21 @@ class GatewayCarrier:
         Raises:
             InvalidPayloadData: it is none.
         """
+        if len(bundle) > 2 * BUNDLE_BYTES_MAX:
+            self._counts["unreadable"] += 1
+            raise InvalidPayloadData(f"a bundle of {len(bundle)} bytes: send at most {BUNDLE_BYTES_MAX} at once")
         try:
             frames = pb.Bundle.FromString(bundle).messages
         except DecodeError:
+            self._counts["unreadable"] += 1
             raise InvalidPayloadData("no messages about a topic") from None
         closed = self._closed()
         for frame in frames:
-            message = closed.incoming(self._me, peer, codec.decode(frame, GATEWAY_MESSAGE_BYTES_MAX))
+            try:
+                message = closed.incoming(self._me, peer, codec.decode(frame, GATEWAY_MESSAGE_BYTES_MAX))
+            except InvalidPayloadData:  # the other messages of the bundle may belong to other topics
+                self._counts["unreadable"] += 1
+                continue
             author = author_of(message)
             if closed.lists(message.topic, peer) and (
                 author in (None, self._me) or closed.lists(message.topic, author or 0)

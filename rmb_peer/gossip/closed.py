@@ -46,6 +46,10 @@ class ClosedTopics:
         """For the status."""
         return ["ticket"] * (name in self._keys) + ["list"] * (self.id_of(name) in self._members)
 
+    def is_closed(self, topic: TopicId) -> bool:
+        """Whether a topic has a list or a ticket."""
+        return topic in self._members or topic[:HINT_BYTES] in self._by_hint
+
     def lists(self, topic: TopicId, twin: PeerId) -> bool:
         """Whether a topic has no list, or one with this twin."""
         members = self._members.get(topic)

@@ -83,7 +83,7 @@ class DirectRoute:
             if not self._permits(peer, command):
                 raise NotAllowed(peer, command)
             if command == DATA_COMMAND:
-                return await large.serve(payload)
+                return await large.serve(payload, peer)
             if command != TOPIC_COMMAND:
                 raise UnknownCommand(command)
             return b""

@@ -6,9 +6,10 @@ It is fetched from the neighbor that sent the message, so it travels the same tr
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import count
+from typing import NamedTuple, TypeVar
 
 import blake3
 
@@ -16,10 +17,11 @@ from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gossip.bundles import Route
-from rmb_peer.gossip.core.messages import PeerId
+from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.core.publication import Publication, Reference
 from rmb_peer.gossip.core.tickets import SEAL_BYTES
 from rmb_peer.gossip.membership import Topic
+from rmb_peer.gossip.quota import Quota
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 
 COMMAND = "rmb.topic.data"
@@ -28,7 +30,7 @@ DATA_BYTES_MAX = 1024 * 1024
 """Largest data of a publication."""
 
 KEPT_BYTES_MAX, KEPT_S = 64 * 1024 * 1024, 600
-"""What is kept for others; as long as neighbors keep messages."""
+"""What is kept for others, in all open topics and again in all closed ones; as long as neighbors keep messages."""
 
 ANSWER_S = 20.0
 """Longest wait for one peer, which may be fetching the data itself."""
@@ -39,7 +41,19 @@ ROUNDS = 3
 PATIENCE_S = 300.0
 """And so long, for a new message, while one of them cannot be reached or is still fetching it."""
 
+WAITING_MAX = 16
+"""Requests of one peer that may wait for data that is being fetched. More get `NOT_YET` at once."""
+
 NOT_HERE, NOT_YET = 404, 503
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class _Kept(NamedTuple):
+    data: bytes
+    author: PeerId
+    expires_s: float
 
 
 class LargeData:
@@ -49,40 +63,53 @@ class LargeData:
         counts: what happened.
     """
 
-    def __init__(self, endpoint: Endpoint, route: Route) -> None:
-        """Answer others from now on."""
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        route: Route,
+        is_closed: Callable[[TopicId], bool] = lambda topic: False,
+        may_read: Callable[[TopicId, PeerId], bool] = lambda topic, peer: True,
+    ) -> None:
+        """Answer others from now on. Data belongs to a topic, and `may_read` decides which peers get it."""
         self.counts: Counter[str] = Counter()
-        self._route = route
+        self._route, self._may_read = route, may_read
         self._served: set[bytes] = set()
-        self._kept: dict[bytes, tuple[bytes, float]] = {}
-        self._kept_bytes = 0
-        self._fetching: dict[bytes, asyncio.Event] = {}
+        self._kept: dict[bytes, dict[TopicId, _Kept]] = {}
+        self._by_author: dict[tuple[TopicId, PeerId], dict[bytes, None]] = {}
+        """Hashes, oldest first."""
+        self._quota = Quota(KEPT_BYTES_MAX, is_closed)
+        self._fetching: dict[bytes, dict[TopicId, asyncio.Event]] = {}
+        self._waiting: Counter[PeerId] = Counter()
         endpoint.on_request(COMMAND, self._asked)
 
-    def keep(self, data: bytes) -> Reference:
-        """Have it for others. Returns what a message says in its place."""
+    def keep(self, data: bytes, topic: TopicId = b"", author: PeerId = 0) -> Reference:
+        """Have it for others. Returns what a message says in its place. Author 0 is this gateway."""
         key = blake3.blake3(data).digest()
-        if self._kept.pop(key, None) is None:
-            self._kept_bytes += len(data)
-        self._kept[key] = data, time.monotonic() + KEPT_S
-        while self._kept_bytes > KEPT_BYTES_MAX:
-            self._forget(next(iter(self._kept)))
+        if topic in self._kept.get(key, ()):
+            self._forget(key, topic)
+        self._kept.setdefault(key, {})[topic] = _Kept(data, author, time.monotonic() + KEPT_S)
+        self._by_author.setdefault((topic, author), {})[key] = None
+        self._quota.add(topic, author, len(data))
+        while largest := self._quota.to_evict():
+            self._forget(next(iter(self._by_author[largest])), largest[0])
         return Reference(key, len(data))
 
     def was_served(self, key: bytes) -> bool:
         """Whether somebody has fetched this from us."""
         return key in self._served
 
-    async def get(self, reference: Reference, peers: Iterable[PeerId], patience_s: float) -> bytes | None:
-        """The data, if one of these peers has it."""
+    async def get(
+        self, reference: Reference, peers: Iterable[PeerId], patience_s: float, topic: TopicId = b"", author: PeerId = 0
+    ) -> bytes | None:
+        """The data, if one of these peers has it. What other topics have is not used: they may be closed."""
         key, size_bytes = reference
         if size_bytes > DATA_BYTES_MAX + SEAL_BYTES:
             return None
-        while key in self._fetching:
-            await self._fetching[key].wait()
-        if key in self._kept:
-            return self._kept[key][0]
-        done = self._fetching[key] = asyncio.Event()
+        while topic in self._fetching.get(key, ()):
+            await self._fetching[key][topic].wait()
+        if topic in self._kept.get(key, ()):
+            return self._kept[key][topic].data
+        done = self._fetching.setdefault(key, {})[topic] = asyncio.Event()
         try:
             asked, until_s = dict.fromkeys(peers), time.monotonic() + patience_s
             for turn in count(1):
@@ -93,7 +120,7 @@ class LargeData:
                     except RmbError as error:
                         data, all_answered = None, all_answered and error.code == NOT_HERE
                     if data is not None:
-                        self.keep(data)
+                        self.keep(data, topic, author)
                         return data
                 if turn >= ROUNDS and (all_answered or time.monotonic() > until_s):
                     break
@@ -101,16 +128,17 @@ class LargeData:
             self.counts["not found"] += 1
             return None
         finally:
-            del self._fetching[key]
+            _remove(self._fetching, key, topic)
             done.set()
 
     async def fill(
-        self, topic: Topic, publication: Publication, peers: Iterable[PeerId], patience_s: float = 0.0
+        self, topic: Topic, publication: Publication, peers: Sequence[PeerId], patience_s: float = 0.0
     ) -> Publication | None:
-        """A publication with its data in it; nothing if nobody has that."""
+        """A publication with its data in it; nothing if nobody has that. The last of `peers` is its author."""
         if publication.reference is None:
             return publication
-        data = await self.get(publication.reference, (*peers, *topic.neighbors), patience_s)
+        author = peers[-1] if peers else 0
+        data = await self.get(publication.reference, (*peers, *topic.neighbors), patience_s, topic.id, author)
         try:
             return None if data is None else publication._replace(data=topic.open(data), reference=None)
         except InvalidPayloadData:
@@ -119,8 +147,9 @@ class LargeData:
     def sweep(self) -> None:
         """Forget what is too old."""
         now_s = time.monotonic()
-        while self._kept and next(iter(self._kept.values()))[1] < now_s:
-            self._forget(next(iter(self._kept)))
+        for (topic, _), keys in list(self._by_author.items()):
+            while keys and self._kept[key := next(iter(keys))][topic].expires_s < now_s:
+                self._forget(key, topic)
 
     async def _ask(self, peer: PeerId, reference: Reference) -> bytes | None:
         data = await self._route.ask(peer, COMMAND, reference.blake3, ANSWER_S)
@@ -132,24 +161,45 @@ class LargeData:
 
     async def _asked(self, request: Arrival) -> Answer:
         request.settle()  # it may take a while; whoever misses the answer asks again
-        return Answer(await self.serve(request.payload))
+        return Answer(await self.serve(request.payload, request.source.twin))
 
-    async def serve(self, key: bytes) -> bytes:
-        """The data with this hash, for somebody who asks.
+    async def serve(self, key: bytes, peer: PeerId = 0) -> bytes:
+        """The data with this hash, for a peer that may read one of the topics in which it was published.
 
         Raises:
-            ErrorAnswer: it is not here.
+            ErrorAnswer: it is not here. A peer that may not read it gets the same error.
         """
-        if key in self._fetching:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(ANSWER_S / 10):
-                    await self._fetching[key].wait()
-        if key not in self._kept:
-            raise ErrorAnswer(NOT_YET if key in self._fetching else NOT_HERE, "this data is not here")
+        fetching = self._readable(self._fetching, key, peer)
+        if fetching is not None and self._waiting[peer] < WAITING_MAX:
+            self._waiting[peer] += 1
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(ANSWER_S / 10):
+                        await fetching.wait()
+            finally:
+                self._waiting -= Counter((peer,))
+        kept = self._readable(self._kept, key, peer)
+        if kept is None:
+            raise ErrorAnswer(
+                NOT_YET if self._readable(self._fetching, key, peer) else NOT_HERE, "this data is not here"
+            )
         self.counts["sent"] += 1
         self._served.add(key)
-        return self._kept[key][0]
+        return kept.data
 
-    def _forget(self, key: bytes) -> None:
-        self._served.discard(key)
-        self._kept_bytes -= len(self._kept.pop(key)[0])
+    def _readable(self, table: dict[bytes, dict[TopicId, V]], key: bytes, peer: PeerId) -> V | None:
+        return next((value for topic, value in table.get(key, {}).items() if self._may_read(topic, peer)), None)
+
+    def _forget(self, key: bytes, topic: TopicId) -> None:
+        data, author, _ = self._kept[key][topic]
+        self._quota.remove(topic, author, len(data))
+        _remove(self._kept, key, topic)
+        _remove(self._by_author, (topic, author), key)
+        if key not in self._kept:
+            self._served.discard(key)
+
+
+def _remove(table: dict[K, dict[bytes, V]], outer: K, inner: bytes) -> None:
+    del table[outer][inner]
+    if not table[outer]:
+        del table[outer]

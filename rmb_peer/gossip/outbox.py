@@ -129,7 +129,7 @@ class Outbox:
     def _without_large_data(self, batch: list[Publication]) -> Iterator[Publication]:
         for each in batch:
             if len(each.data) > INLINE_BYTES_MAX:
-                yield each._replace(data=b"", reference=self._large.keep(self.topic.seal(each.data)))
+                yield each._replace(data=b"", reference=self._large.keep(self.topic.seal(each.data), self.topic.id))
             else:
                 yield each
 

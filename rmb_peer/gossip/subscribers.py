@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.core.publication import Publication
+from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, Push, TopicStore
 from rmb_peer.queues.topic_messages import Subscription, topic_message
 from rmb_peer.runtime.logs import event, get_logger
@@ -18,7 +19,7 @@ BATCH_COUNT, BATCH_BYTES = 256, 4 * 1024 * 1024
 """What one script pushes; it blocks the store meanwhile."""
 
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Bytes that wait for the store. Programs miss what exceeds them, and are told."""
+"""Bytes of one author that wait for the store; see `Quota.has_capacity`. Programs are told what they miss."""
 
 _LOG = get_logger("topics")
 
@@ -32,7 +33,7 @@ class Subscriber:
         since_s: Unix time at which it began.
         ends_at_s: when it ends unless renewed.
         held: new messages with their authors, while they wait for earlier ones that are still to come.
-        held_bytes: their size.
+        held_bytes: their size as list entries.
         behind: authors of whom it has missed something, with the last publication that it missed.
         full_since_s: since when its list takes nothing (monotonic).
     """
@@ -64,13 +65,18 @@ class Subscribers:
         counts: how pushes ended.
     """
 
-    def __init__(self, store: TopicStore, gone: Callable[[Subscriber], None]) -> None:
+    def __init__(
+        self,
+        store: TopicStore,
+        gone: Callable[[Subscriber], None],
+        is_closed: Callable[[str], bool] = lambda topic: False,
+    ) -> None:
         """`run` pushes; `gone` is told of a subscriber whose list is none any more."""
         self.counts: Counter[str] = Counter()
         self._store = store
         self._gone = gone
         self._waiting: deque[_Waiting] = deque()
-        self._waiting_bytes = 0
+        self._quota = Quota(WAITING_BYTES_MAX, is_closed)
         self._something = asyncio.Event()
         self._added = self._ended = 0
         self._progress = asyncio.Event()
@@ -87,7 +93,6 @@ class Subscribers:
                     batch.append(self._waiting.popleft())
                     size_bytes += len(batch[-1].push.value)
                 outcomes = await self._store.push([waiting.push for waiting in batch])
-                self._waiting_bytes -= size_bytes
                 for waiting, outcome in zip(batch, outcomes, strict=True):
                     self._pushed(waiting, outcome)
                 self._ended += len(batch)
@@ -122,13 +127,28 @@ class Subscribers:
         """
         if subscriber.wants.authors and author not in subscriber.wants.authors:
             return
-        if self._waiting_bytes + subscriber.held_bytes > WAITING_BYTES_MAX:
+        if not self._quota.has_capacity(subscriber.wants.topic, author):
             self._miss(subscriber, author, publication.epoch, publication.number)
         elif subscriber.held is None or earlier:
             self._add(subscriber, author, publication.epoch, publication.number, "o" if old else "m", value)
         elif not old:
             subscriber.held.append((author, publication))
             subscriber.held_bytes += len(value)
+            self._quota.add(subscriber.wants.topic, author, len(value))
+
+    def release(self, subscriber: Subscriber) -> None:
+        """The earlier messages are complete: give a subscriber the new ones that were held."""
+        topic = subscriber.wants.topic
+        held, subscriber.held, subscriber.held_bytes = subscriber.held or [], None, 0
+        for author, publication in held:
+            value = message_of(topic, author, publication)
+            self._quota.remove(topic, author, len(value))
+            self._add(subscriber, author, publication.epoch, publication.number, "m", value)
+
+    def missed(self, subscriber: Subscriber, author: PeerId, publication: Publication) -> None:
+        """A publication was dropped before it got here; `name_missed` reports it."""
+        if not subscriber.wants.authors or author in subscriber.wants.authors:
+            self._miss(subscriber, author, publication.epoch, publication.number)
 
     def name_missed(self, subscriber: Subscriber) -> None:
         """Tell a subscriber that has not kept up what it lacks, as soon as its list has room."""
@@ -140,12 +160,13 @@ class Subscribers:
     def _add(self, subscriber: Subscriber, author: PeerId, epoch: int, number: int, kind: str, value: bytes) -> None:
         name, topic = subscriber.key
         self._waiting.append(_Waiting(subscriber, author, Push(name, f"{author} {topic}", epoch, number, kind, value)))
-        self._waiting_bytes += len(value)
+        self._quota.add(topic, author, len(value))
         self._added += 1
         self._something.set()
 
     def _pushed(self, waiting: _Waiting, outcome: int) -> None:
         subscriber, author, push = waiting
+        self._quota.remove(subscriber.wants.topic, author, len(push.value))
         if outcome == PUSHED:
             subscriber.full_since_s = None
         if outcome == FULL:

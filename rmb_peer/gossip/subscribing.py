@@ -47,12 +47,14 @@ class Subscriptions:
         queues: LocalQueues,
         store: TopicStore,
         wall_clock: Callable[[], float],
+        denies: Callable[[PeerId], bool] = lambda author: False,
     ) -> None:
-        """Begin without subscriptions."""
+        """Begin without subscriptions. `denies` names the authors whose earlier messages are left out."""
+        self._denies = denies
         self._me, self._membership, self._swarm, self._large = me, membership, swarm, large
         self._queues, self._store, self._wall_clock = queues, store, wall_clock
         self._refusals = Refusals(queues, keys.SUBSCRIPTIONS)
-        self._lists = Subscribers(store, self._end)
+        self._lists = Subscribers(store, self._end, lambda name: bool(membership.closed.closed_by(name)))
         self._ended: set[tuple[str, str]] = set()
         self._filling: set[asyncio.Task[None]] = set()
 
@@ -88,6 +90,11 @@ class Subscriptions:
         for subscriber in topic.subscribers.values():
             old = replayed and publication.sent_at_s < subscriber.since_s
             self._lists.give(subscriber, author, publication, value, old=old)
+
+    def missed(self, topic: Topic, author: PeerId, publication: Publication) -> None:
+        """Tell all subscribers of its topic that a publication was dropped."""
+        for subscriber in topic.subscribers.values():
+            self._lists.missed(subscriber, author, publication)
 
     async def written(self) -> None:
         """Wait until the store has all that was given so far."""
@@ -180,9 +187,7 @@ class Subscriptions:
                 self._lists.give(
                     subscriber, author, publication, message_of(topic.name, author, publication), earlier=True
                 )
-        held, subscriber.held, subscriber.held_bytes = subscriber.held or [], None, 0
-        for author, publication in held:
-            self._lists.give(subscriber, author, publication, message_of(topic.name, author, publication))
+        self._lists.release(subscriber)
 
     def _earlier(self, topic: Topic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
         """What is kept from before the messages that wait for a subscriber, the latest first."""
@@ -191,7 +196,7 @@ class Subscriptions:
         for message in reversed(self._swarm.node.latest(topic.id)):
             assert isinstance(message.id, Stamp)
             author = message.id.author
-            if authors and author not in authors:
+            if (authors and author not in authors) or self._denies(author):
                 continue
             with suppress(InvalidPayloadData):  # it was counted when it came
                 for publication in reversed(decode_batch(topic.open(message.content))):

@@ -13,6 +13,7 @@ from rmb_peer.gossip.core.events import (
     Event,
     JoinTopic,
     NeighborUp,
+    Output,
     PeerDataLearned,
     PeerDisconnected,
     QuitTopic,
@@ -25,8 +26,11 @@ from rmb_peer.gossip.core.events import (
 )
 from rmb_peer.gossip.core.messages import Message, PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.node import GossipNode
+from rmb_peer.runtime.logs import get_logger
 
 HISTORY_MAX = RepairConfig().history_max
+
+_LOG = get_logger("topics")
 
 
 class Carrier(Protocol):
@@ -54,7 +58,11 @@ class Listener(Protocol):
 
 
 class Swarm:
-    """One node, with a clock and a way to others. Events that come while another one is handled wait for their turn."""
+    """One node, with a clock and a way to others. Events that come while another one is handled wait for their turn.
+
+    Attributes:
+        errors: messages, timers and outputs whose handling raised an exception. Each affects only itself.
+    """
 
     def __init__(
         self,
@@ -65,6 +73,7 @@ class Swarm:
     ) -> None:
         """Begin without topics. `loop` has the clock and the timers; by default the running one."""
         self.node = node
+        self.errors = 0
         self._carrier = carrier
         self._listener = listener
         self._waiting: deque[Event] = deque()
@@ -141,18 +150,35 @@ class Swarm:
 
     def _handle(self, event: Event) -> None:
         self._now_s = now_s = max(self._now_s, self._loop.time())
-        for output in self.node.handle(event, now_s):
-            kind = type(output)
-            if kind is Send:
-                self._carrier.send(output.to, output.message)  # type: ignore[union-attr]
-            elif kind is SetTimer:
-                due_s = now_s + output.after_s  # type: ignore[union-attr]
-                self._loop.call_later(output.after_s, self._fired, due_s, TimerFired(output.timer))  # type: ignore[union-attr]
-            elif kind is Emit:
-                if type(output.event) is NeighborUp:  # type: ignore[union-attr]
-                    self._met.add(output.topic)  # type: ignore[union-attr]
-                self._listener.happened(output.topic, output.event)  # type: ignore[union-attr]
-            elif kind is DisconnectPeer:
-                self._carrier.leave(output.peer)  # type: ignore[union-attr]
-            elif kind is PeerDataLearned:
-                self._carrier.learn(output.peer, output.data)  # type: ignore[union-attr]
+        try:
+            outputs = self.node.handle(event, now_s)
+        except Exception as error:
+            if isinstance(event, Command | UpdatePeerData):
+                raise  # the caller's own mistake
+            self._failed(error)
+            return
+        for output in outputs:
+            try:
+                self._carry_out(output, now_s)
+            except Exception as error:  # noqa: BLE001 - the other outputs, such as timers, must not be lost
+                self._failed(error)
+
+    def _failed(self, error: Exception) -> None:
+        """Count an internal error. It is logged ever more rarely, because a peer may be able to repeat it."""
+        self.errors += 1
+        if self.errors.bit_count() == 1:
+            _LOG.error("a topic event could not be handled", exc_info=error, extra={"fields": {"errors": self.errors}})
+
+    def _carry_out(self, output: Output, now_s: float) -> None:
+        if type(output) is Send:
+            self._carrier.send(output.to, output.message)
+        elif type(output) is SetTimer:
+            self._loop.call_later(output.after_s, self._fired, now_s + output.after_s, TimerFired(output.timer))
+        elif type(output) is Emit:
+            if type(output.event) is NeighborUp:
+                self._met.add(output.topic)
+            self._listener.happened(output.topic, output.event)
+        elif type(output) is DisconnectPeer:
+            self._carrier.leave(output.peer)
+        elif type(output) is PeerDataLearned:
+            self._carrier.learn(output.peer, output.data)

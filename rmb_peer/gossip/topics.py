@@ -29,6 +29,7 @@ from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribing import Subscriptions
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.protocol.names import TOPIC_COMMAND
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.runtime.logs import event, get_logger
@@ -45,6 +46,7 @@ RATE_TICKS = 10
 COUNTED = (
     *("published", "received", "batches", "duplicates", "missed"),
     *("forged", "unreadable", "refused", "dropped", "delivered", "not delivered"),
+    *("over quota", "not found", "errors"),
 )
 
 OFFERS_DIRECT = b"direct/1"
@@ -91,6 +93,7 @@ class Topics:
         socket: "Socket | None" = None,
         permits: Callable[[PeerId, str], bool],
         wall_clock: Callable[[], float] = time.time,
+        denies: Callable[[PeerId, str], bool] = lambda twin, command: False,
     ) -> None:
         """Set up, before the endpoint runs.
 
@@ -105,9 +108,11 @@ class Topics:
             socket: for direct links.
             permits: whether the operator lets a twin ask for a command; the endpoint does not see direct links.
             wall_clock: Unix seconds.
+            denies: whether a deny rule covers a twin and a command. It applies to authors, whoever forwards for them.
         """
         who, me = endpoint.who, endpoint.who.twin_id
         self._store = store
+        self._denies: Callable[[PeerId], bool] = lambda author: author != me and denies(author, TOPIC_COMMAND)
         self._counts: Counter[str] = Counter()
         self._samples: deque[tuple[float, dict[Topic, int]]] = deque([(time.monotonic(), {})], RATE_TICKS)
         self._offers: Lru[PeerId, bool] = Lru(OFFERS_MAX)
@@ -118,8 +123,8 @@ class Topics:
 
             self._direct = DirectRoute(socket, endpoint, registry, relays, tasks, permits, self._neighbors)
         self._bundles = Bundles(self._direct or relays)
-        self._large = LargeData(endpoint, self._direct or relays)
-        self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts)
+        self._large = LargeData(endpoint, self._direct or relays, self._is_closed, self._may_read)
+        self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts, self._is_closed)
         carrier = GatewayCarrier(me, self._bundles, lambda: self._membership.closed, self._received, self._counts)
         node = GossipNode(
             me,
@@ -132,9 +137,16 @@ class Topics:
         self._swarm = swarm = Swarm(node, carrier, self)
         self._membership: Membership = Membership(swarm, registry, store, me, peers, closed)
         parts = (me, self._membership, swarm, self._large, queues, store)
-        self._subscriptions = Subscriptions(*parts, wall_clock)
+        self._subscriptions = Subscriptions(*parts, wall_clock, self._denies)
         self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock)
-        self._arrivals = Arrivals(self._large, self._subscriptions.give, tasks, node.lacks)
+        self._arrivals = Arrivals(
+            self._large,
+            self._subscriptions.give,
+            tasks,
+            node.lacks,
+            is_closed=self._is_closed,
+            missed=self._subscriptions.missed,
+        )
         relays.arrived, relays.lost, self._signatures.received = carrier.arrived, swarm.lost, swarm.received
         if self._direct is not None:
             swarm.reachable_at(OFFERS_DIRECT)
@@ -179,6 +191,7 @@ class Topics:
                 "direct": [peer for peer in topic.neighbors if self._direct and self._direct.links.is_open(peer)],
                 "per_s": round((topic.said - before.get(topic, 0)) / span_s, 1),
                 **{name: topic.counts[name] for name in ("published", "received", "duplicates", "missed")},
+                "over_quota": topic.counts["over quota"],
             }
             for topic in self._membership.topics.values()
         ]
@@ -188,6 +201,7 @@ class Topics:
         total = self._counts + self._subscriptions.counts + self._membership.counts_of_left
         for topic in self._membership.topics.values():
             total.update(topic.counts)
+        total["errors"] = self._swarm.errors
         return {name: total[name] for name in COUNTED}
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
@@ -202,6 +216,12 @@ class Topics:
 
     def _neighbors(self) -> set[PeerId]:
         return self._membership.neighbors()
+
+    def _is_closed(self, topic: TopicId) -> bool:
+        return self._membership.closed.is_closed(topic)
+
+    def _may_read(self, topic: TopicId, peer: PeerId) -> bool:
+        return self._membership.by_id(topic) is not None and self._membership.closed.lists(topic, peer)
 
     def _received(self, peer: PeerId, message: Message) -> None:
         """A message that was let in, on its way to the core."""
@@ -220,6 +240,9 @@ class Topics:
     def _delivered(self, topic: Topic, event: Delivered) -> None:
         assert isinstance(event.id, Stamp)
         author, life, number = event.id
+        if self._denies(author):  # the core still forwards it: other gateways have their own rules
+            topic.counts["refused"] += 1
+            return
         try:
             batch = publications.decode_batch(topic.open(event.payload))
         except InvalidPayloadData:

@@ -16,6 +16,9 @@ from rmb_peer.gossip.core.messages import Gossip, Held, MessageId, PeerId, Stamp
 LATE_MAX = 64
 """So far below the floor a message is still delivered. Estimate."""
 
+NUMBER_MAX = 2**63
+"""Larger numbers are ignored, so that every number derived from one fits the 64 bits of the wire."""
+
 Life = tuple[PeerId, int]
 """An author and its incarnation."""
 
@@ -68,12 +71,13 @@ class AuthorLog:
     def give_up(self, upto: int) -> list[tuple[int, int]]:
         """Count what is missing up to a number as lost. Returns the ranges."""
         lost: list[tuple[int, int]] = []
-        while self.upto < upto:
-            end = min((number for number in self.beyond if number > self.upto), default=upto + 1)
-            end = min(end - 1, upto)
+        for present in (*sorted(self.beyond), upto + 1):
+            if self.upto >= upto:
+                break
+            end = min(present - 1, upto)
             if end > self.upto:
                 lost.append((self.upto + 1, end))
-            self.upto = end
+                self.upto = end
             self._close()
         self.highest = max(self.highest, self.upto)
         return lost
@@ -136,6 +140,10 @@ class AuthorMemory(Memory):
         self._limits = limits
         self._retention_s = payload_retention_s
         self._newest: dict[PeerId, int] = {}
+        self._proven: dict[PeerId, set[int]] = {}
+        """By author: the incarnations of which a message came."""
+        self._claimed: dict[Life, None] = {}
+        """Lives that only a neighbor's digest names. They are evicted first."""
         self._bytes = 0
         self.logs: dict[Life, AuthorLog] = {}
         self.kept: dict[Stamp, Kept] = {}
@@ -146,7 +154,7 @@ class AuthorMemory(Memory):
 
     def seen(self, key: MessageId) -> bool:
         """Whether this message came before, or belongs to an earlier life of its author that is forgotten."""
-        if type(key) is not Stamp:
+        if type(key) is not Stamp or key.number > NUMBER_MAX:
             return True
         log = self.logs.get(key[:2])
         if log is None:
@@ -165,7 +173,7 @@ class AuthorMemory(Memory):
         if log is None:
             log = self._begin(life, 1 if self.synced else max(1, number - self._look_back))
         self.logs[life] = log  # at the end: the latest
-        self._newest[life[0]] = max(life[1], self._newest.get(life[0], 0))
+        is_first = not log.proven
         if number > log.upto + self._limits.ahead:
             self._lose(life, log, number - self._limits.ahead)
         log.add(number)
@@ -176,6 +184,8 @@ class AuthorMemory(Memory):
         self.news.pop(life, None)
         self.news[life] = None
         self._keep(stamp, message, now_s)
+        if is_first:
+            self._prove(life)
 
     def held(self, key: MessageId) -> Gossip | None:
         """The payload, if it is still kept."""
@@ -200,6 +210,8 @@ class AuthorMemory(Memory):
         log = self.logs.get(life)
         if entry.author == self._me:
             return False  # also of an earlier life: we do not deliver our own
+        if max(entry.first, entry.upto) > NUMBER_MAX:
+            return False
         if log is None:
             if entry.incarnation < self._newest.get(entry.author, 0):
                 return False
@@ -209,6 +221,7 @@ class AuthorMemory(Memory):
             elif self._look_back and entry.author in self._newest:
                 floor = 1  # an author that we follow is back; others may keep more of it than this neighbor
             log = self.logs[life] = self._begin(life, floor)
+            self._claimed[life] = None
         log.highest = max(log.highest, min(entry.upto, log.upto + self._limits.ahead))
         if log.highest > log.upto:
             self.holes[life] = None
@@ -219,10 +232,10 @@ class AuthorMemory(Memory):
         """Want what follows these messages, and all of other authors."""
         self.synced = True
         for author, incarnation, number in stamps:
-            if (author, incarnation) not in self.logs:
+            if (author, incarnation) not in self.logs and number <= NUMBER_MAX:
                 log = self.logs[author, incarnation] = self._begin((author, incarnation), number + 1)
                 log.proven = True
-                self._newest[author] = max(incarnation, self._newest.get(author, 0))
+                self._prove((author, incarnation))
 
     def follows_a_gap(self, key: MessageId) -> bool:
         """Whether an earlier message of the same author is still wanted."""
@@ -262,13 +275,31 @@ class AuthorMemory(Memory):
 
     def _begin(self, life: Life, floor: int) -> AuthorLog:
         if len(self.logs) >= self._limits.authors:
-            oldest = next(iter(self.logs))
-            del self.logs[oldest]
-            self.holes.pop(oldest, None)
-            self.news.pop(oldest, None)
-            if self._newest.get(oldest[0]) == oldest[1]:
-                del self._newest[oldest[0]]
+            self._forget(next(iter(self._claimed or self.logs)))
         return AuthorLog(floor)
+
+    def _prove(self, life: Life) -> None:
+        """Record that a life exists. An author with too many lives loses its own oldest, not those of others."""
+        author, incarnation = life
+        self._claimed.pop(life, None)
+        self._newest[author] = max(incarnation, self._newest.get(author, 0))
+        lives = self._proven.setdefault(author, set())
+        lives.add(incarnation)
+        if len(lives) > self._limits.lives:
+            self._forget((author, min(lives - {incarnation})))
+
+    def _forget(self, life: Life) -> None:
+        author, incarnation = life
+        self.give_up(life)
+        del self.logs[life]
+        self.news.pop(life, None)
+        self._claimed.pop(life, None)
+        lives = self._proven.get(author, set())
+        lives.discard(incarnation)
+        if not lives:
+            self._proven.pop(author, None)
+        if self._newest.get(author) == incarnation:
+            del self._newest[author]
 
     def _lose(self, life: Life, log: AuthorLog, upto: int) -> None:
         self.lost += [Wanted(*life, first, last) for first, last in log.give_up(upto)]

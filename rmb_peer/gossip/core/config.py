@@ -196,6 +196,9 @@ class Limits:
         pending: requests for a link that wait for an answer.
         peer_data: addresses remembered.
         held_back: messages that wait for an earlier one of their author, per author.
+        held_back_bytes: the memory of all such messages in a topic. Twice what neighbors keep: a gap that is further
+            behind cannot be filled.
+        lives: incarnations remembered of one author.
     """
 
     message_bytes_max: int = 4096
@@ -210,6 +213,8 @@ class Limits:
     pending: int = 64
     peer_data: int = 1024
     held_back: int = 1024
+    held_back_bytes: int = 32 * 1024 * 1024
+    lives: int = 16
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ Keeps the active view (neighbors) and the passive view (address book), and repor
 from collections.abc import Callable
 from typing import Any
 
+from rmb_peer.gossip.core.codec import peer_data_max
 from rmb_peer.gossip.core.config import Profile
 from rmb_peer.gossip.core.events import (
     DisconnectPeer,
@@ -41,6 +42,9 @@ HIGH, LOW = Priority.HIGH, Priority.LOW
 
 JOIN_AWAITED_S = 5.0
 """The answer to a Join is expected within this time. Estimate."""
+
+_INFO_BYTES = 40
+"""Upper bound of an encoded `PeerInfo` without its data."""
 
 
 class Request:
@@ -335,6 +339,8 @@ class Membership:
         """
         if info.data is None or info.id == self._me:
             return
+        if len(info.data) > peer_data_max(self._limits.message_bytes_max):
+            return  # our shuffles would exceed the size limit of their receivers
         old = self._peer_data.get(info.id)
         if info.id != teller and (old is not None or not self._iroh_wire):
             return
@@ -395,7 +401,14 @@ class Membership:
         return self._infos(nodes)
 
     def _infos(self, peers: list[PeerId]) -> tuple[PeerInfo, ...]:
-        return tuple(PeerInfo(peer, self._peer_data.get(peer)) for peer in peers)
+        """Peers with their data. On iroh-gossip's wire ids are longer, so data is omitted once a message is full."""
+        infos = []
+        left = self._limits.message_bytes_max - len(self._my_data or b"") - _INFO_BYTES * (len(peers) + 2)
+        for peer in peers:
+            data = self._peer_data.get(peer)
+            left -= len(data or b"")
+            infos.append(PeerInfo(peer, data if left >= 0 else None))
+        return tuple(infos)
 
     def _remove_active(self, peer: PeerId, reason: Reason, keep: bool, now_s: float, out: list[Output]) -> None:
         del self.active[peer]

@@ -115,6 +115,8 @@ class Broadcaster:
         self._suspects: dict[PeerId, None] = {}
         self._quiet_until_s = 0.0
         self._fetched = 0
+        self._graft_timers = 0
+        """Timers cannot be cancelled, so they can outnumber the entries of `missing`."""
         self._grafted_at_s = self._brought_at_s = -math.inf
         self._brought: dict[PeerId, float] = {}
         """By author: when the tree has last brought a message, if that is recent."""
@@ -179,11 +181,12 @@ class Broadcaster:
 
     def graft_due(self, key: MessageId, now_s: float, out: list[Output]) -> None:
         """Something announced has not come (spec gossip 7.9)."""
+        self._graft_timers = max(0, self._graft_timers - 1)
         missing = self.missing.get(key)
         if missing is None or self._memory.seen(key):
             return
         if type(key) is Stamp and self.is_queued(key.author, missing.since_s, now_s):
-            out.append(SetTimer(self._graft_first_s(), GraftDue(self._topic, key)))
+            self._graft_after(self._graft_first_s(), key, out)
             return
         missing.timed = False
         if not missing.announcers:
@@ -202,7 +205,7 @@ class Broadcaster:
             self._grafted_at_s = now_s
             self._to_eager(peer)
         out.append(Send(peer, Message(self._topic, body)))
-        out.append(SetTimer(self._graft_next_s(peer), GraftDue(self._topic, key)))
+        self._graft_after(self._graft_next_s(peer), key, out)
 
     def is_queued(self, author: PeerId, since_s: float, now_s: float) -> bool:
         """Whether what has been missing of an author since then probably waits in the tree, behind other messages.
@@ -369,6 +372,8 @@ class Broadcaster:
                 continue
             missing = self.missing.get(key)
             if missing is None:
+                if self._graft_timers >= 4 * self._limits.missing:
+                    continue  # repair will find it
                 if len(self.missing) >= self._limits.missing:
                     del self.missing[next(iter(self.missing))]
                 missing = self.missing[key] = Missing(now_s)
@@ -377,9 +382,13 @@ class Broadcaster:
                 missing.announcers.append((sender, hops))
             if not missing.timed:
                 missing.timed = True
-                out.append(SetTimer(self._graft_first_s(), GraftDue(self._topic, key)))
+                self._graft_after(self._graft_first_s(), key, out)
 
     # --- helpers ------------------------------------------------------------------------------------------------------
+
+    def _graft_after(self, after_s: float, key: MessageId, out: list[Output]) -> None:
+        self._graft_timers += 1
+        out.append(SetTimer(after_s, GraftDue(self._topic, key)))
 
     def _to_eager(self, peer: PeerId) -> None:
         if peer in self.lazy:

@@ -20,6 +20,9 @@ SCHEMA_BYTES_MAX = 2048
 BATCH_COUNT_MAX, BATCH_BYTES_MAX = 256, 15 * 1024
 """Publications that share a message, and so a signature."""
 
+NUMBER_MAX = 2**53
+"""Larger numbers are not exact in Redis scripts and in many JSON parsers."""
+
 _FIELDS_BYTES_MAX = 48
 _TOPIC_LABEL = b"rmb-topic-1\0"
 _HASH_BYTES = 32
@@ -128,12 +131,14 @@ def _to_wire(publication: Publication) -> pb.Publication:
 
 
 def _from_wire(wire: pb.Publication) -> Publication:
-    if wire.number < 1:
-        raise InvalidPayloadData("publications are counted from 1")
+    if not 1 <= wire.number <= NUMBER_MAX:
+        raise InvalidPayloadData(f"publications are counted from 1 to {NUMBER_MAX}")
     reference = None
     if wire.HasField("reference"):
         reference = Reference(wire.reference.blake3, wire.reference.size_bytes)
         if len(reference.blake3) != _HASH_BYTES:
             raise InvalidPayloadData(f"a hash has {_HASH_BYTES} bytes")
     schema = wire.schema if wire.HasField("schema") else None
+    if schema and len(schema.encode()) > SCHEMA_BYTES_MAX:
+        raise InvalidPayloadData(f"a content type has at most {SCHEMA_BYTES_MAX} bytes")
     return Publication(wire.epoch, wire.number, wire.sent_at_ms, schema, wire.data, reference)

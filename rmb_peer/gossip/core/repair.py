@@ -9,6 +9,7 @@ Answers are `Gossip` with `repair` set and arrive like any other.
 
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 from typing import Any
 
 from rmb_peer.gossip.core.authors import AuthorMemory, Life
@@ -35,6 +36,8 @@ SYNC_WAIT_S = 2.0
 """Without a word about older authors after this time with a neighbor, there are none. Estimate."""
 HISTORY_TRIES = 5
 """Neighbors asked for history before there is none. Estimate."""
+GREETINGS_BURST = 16
+"""New neighbors that get full digests at once; after that one per second, because a peer can rejoin at will."""
 
 
 class Gap:
@@ -113,6 +116,7 @@ class Repair:
         self._idle_at_s: float | None = None
         self._first_neighbor_at_s: float | None = None
         self._rotation = 0
+        self._greetings = Allowance(float(GREETINGS_BURST * 8 * entries_max), 0.0)
         self.handlers: dict[type[Any], Callable[[PeerId, Any, float, list[Output]], None]] = {
             Digest: self._on_digest,
             Fetch: self._on_fetch,
@@ -136,8 +140,10 @@ class Repair:
         self._allowances.setdefault(peer, Allowance(float(self._config.history_max), now_s))
         if self._first_neighbor_at_s is None:
             self._first_neighbor_at_s = now_s
-        entries = self._entries(list(self._memory.logs))
-        for start in range(0, min(len(entries), 8 * self.entries_max), self.entries_max):
+        most = 8 * self.entries_max
+        count = self._greetings.take(min(len(self._memory.logs), most), most, GREETINGS_BURST * most, now_s)
+        entries = self._entries(list(islice(self._memory.logs, count)))
+        for start in range(0, len(entries), self.entries_max):
             self._send(peer, Digest(tuple(entries[start : start + self.entries_max])), out)
         if self.history and self._history_asked is None:
             self._ask_history(peer, now_s, out)
@@ -282,12 +288,12 @@ class Repair:
     def _on_digest(self, sender: PeerId, body: Digest, now_s: float, out: list[Output]) -> None:
         memory = self._memory
         behind: list[Life] = []
+        gaps_before = len(self._gaps)
         for entry in body.entries:
             life = (entry.author, entry.incarnation)
             if memory.exists(entry):
                 gap = self._gaps.get(life)
                 if gap is None:
-                    self._forget_closed_gaps()
                     ask_at_s = now_s + self._wait_s()
                     self._gaps[life] = Gap(now_s, ask_at_s, sender, memory.logs[life].upto)
                     self._wake(now_s, self._wait_s(), out)
@@ -300,8 +306,10 @@ class Repair:
             if life in self._gaps and life in memory.logs:
                 first = max(entry.first, memory.logs[life].upto + 1)
                 self._gaps[life].kept_from[sender] = first if first <= entry.upto else 0
+        if len(self._gaps) > gaps_before:
+            self._forget_closed_gaps()
         if behind:
-            self._send(sender, Digest(tuple(self._entries(behind)), answer=True), out)
+            self._send(sender, Digest(tuple(self._entries(behind[: self.entries_max])), answer=True), out)
 
     def _on_fetch(self, sender: PeerId, body: Fetch, now_s: float, out: list[Output]) -> None:
         left = self._allowed(sender, self._config.fetch_max, now_s)

@@ -57,6 +57,8 @@ BUSY_FOR_S = 10.0
 """After a change of neighbors, places are filled at the busy pace for this long. Estimate."""
 DIRECT_AUTHORS_MAX = 64
 """Authors of neighbors-scope messages remembered for repeats; only neighbors can be."""
+FRAMING_BYTES_MAX = 256
+"""Upper bound of what an encoded payload message has in addition to its content."""
 
 Sign = Callable[[bytes], bytes]
 Verify = Callable[[PeerId, bytes, bytes], bool]
@@ -145,10 +147,7 @@ class Topic:
             if self._sign is not None:
                 message = message._replace(signature=self._sign(signed_bytes(self._topic, message)))
         limit = self._profile.limits.message_bytes_max
-        if self._profile.iroh_wire:
-            size = postcard.largest_size(message)
-        else:
-            size = codec.largest_size(Message(self._topic, message))
+        size = self._largest_size(message)
         if size > limit:
             raise MessageTooLarge(
                 f"a payload of {len(command.payload)} bytes makes a message of up to {size} bytes, and the limit"
@@ -196,6 +195,8 @@ class Topic:
         if kind in self._broadcast_types:
             if sender not in self.membership.active and not (kind is Gossip and self.membership.awaited(sender)):
                 self._not_neighbors(sender, out)
+                return
+            if type(body) is Gossip and not self._is_well_formed(body):
                 return
             self.broadcaster.begin(now_s, out)
             before = len(out)
@@ -322,6 +323,18 @@ class Topic:
     def _not_neighbors(self, peer: PeerId, out: list[Output]) -> None:
         out.append(Send(peer, Message(self._topic, Disconnect(True, Reason.NOT_NEIGHBORS))))
 
+    def _largest_size(self, message: Gossip) -> int:
+        if self._profile.iroh_wire:
+            return postcard.largest_size(message)
+        return codec.largest_size(Message(self._topic, message))
+
+    def _is_well_formed(self, message: Gossip) -> bool:
+        """Whether it has this wire's kind of id, and will still fit the size limit when we forward it."""
+        if (type(message.id) is Stamp) == self._profile.iroh_wire:
+            return False
+        limit = self._profile.limits.message_bytes_max
+        return len(message.content) + FRAMING_BYTES_MAX <= limit or self._largest_size(message) <= limit
+
     def _genuine(self, sender: PeerId, message: Gossip) -> bool:
         """Whether a message is what its identity says (spec gossip 7.5; W35)."""
         key = message.id
@@ -363,6 +376,22 @@ class Topic:
                 else:
                     out.append(output)
         self._report_lost(out)
+        self._limit_held_back(out)
+
+    def _limit_held_back(self, out: list[Output]) -> None:
+        """Over the limit, stop waiting for the gaps of the largest author: report them, and deliver what follows."""
+        ordering, authors = self._ordering, self._authors
+        if ordering is None or authors is None:
+            return
+        while ordering.size_bytes > self._profile.limits.held_back_bytes:
+            if ordering.held:
+                ordering.held = False
+            else:
+                for life in ordering.largest_author():
+                    authors.give_up(life)
+                    self._report_lost(out)
+                    out += [Emit(self._topic, event) for event in ordering.flush(life)]
+            out += [Emit(self._topic, event) for event in ordering.release_all()]
 
     def _end_of_hold(self, out: list[Output]) -> None:
         """Where history begins is known, or there is none: deliveries in order may begin."""

@@ -1,0 +1,68 @@
+"""Memory accounting by topic and author, for buffers that all topics share."""
+
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+
+from rmb_peer.gossip.core.messages import PeerId
+
+ENTRY_BYTES = 600
+"""What a buffered entry costs in addition to its payload: tuples, integers and table slots."""
+
+Key = TypeVar("Key", bound=Hashable)
+
+
+@dataclass(slots=True)
+class _Usage:
+    closed: bool
+    size_bytes: int = 0
+    authors: dict[PeerId, int] = field(default_factory=dict)
+
+
+class Quota(Generic[Key]):
+    """The bytes in one buffer. Open and closed topics have separate pools, so neither can displace the other."""
+
+    def __init__(self, bytes_max: int, is_closed: Callable[[Key], bool]) -> None:
+        """`bytes_max` is the most that one author can use."""
+        self._bytes_max, self._is_closed = bytes_max, is_closed
+        self._topics: dict[Key, _Usage] = {}
+        self._pools = {False: 0, True: 0}
+
+    def has_capacity(self, topic: Key, author: PeerId) -> bool:
+        """For queues: whether an author may add an entry.
+
+        An author and its topic together must use less than is free in a pool of three times `bytes_max`. So one author
+        gets at most a third of the pool and one topic half of it, and the rest stays available to others.
+        """
+        usage = self._topics.get(topic) or _Usage(self._is_closed(topic))
+        return usage.size_bytes + usage.authors.get(author, 0) < 3 * self._bytes_max - self._pools[usage.closed]
+
+    def to_evict(self) -> tuple[Key, PeerId] | None:
+        """For caches: the largest author of the largest topic in a pool that exceeds `bytes_max`."""
+        for closed, size_bytes in self._pools.items():
+            if size_bytes > self._bytes_max:
+                sizes = {topic: usage.size_bytes for topic, usage in self._topics.items() if usage.closed == closed}
+                topic = max(sizes, key=sizes.__getitem__)
+                authors = self._topics[topic].authors
+                return topic, max(authors, key=authors.__getitem__)
+        return None
+
+    def add(self, topic: Key, author: PeerId, payload_bytes: int) -> None:
+        """Count an entry."""
+        self._change(topic, author, payload_bytes + ENTRY_BYTES)
+
+    def remove(self, topic: Key, author: PeerId, payload_bytes: int) -> None:
+        """The inverse of `add`."""
+        self._change(topic, author, -payload_bytes - ENTRY_BYTES)
+
+    def _change(self, topic: Key, author: PeerId, size_bytes: int) -> None:
+        usage = self._topics.get(topic)
+        if usage is None:
+            usage = self._topics[topic] = _Usage(self._is_closed(topic))
+        self._pools[usage.closed] += size_bytes
+        usage.size_bytes += size_bytes
+        usage.authors[author] = left = usage.authors.get(author, 0) + size_bytes
+        if not left:
+            del usage.authors[author]
+            if not usage.authors:
+                del self._topics[topic]
