@@ -92,3 +92,19 @@ def test_nothing_after_the_end() -> None:
     assert view is not None
     assert view.active == ()
     assert one.swarm.node.topics() == []
+
+
+def test_an_exception_affects_only_its_own_message() -> None:
+    """It is counted, and does not reach the transport, which serves other topics too."""
+    loop, places = EarlyLoop(), dict[int, Place]()
+    one, two = Place(1, places, loop), Place(2, places, loop)
+    one.swarm.join(TOPIC, ())
+    two.swarm.join(TOPIC, (1,))
+    loop.run(5.0)
+    two.heard = None  # type: ignore[assignment] # makes the listener raise
+    one.swarm.broadcast(TOPIC, b"first")
+    loop.run(6.0)
+    two.heard = []
+    one.swarm.broadcast(TOPIC, b"second")
+    loop.run(7.0)
+    assert (two.heard, two.swarm.errors) == ([b"second"], 1)

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.gossip.core.publication import Publication, Reference, decode, encode, topic_id
+from rmb_peer.gossip.core.publication import NUMBER_MAX, Publication, Reference, decode, encode, topic_id
 from rmb_peer.protocol.errors import BadRequest, InvalidPayloadData
 from rmb_peer.protocol.names import TOPIC_BYTES_MAX
 
 U64 = st.integers(0, 2**64 - 1)
 REFERENCES = st.builds(Reference, st.binary(min_size=32, max_size=32), st.integers(0, 2**32 - 1))
 PUBLICATIONS = st.builds(
-    Publication, U64, U64.filter(bool), U64, st.none() | st.text(), st.binary(), st.none() | REFERENCES
+    Publication, U64, st.integers(1, NUMBER_MAX), U64, st.none() | st.text(), st.binary(), st.none() | REFERENCES
 )
 
 
