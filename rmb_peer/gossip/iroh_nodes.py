@@ -42,6 +42,12 @@ GUEST_S = 30.0
 
 ADDRESSES_MAX = 1024
 
+LINKS_MAX = 512
+"""With this many links no further peer is dialled. Shuffles can name any number of peers to contact."""
+
+STREAMS_MAX = 64
+"""Outgoing streams on one link; with more it is closed. Each topic that the peer names gets a stream."""
+
 
 @dataclass(slots=True, eq=False)
 class _Link:
@@ -123,6 +129,10 @@ class IrohNodes:
         """See `Carrier`."""
         link = self._links.get(peer)
         if link is None:
+            if len(self._links) >= LINKS_MAX:
+                self.counts["dropped"] += 1
+                self.lost(peer)
+                return
             link = self._open(peer)
         try:
             link.queue.put_nowait(message)
@@ -181,6 +191,10 @@ class IrohNodes:
                 for topic, some in groupby(filter(None, messages), lambda message: message.topic):
                     frames = [postcard.encode(message.body) for message in some]
                     if (connection, topic) not in streams:
+                        if len(streams) >= STREAMS_MAX:
+                            self.counts["dropped"] += 1
+                            ends = True
+                            break
                         streams[connection, topic] = await connection.open()
                         frames.insert(0, topic)
                     await streams[connection, topic].write(frames)
