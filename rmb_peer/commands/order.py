@@ -171,6 +171,7 @@ def _shown(message: "OrderedMessage", arguments: argparse.Namespace) -> bytes:
         return message.payload
     if arguments.json:
         fields = f'"num":{message.number},"src":{message.twin},"ref":{json.dumps(message.reference)}'
+        fields += f',"member":{json.dumps(message.member)}'
         line = f'{{{fields},"now":{message.agreed_at_s},"payload":{json_field(message.payload)}}}\n'
     else:
         line = f"{message.number}\t{message.twin}\t{one_line(message.payload)}\n"

@@ -16,6 +16,7 @@ from typing import Any
 from rmb_peer.order.core import entries
 from rmb_peer.order.member import RETRY_S, founded
 from rmb_peer.order.store import OrderStore, Position
+from rmb_peer.px.core.validation import is_name
 from rmb_peer.px.socket_client import Agreed, Gap, MemberUnavailable, connected
 from rmb_peer.queues import keys
 from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
@@ -115,6 +116,8 @@ class HandOver:
                 of_group.append(self._gap(name, found))
             return False
         message = entries.decode(found.data)
+        if message is None and entries.is_labelled(found.data):
+            self._skip_invalid(found)
         if message is None or message.group not in values:
             return False
         group, twin, reference, schema, content = message
@@ -122,9 +125,17 @@ class HandOver:
         if data is None:
             values[group].append(self._gap(group, Gap(found.number, found.number)))
         else:
-            entry = OrderedEntry(reference, group, str(twin), found.number, data, schema, found.time_ms // 1000)
+            now_s, member = found.time_ms // 1000, _member_name(found)
+            entry = OrderedEntry(reference, group, str(twin), found.number, data, schema, now_s, member=member)
             values[group].append((found.number, write_entry(entry)))
         return data is not content
+
+    def _skip_invalid(self, found: Agreed) -> None:
+        """Count an entry that no gateway wrote. Log the 1st, 2nd, 4th …, so that a member cannot flood the log."""
+        self._counts["invalid"] += 1
+        if (total := self._counts["invalid"]).bit_count() == 1:
+            text = "skipped an invalid entry of an ordered list"
+            event(_LOG, logging.WARNING, text, number=found.number, member=_member_name(found), total=total)
 
     async def _fetch(self, large: entries.Large, number: int) -> bytes | None:
         """The data of the message with this number; `None` if the log no longer has all of it."""
@@ -163,6 +174,10 @@ class HandOver:
                 event(_LOG, logging.WARNING, "an ordered list waits for its reader", list=name, reason=group.obstacle)
             pause_s = FULL_S_FIRST if pushed else min(2 * pause_s, FULL_S_MAX)
             await asyncio.sleep(pause_s)
+
+
+def _member_name(found: Agreed) -> str | None:
+    return found.member if found.member and is_name(found.member) else None
 
 
 def _resume(position: Position, status: dict[str, Any]) -> tuple[Position, str | None]:

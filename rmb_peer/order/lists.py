@@ -36,7 +36,7 @@ class OrderedLists:
             queues: keep dead letters.
         """
         self._store = OrderStore(address)
-        self._counts = Counter(dict.fromkeys(("ordered", "refused", "handed over", "gaps"), 0))
+        self._counts = Counter(dict.fromkeys(("ordered", "refused", "handed over", "gaps", "invalid"), 0))
         self._submitter = Submitter(self._store, queues, twin, self._counts, time.time)
         self._socket = socket
         self._groups = groups = groups or (DEFAULT_GROUP,)

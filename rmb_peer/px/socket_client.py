@@ -34,11 +34,12 @@ class Forgotten(Exception):
 
 
 class Agreed(NamedTuple):
-    """A message of the log, with the leader's clock."""
+    """A message of the log, with the leader's clock and the name of the member that submitted it."""
 
     number: int
     time_ms: int
     data: bytes
+    member: str = ""
 
 
 class Gap(NamedTuple):
@@ -111,7 +112,7 @@ class MemberSocket:
                 found.append(Gap(*line["gap"]))
             elif "number" in line:
                 data = line["data"].encode() if "data" in line else pybase64.b64decode(line["base64"])
-                found.append(Agreed(line["number"], line["time"], data))
+                found.append(Agreed(line["number"], line["time"], data, line.get("from", "")))
         return found
 
     def _send(self, *questions: dict[str, Any]) -> None:

@@ -52,6 +52,7 @@ class OrderedEntry(NamedTuple):
     now_s: int = 0
     error: tuple[int, str] | None = None
     missed: tuple[int, int] | None = None
+    member: str | None = None
 
 
 def check_group(name: str) -> str:
@@ -111,6 +112,7 @@ def write_entry(entry: OrderedEntry) -> bytes:
             "now": entry.now_s,
             "err": None if entry.error is None else {"code": entry.error[0], "message": entry.error[1]},
             "missed": entry.missed,
+            "member": entry.member,
         }
     )
 
@@ -136,6 +138,7 @@ def read_entry(raw: bytes) -> OrderedEntry:
         now_s=json_fields.integer(fields, "now", json_fields.U64_MAX),
         error=json_fields.error_of(fields),
         missed=missed,
+        member=json_fields.optional_text(fields, "member"),
     )
 
 

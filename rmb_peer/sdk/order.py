@@ -42,11 +42,12 @@ class OrderedMessage:
 
     Attributes:
         number: the same on every gateway. Numbers grow; other groups of the cluster have those in between.
-        twin: whose gateway handed it in.
+        twin: the sender's twin id, as claimed by `member`; it is not signed.
         payload: the bytes.
         schema: their content type, when the sender said.
         reference: the sender's `ref`.
         agreed_at_s: Unix time by the clock of the member that led.
+        member: the px member that submitted it, authenticated by its certificate; `None` from older gateways.
     """
 
     number: int
@@ -55,6 +56,7 @@ class OrderedMessage:
     schema: str | None
     reference: str | None
     agreed_at_s: int
+    member: str | None = None
 
     def json(self) -> Any:
         """The payload as a JSON value; raises `ValueError` if it is none."""
@@ -176,7 +178,8 @@ class Order:
             raise BadAnswer(f"{self._list} holds something that no gateway wrote: {error}") from None
         if entry.error is not None:
             raise OrderGap(entry.error[1], range(entry.missed[0], entry.missed[1] + 1) if entry.missed else range(0))
-        return OrderedMessage(entry.number or 0, twin, entry.data or b"", entry.schema, entry.reference, entry.now_s)
+        number, payload = entry.number or 0, entry.data or b""
+        return OrderedMessage(number, twin, payload, entry.schema, entry.reference, entry.now_s, entry.member)
 
     async def _check_filled(self) -> None:
         """Spare a reader from waiting for ever because of a flag that is missing."""

@@ -9,10 +9,13 @@ from typing import NamedTuple
 import orjson
 from blake3 import blake3
 
+from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import MessageTooLarge
 
 DATA_BYTES_MAX = 16 << 20
 PARTS_MAX = 256
+HEAD_BYTES_MAX = 16 << 10
+"""Enough for the longest group name, `ref` and `shm`, with every character escaped."""
 
 _MESSAGE = b"rmb-order/1 "
 _PART = b"rmb-order-part/1 "
@@ -51,22 +54,31 @@ def encode(message: Message) -> bytes:
     return b"%b%b\n%b" % (_MESSAGE, orjson.dumps(head), body)
 
 
+def is_labelled(entry: bytes) -> bool:
+    """Return whether an entry claims to be a message of an ordered list."""
+    return entry.startswith(_MESSAGE)
+
+
 def decode(entry: bytes) -> Message | None:
-    """The message in an entry; `None` for a part, and for what other programs wrote into the same log."""
-    if not entry.startswith(_MESSAGE):
+    """The message in an entry; `None` for a part, an invalid message, and what other programs wrote into the log."""
+    if not is_labelled(entry):
         return None
     line, _, data = entry.partition(b"\n")
+    if len(line) > HEAD_BYTES_MAX:
+        return None
     try:
         head = orjson.loads(line[len(_MESSAGE) :])
     except orjson.JSONDecodeError:
         return None
     match head:
         case {"grp": str(group), "src": int(twin), "ref": str() | None as reference, "shm": str() | None as schema}:
+            if isinstance(twin, bool) or not 0 < twin <= TWIN_ID_MAX:
+                return None
             match head.get("large"):
                 case None:
-                    return Message(group, int(twin), reference, schema, data)
-                case [str(digest), int(size), int(first)] if 0 < size <= DATA_BYTES_MAX and first > 0:
-                    return Message(group, int(twin), reference, schema, Large(digest, size, int(first)))
+                    return Message(group, twin, reference, schema, data)
+                case [str(digest), int(size), int(first)] if 0 < size <= DATA_BYTES_MAX and 0 < first <= _NUMBER_MAX:
+                    return Message(group, twin, reference, schema, Large(digest, size, int(first)))
     return None
 
 
