@@ -4,22 +4,25 @@
 """
 
 import re
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from importlib.resources.abc import Traversable
 from struct import Struct
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 import orjson
 
-from rmb_peer.px.blocks import NO_HASH, has_block, read_block
+from rmb_peer.px.blocks import NO_HASH, has_block, read_block, read_up_to
 from rmb_peer.px.codec import decode_checkpoint, decode_records
 from rmb_peer.px.core.events import Checkpoint, Record
+from rmb_peer.px.core.validation import is_name, is_valid
 
 FORMAT = 2
 """Format 1 has no snapshots, and is read as it is."""
 
 IDENTITY = "member.json"
+IDENTITY_BYTES_MAX = 16 << 10
 SEGMENT, SNAPSHOT = "px", "snapshot"
 NUMBERED = re.compile(rf"([0-9]{{8}})\.({SEGMENT}|{SNAPSHOT})")
 SNAPSHOT_HEAD = Struct("<QQ")
@@ -92,9 +95,12 @@ class Archive:
         if not path.is_file():
             raise JournalError(f"{self._root} holds no journal of px")
         try:
-            content = dict(orjson.loads(path.read_bytes()))
+            with path.open("rb") as file:
+                content = dict(orjson.loads(file.read(IDENTITY_BYTES_MAX)))
             if content.pop("format") > FORMAT:
                 raise JournalError(f"{self._root} was written by a later version of this program")
+            if not all(map(is_name, content.values())):
+                raise ValueError("expected short, printable strings")
             return Identity(**content)
         except (ValueError, KeyError, TypeError):
             raise JournalError(f"{path} is damaged; with an empty folder the member fetches everything again") from None
@@ -113,7 +119,7 @@ class Archive:
         path = self._root / file_name(segment, SNAPSHOT)
         with path.open("rb") as file:
             block = read_block(file)
-        if block is None:
+        if block is None or len(block.body) != SNAPSHOT_HEAD.size:
             raise Damaged(f"{path} has changed")
         slot, number = SNAPSHOT_HEAD.unpack(block.body)
         return Start(segment, slot, number, block.before)
@@ -137,7 +143,10 @@ class Archive:
             block = read_block(file) and read_block(file)
         if block is None:
             raise Damaged(f"{path} has changed")
-        return decode_checkpoint(block.body)
+        checkpoint = decode_checkpoint(block.body)
+        if not is_valid(checkpoint.snapshot):
+            raise Damaged(f"{path} holds values that are out of range")
+        return checkpoint
 
     def records(
         self, start: Start, reached: Callable[[End], None] = lambda _: None, *, unread: bool = False
@@ -163,8 +172,13 @@ class Archive:
                     yield from decode_records(block.body, unread=unread)
                 if file.tell() > end:
                     file.seek(end)
-                    if segment != last or (has_block(file.read()) and not _has_grown(path, end, before)):
+                    if segment != last or (_is_followed(file) and not _has_grown(path, end, before)):
                         raise Damaged(f"{path} has changed at byte {end}")
+
+
+def _is_followed(file: IO[bytes]) -> bool:
+    """Return whether an intact block follows the one that cannot be read."""
+    return has_block(read_up_to(file, sys.maxsize))
 
 
 def _has_grown(path: Traversable, end: int, before: bytes) -> bool:

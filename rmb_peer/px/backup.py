@@ -21,6 +21,9 @@ from rmb_peer.runtime.progress import progress
 COPY_BYTES = 1 << 20
 ATTEMPTS, AGAIN_S = 20, 0.5
 
+EXPANSION_MAX, EXPANSION_FREE_BYTES = 20, 16 << 20
+"""`px backup` does not compress. A file that was repacked may unpack to this multiple of its size, or to this size."""
+
 
 def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
     """Copy a journal, also while it is written, and check the copy. The file is there whole, or not at all.
@@ -127,19 +130,32 @@ def restore(settings: Settings, source: Path) -> tuple[str, int]:
 def _unpack(source: Path, folder: Path) -> None:
     with _opened(source) as backup, progress("copying", source.stat().st_size, True) as advance:
         for info in backup.infolist():
-            if info.filename == IDENTITY or NUMBERED.fullmatch(info.filename):
-                (folder / info.filename).touch(0o600)
-                with backup.open(info) as file, (folder / info.filename).open("wb") as copy:
-                    _copy(file, copy, info.file_size, advance)
+            (folder / info.filename).touch(0o600)
+            with backup.open(info) as file, (folder / info.filename).open("wb") as copy:
+                _copy(file, copy, info.file_size, advance)
 
 
 @contextmanager
 def _opened(path: Path) -> Iterator[zipfile.ZipFile]:
+    """Open a backup with only the files of a journal visible, after checking their sizes."""
     try:
         with zipfile.ZipFile(path) as backup:
+            backup.filelist = [
+                info for info in backup.filelist if info.filename == IDENTITY or NUMBERED.fullmatch(info.filename)
+            ]
+            _check_sizes(path, backup.filelist)
             yield backup
     except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, UnicodeDecodeError) as error:
         raise JournalError(f"{path} is no backup of px, or not a whole one ({error})") from None
+
+
+def _check_sizes(path: Path, files: list[zipfile.ZipInfo]) -> None:
+    remedy = "if you trust it, repack it without compression (zip -0)"
+    if any(info.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED) for info in files):
+        raise JournalError(f"{path} uses a compression method other than deflate; {remedy}")
+    size = sum(info.file_size for info in files)
+    if size > max(EXPANSION_FREE_BYTES, EXPANSION_MAX * path.stat().st_size):
+        raise JournalError(f"{path} unpacks to {size} bytes, more than {EXPANSION_MAX} times its size; {remedy}")
 
 
 def _copy(source: IO[bytes], target: IO[bytes], size: int, advance: Callable[[int], None]) -> None:

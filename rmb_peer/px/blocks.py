@@ -17,6 +17,8 @@ HASH_BYTES = 16
 NO_HASH = bytes(HASH_BYTES)
 _HEAD = Struct(f"<4sI{HASH_BYTES}s")
 _MARK = b"px1\n"
+_CHUNK_BYTES = 8 << 20
+_SEARCH_FACTOR = 16
 
 
 class Block(NamedTuple):
@@ -39,17 +41,30 @@ def read_block(file: IO[bytes]) -> Block | None:
     if len(head) < _HEAD.size or not head.startswith(_MARK):
         return None
     _, length, before = _HEAD.unpack(head)
-    body, digest = file.read(length), file.read(HASH_BYTES)
+    body, digest = read_up_to(file, length), file.read(HASH_BYTES)
     return Block(before, body, digest) if blake3(head).update(body).digest(length=HASH_BYTES) == digest else None
 
 
+def read_up_to(file: IO[bytes], size: int) -> bytes:
+    """Read at most `size` bytes. Unlike `read`, allocate only as much as the file really holds."""
+    if size <= _CHUNK_BYTES:
+        return file.read(size)
+    data = io.BytesIO()
+    while chunk := file.read(min(size - data.tell(), _CHUNK_BYTES)):
+        data.write(chunk)
+    return data.getvalue()
+
+
 def has_block(data: bytes) -> bool:
-    """Whether a whole block begins anywhere."""
-    file, offset = io.BytesIO(data), -1
-    while (offset := data.find(_MARK, offset + 1)) >= 0:
-        file.seek(offset)
-        if read_block(file) is not None:
-            return True
+    """Whether a whole block begins anywhere. Also true if there are too many false block headers to check."""
+    file, offset, budget = io.BytesIO(data), -1, _SEARCH_FACTOR * len(data)
+    while 0 <= (offset := data.find(_MARK, offset + 1)) <= len(data) - _HEAD.size:
+        length = _HEAD.unpack_from(data, offset)[1]
+        if length <= len(data) - offset:
+            file.seek(offset)
+            budget -= length
+            if budget < 0 or read_block(file) is not None:
+                return True
     return False
 
 

@@ -5,6 +5,8 @@ from importlib.resources.abc import Traversable
 from typing import NamedTuple
 
 from rmb_peer.px.archive import SNAPSHOT, Archive, Damaged, End
+from rmb_peer.px.codec import Malformed
+from rmb_peer.px.core.acceptor import MissingSlot
 from rmb_peer.px.history import onlooker
 
 
@@ -26,6 +28,13 @@ def check(root: Traversable, advance: Callable[[int], None] = lambda _: None) ->
     Raises:
         JournalError: it is not whole, or is no journal.
     """
+    try:
+        return _check(root, advance)
+    except (Malformed, MissingSlot) as error:
+        raise Damaged(f"{root} cannot be read: {error}") from None
+
+
+def _check(root: Traversable, advance: Callable[[int], None]) -> Content:
     archive, content = Archive(root), None
     archive.identity()
 

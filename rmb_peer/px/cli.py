@@ -16,6 +16,7 @@ from rmb_peer.runtime.command import run_command
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.logs import setup_logging
+from rmb_peer.runtime.printable import printable
 
 OK, FAILED, USAGE = 0, 1, 2
 _COMMANDS = ("certs", "send", "tail", "status", "members", "backup", "restore", "recover", "check", "dev")
@@ -85,7 +86,7 @@ def _guarded(arguments: list[str]) -> int:
 
 
 def _complain(text: str, code: int) -> int:
-    print(f"px: {text}", file=sys.stderr)
+    print(f"px: {printable(text)}", file=sys.stderr)
     return code
 
 
@@ -163,7 +164,7 @@ def _run(arguments: list[str]) -> int:
         run_until_signalled(lambda: Node(settings), "px", Node.reload)
     except FolderDeleted as deleted:
         _complain(f"{settings.data} was deleted; begins again with what the others have", OK)
-        again = [sys.executable, "-m", "rmb_peer.px", *arguments, "--from", str(deleted.printed + 1)]
+        again = [sys.executable, "-P", "-m", "rmb_peer.px", *arguments, "--from", str(deleted.printed + 1)]
         os.execv(sys.executable, again)  # noqa: S606 - this program, which keeps its process id and its pipes
     return OK
 

@@ -31,7 +31,7 @@ class Trial:
         """Start a member; its output is added to what it has printed before."""
         with (self.folder / f"{name}.out").open("ab") as out, (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(  # noqa: S603 - this program
-                [sys.executable, "-m", "rmb_peer.px", str(self.config(name)), *flags],
+                [sys.executable, "-P", "-m", "rmb_peer.px", str(self.config(name)), *flags],
                 stdin=subprocess.PIPE,
                 stdout=out,
                 stderr=log,

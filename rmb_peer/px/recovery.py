@@ -13,6 +13,9 @@ from rmb_peer.px.history import onlooker
 from rmb_peer.px.journal import Damaged, Journal, JournalError, new_storage_id
 from rmb_peer.px.pipes import read_note
 
+OPEN_SLOTS_MAX = 1 << 16
+"""Far more than a member accepts above its commit index."""
+
 
 def keep_what_is_whole(journal: Journal, member: Member, application: Application | None) -> None:
     """Votes may be gone, so the member is another one from now on (R9). What it has read as chosen stays."""
@@ -52,6 +55,8 @@ class Recovery:
             ) from None
         state, acceptor = member.replica.state, member.replica.acceptor
         accepted = {report.slot: report.entry for report in acceptor.open()}
+        if max(accepted, default=0) > acceptor.mark + OPEN_SLOTS_MAX:
+            raise JournalError(f"the journal is damaged: slot {max(accepted)} is far beyond its last committed one")
         configuration = state.configuration or accepted.get(1)
         if not isinstance(configuration, Configuration):
             raise JournalError(f"{journal.folder} has never been part of a cluster: there is nothing to recover")

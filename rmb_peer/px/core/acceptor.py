@@ -15,6 +15,10 @@ KEPT_BYTES = 8 << 20
 """Chosen entries that stay in memory for members that lag; older ones are read from the journal."""
 
 
+class MissingSlot(ValueError):
+    """A journal marks a slot as committed for which it holds no entry."""
+
+
 class Acceptor:
     """Slots above the mark may change with a higher ballot; those up to the mark are chosen.
 
@@ -112,4 +116,6 @@ class Acceptor:
                 self._slots = {slot: (ballot, entry) for slot, ballot, entry in accepted}
                 self.skip_to(snapshot.slot)
         while self.mark < marked or self._holds(self.mark + 1, FINAL):
+            if self.mark + 1 not in self._slots:
+                raise MissingSlot(f"slot {self.mark + 1} is marked as committed, but its entry is missing")
             yield self.mark + 1
