@@ -88,4 +88,6 @@ def _stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, certific
         if not writer.is_closing():
             writer.write(data)
 
-    return Stream(reader, write, writer.transport.abort, "tcp", certificate)
+    return Stream(
+        reader, write, writer.transport.abort, "tcp", certificate, unsent=writer.transport.get_write_buffer_size
+    )

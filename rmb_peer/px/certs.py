@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -30,6 +30,12 @@ class Pair(NamedTuple):
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
+
+
+_UNUSABLE = (
+    *(ValueError, VerificationError, UnsupportedAlgorithm),
+    *(x509.ExtensionNotFound, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType),
+)
 
 
 class NotProven(Exception):
@@ -222,7 +228,7 @@ class Credentials:
                     key.verify(signature, data)
                 case _:
                     raise NotProven("its certificate has a key of a kind that is not known here")
-        except (ValueError, VerificationError, x509.ExtensionNotFound) as error:
+        except _UNUSABLE as error:
             raise NotProven(f"its certificate is not accepted: {error}") from None
         except InvalidSignature:
             raise NotProven("its signature is wrong") from None

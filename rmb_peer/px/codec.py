@@ -36,12 +36,19 @@ _KINDS: dict[str, Any] = {
     "reconfigure": msg.Reconfigure,
     "snapshot": Snapshot,
 }
+SUBMISSIONS_MAX, SUBMITTED_MESSAGES_MAX = 1 << 16, 1 << 19
+"""More than fit into `WAITING_BYTES_MAX`."""
+
 _NAMES = {kind: name for name, kind in _KINDS.items()}
 _RECORDS, _STORED, _ENTRY = pb.Block.RECORDS_FIELD_NUMBER, pb.Record.STORED_FIELD_NUMBER, pb.Report.ENTRY_FIELD_NUMBER
 
 
 class Malformed(ValueError):
     """These bytes are no message, or no record."""
+
+
+class VotersOnly(Exception):
+    """A non-voter sent a message that carries log entries or a snapshot; the argument is its kind."""
 
 
 def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
@@ -69,17 +76,22 @@ def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
     return out.SerializeToString()
 
 
-def decode_message(data: bytes | memoryview) -> tuple[str, msg.Message | int]:
+def decode_message(data: bytes | memoryview, *, trusted: bool = True) -> tuple[str, msg.Message | int]:
     """The sender's cluster, and one message.
 
     Raises:
         Malformed: it is none.
+        VotersOnly: the sender is not `trusted` to send it, so its entries were not decoded.
     """
     try:
         out = pb.Message.FromString(cast(bytes, data))
     except DecodeError as error:
         raise Malformed(str(error)) from None
     name = out.WhichOneof("kind")
+    if not trusted and name in ("accept", "chosen", "promise", "snapshot"):
+        raise VotersOnly(_KINDS[name].__name__)
+    if name == "submit":
+        _check_counts(out.submit)
     if name == "accept":
         one = out.accept
         return out.cluster, msg.Accept(_ballot(one.ballot), one.first, tuple(map(_entry, one.entries[:])), one.mark)
@@ -93,6 +105,13 @@ def decode_message(data: bytes | memoryview) -> tuple[str, msg.Message | int]:
     return out.cluster, out.consumed if name == "consumed" else _fields(_KINDS[name], getattr(out, name))
 
 
+def _check_counts(submit: pb.Submit) -> None:
+    """Reject a `Submit` whose empty items would use far more memory as objects than on the wire."""
+    items = submit.messages
+    if len(items) > SUBMISSIONS_MAX or sum(len(item.data) for item in items) > SUBMITTED_MESSAGES_MAX:
+        raise Malformed("it submitted more messages at once than a member may have pending")
+
+
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
     """The bytes of a snapshot file's second block."""
     out = pb.Checkpoint()
@@ -101,8 +120,12 @@ def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
 
 
 def decode_checkpoint(data: bytes) -> Checkpoint:
-    """What `encode_checkpoint` has written."""
-    checkpoint: Checkpoint = _fields(Checkpoint, pb.Checkpoint.FromString(data))
+    """What `encode_checkpoint` has written.
+
+    Raises:
+        Malformed: the bytes are not a checkpoint.
+    """
+    checkpoint: Checkpoint = _fields(Checkpoint, _parsed(pb.Checkpoint, data))
     return checkpoint
 
 
@@ -130,10 +153,10 @@ def decode_records(data: bytes, *, unread: bool = False) -> list[Record]:
     """What was written together. With `unread` its entries look empty, and are good for nothing but to be encoded.
 
     Raises:
-        Malformed: a later version wrote it.
+        Malformed: the bytes are not records, or a later version wrote them.
     """
     records: list[Record] = []
-    for line in pb.Block.FromString(data).records[:]:
+    for line in _parsed(pb.Block, data).records[:]:
         match line.WhichOneof("kind"):
             case "promised":
                 records.append(Promised(_ballot(line.promised)))
@@ -145,6 +168,13 @@ def decode_records(data: bytes, *, unread: bool = False) -> list[Record]:
             case _:
                 raise Malformed("the journal was written by a later version of this program")
     return records
+
+
+def _parsed(kind: Any, data: bytes) -> Any:
+    try:
+        return kind.FromString(data)
+    except DecodeError as error:
+        raise Malformed(str(error)) from None
 
 
 def _put_fields(source: Any, out: Any) -> None:

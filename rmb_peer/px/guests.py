@@ -5,8 +5,9 @@ A node writes only on the line that it has dialled itself, so the answer to a pi
 
 import asyncio
 import logging
+import time
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Callable, Container
 from contextlib import suppress
 
 from rmb_peer.px.core.guest_wire import GuestMessage, OwnPaxos, Ping, Pong, Splitter, encode
@@ -17,7 +18,15 @@ PAUSE_S = 2.0
 REPEAT_S = 2.5
 GUESTS_MAX = 64
 MESSAGES_PER_S = 100
-READ_BYTES = 1 << 16
+READ_BYTES = 1 << 12
+LINE_BYTES_MAX = 32 << 10
+INVALID_LINES_MAX = 8
+
+CPU_SHARE = 0.05
+"""The share of one core that parsing may use, for all guests together."""
+
+UNEXPECTED_WAIT_S = 5.0
+"""Long enough to notice that a member has died: an original px that replaces it does not redial once rejected."""
 
 _log = get_logger("px")
 
@@ -28,10 +37,14 @@ class Guests:
     Attributes:
         round_trip_s: of the last ping, for each node.
         paxos_messages: how many of its own Paxos each has sent.
+        rejected: the number of guest connections that this member has closed.
     """
 
-    def __init__(self, me: str, known: Container[str]) -> None:
-        """`known`: the names in the configuration file; others are ignored."""
+    def __init__(self, me: str, known: Container[str], expected: Callable[[], bool] = lambda: True) -> None:
+        """`known`: the names in the configuration file; others are ignored. `expected`: whether to serve guests now."""
+        self._expected = expected
+        self._parsing = asyncio.Lock()
+        self.rejected = 0
         self._me = me
         self._known = known
         self._writers: dict[str, Stream] = {}
@@ -47,7 +60,8 @@ class Guests:
         self._pongs[name] = asyncio.Queue(MESSAGES_PER_S)
         pinging = asyncio.ensure_future(self._ping(name))
         try:
-            await stream.reader.read()  # nothing comes but the end
+            while await stream.reader.read(READ_BYTES):  # nothing comes but the end
+                pass
         finally:
             pinging.cancel()
             del self._writers[name], self._pongs[name]
@@ -74,17 +88,37 @@ class Guests:
     async def serve(self, reader: asyncio.StreamReader) -> None:
         """Answer a node that has dialled us."""
         if self._serving >= GUESTS_MAX:
+            self._reject(f"{GUESTS_MAX} guests are connected already")
             return
         self._serving += 1
-        splitter = Splitter()
         try:
-            while data := await reader.read(READ_BYTES):
+            if not self._expected():
+                await asyncio.sleep(UNEXPECTED_WAIT_S)
+            await self._read(reader)
+        finally:
+            self._serving -= 1
+
+    async def _read(self, reader: asyncio.StreamReader) -> None:
+        splitter = Splitter(LINE_BYTES_MAX, INVALID_LINES_MAX)
+        while self._expected():
+            if not (data := await reader.read(READ_BYTES)):
+                return
+            async with self._parsing:
+                began_s = time.thread_time()
                 messages = splitter.feed(data)
                 for message in messages:
                     self._take(message)
-                await asyncio.sleep(len(messages) / MESSAGES_PER_S)
-        finally:
-            self._serving -= 1
+                await asyncio.sleep((time.thread_time() - began_s) / CPU_SHARE)
+            if splitter.invalid >= INVALID_LINES_MAX:
+                self._reject(f"it sent {INVALID_LINES_MAX} lines that are not messages of the original px")
+                return
+            await asyncio.sleep(len(messages) / MESSAGES_PER_S)
+        self._reject("no original px is expected: all servers are connected as members, or log.guests is false")
+
+    def _reject(self, reason: str) -> None:
+        self.rejected += 1
+        if self.rejected.bit_count() == 1:  # powers of two, so that a client cannot flood the log
+            event(_log, logging.WARNING, "closed an unauthenticated connection", reason=reason, total=self.rejected)
 
     def _take(self, message: GuestMessage) -> None:
         name, _, content = message

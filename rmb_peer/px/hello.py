@@ -15,6 +15,7 @@ from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.certs import Credentials, NotProven
 from rmb_peer.px.codec import Malformed
 from rmb_peer.px.core.entries import name_of
+from rmb_peer.px.core.validation import is_name
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.streams import HELLO_S, Stream
 
@@ -91,6 +92,8 @@ class Hellos:
         return hello.card
 
     def _fitting(self, card: pb.Card) -> pb.Card:
+        if not all(map(is_name, (card.member, card.cluster, card.application))):
+            raise NotProven("its member id, cluster id or application name is too long or has control characters")
         ours, they, we = self._card, name_of(card.member), name_of(self._card.member)
         if card.cluster and ours.cluster and card.cluster != ours.cluster:
             raise NotProven(

@@ -1,5 +1,6 @@
 """One stream to a member whose name is proven: frames, how much of them is read, and signs of life."""
 
+import time
 from collections.abc import Callable
 from typing import NoReturn
 
@@ -15,6 +16,8 @@ SPARE_TICKS = 10
 """A spare line on which nothing large has come for so many seconds is closed."""
 
 MESSAGE_BYTES_MAX = 1 << 30
+UNTRUSTED_BYTES_MAX = 20 << 20
+"""The largest message of a non-voter: all its pending submissions."""
 
 CONSUMED_BYTES = 512 << 10
 """After so many bytes the reader says how far it is."""
@@ -26,13 +29,16 @@ class Line:
     Attributes:
         first: the lower name has dialled it.
         sent, consumed: bytes, and how many of them the other end has read.
+        is_trusted: returns whether the other end may send messages of the full size.
     """
 
     def __init__(self, stream: Stream, card: pb.Card, *, first: bool, spare: bool = False) -> None:
         """`spare`: we have dialled it for old entries alone."""
+        self.is_trusted: Callable[[], bool] = lambda: True
         self.stream = stream
         self.card = card
         self.first = first
+        self.opened_s = time.monotonic()
         self.sent = self.consumed = 0
         self._spare = spare
         self._read = self._told = self._silent_ticks = self._slack_ticks = self._sent_at_tick = 0
@@ -75,14 +81,23 @@ class Line:
         frames = []
         while rest:
             end = LENGTH.size + (LENGTH.unpack_from(rest)[0] if len(rest) >= LENGTH.size else 0)
-            if end > MESSAGE_BYTES_MAX:
-                raise Malformed(f"a message of {end} bytes; {MESSAGE_BYTES_MAX} are allowed")
+            if end > UNTRUSTED_BYTES_MAX:
+                self._check_size(end)
             if end > len(rest):
                 self._pieces, self._missing_bytes = [bytes(rest)], end - len(rest)
                 break
             frames.append(rest[LENGTH.size : end])
             rest = rest[end:]
         return frames
+
+    def _check_size(self, size: int) -> None:
+        limit = MESSAGE_BYTES_MAX if self.is_trusted() else UNTRUSTED_BYTES_MAX
+        if size > limit:
+            raise Malformed(f"a message of {size} bytes; {limit} are allowed")
+
+    def acknowledge(self, consumed: int) -> None:
+        """Record how much the other end has read. It cannot have read what is still buffered here."""
+        self.consumed = min(consumed, self.sent - self.stream.unsent())
 
     def _tell_consumed(self) -> None:
         self._told = self._read

@@ -9,6 +9,7 @@ Who lacks much dials a spare line over TCP for a while: by QUIC old entries cost
 import asyncio
 import logging
 import random
+import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
@@ -20,17 +21,20 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.carriers import Carrier, make_carriers
 from rmb_peer.px.certs import NotProven
-from rmb_peer.px.codec import Malformed, decode_message, encode_message
+from rmb_peer.px.codec import Malformed, VotersOnly, decode_message, encode_message
 from rmb_peer.px.core import events as ev
+from rmb_peer.px.core.admission import NOT_A_VOTER
 from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.messages import Chosen, Message
 from rmb_peer.px.core.state import Snapshot
+from rmb_peer.px.core.validation import is_name
 from rmb_peer.px.guests import Guests
 from rmb_peer.px.hello import Hellos, frame
 from rmb_peer.px.line import CONSUMED_BYTES, Line
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.streams import UNPROVEN_MAX, Stream, a_task_each
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.printable import printable
 
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3
@@ -40,6 +44,12 @@ SPARE_AGAIN_S = 60.0
 IN_FLIGHT_BYTES_MAX = 32 << 20
 OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
 """What a member has not read yet. More is dropped: the core repeats what matters."""
+
+LINES_MAX = 4
+"""Connections of one member: one in each direction and a spare one in each. A further one replaces the oldest."""
+
+REASON_CHARS_MAX = 300
+REFUSAL_LOG_S = 1.0
 
 _TROUBLES = (OSError, EOFError, DecodeError, Malformed, NotProven)
 _log = get_logger("px")
@@ -51,6 +61,8 @@ class Links:
     Attributes:
         card: what this member says about itself.
         certificates: those that others have shown last, by name.
+        rejected: the number of rejected messages, by the sender's name.
+        trusts: see `Admission.trusts`.
     """
 
     def __init__(
@@ -61,7 +73,9 @@ class Links:
         self.hellos = Hellos(settings, card)
         self.certificates: dict[str, bytes] = {}
         self._peers = {peer.name: peer for peer in settings.peers}
-        self.guests = Guests(settings.name, self._peers)
+        self.guests = Guests(settings.name, self._peers, lambda: settings.guests and bool(self.why_not()))
+        self.rejected = Counter[str]()
+        self.trusts: Callable[[str], bool] = lambda member: True
         self._retry_s = max(settings.retry_s, 0.05)
         self._carriers = make_carriers(settings)
         self._tell = tell
@@ -69,7 +83,7 @@ class Links:
         self._lines: dict[str, list[Line]] = {}
         self._encoded: tuple[Message | None, bytes] = (None, b"")
         self._unproven = 0
-        self._refusal = ""
+        self._refusal, self._refusal_due_s = "", 0.0
         self._peers_changed = asyncio.Event()
         self._back: dict[str, asyncio.Event] = {}
         self._spares: set[str] = set()
@@ -105,6 +119,13 @@ class Links:
         """Why each of the others is not."""
         connected = self.carriers()
         return {name: self._why_not.get(name, "no answer yet") for name in self._peers if name not in connected}
+
+    def note_rejected(self, member: str, kind: str, reason: str) -> None:
+        """Count a rejected message. Log the 1st, 2nd, 4th … of each member, so that none can flood the log."""
+        name = name_of(member)
+        self.rejected[name] += 1
+        if (total := self.rejected[name]).bit_count() == 1:
+            event(_log, logging.WARNING, "rejected a message", member=name, kind=kind, reason=reason, total=total)
 
     def tick(self) -> None:
         """To be called every second."""
@@ -175,7 +196,7 @@ class Links:
                         self._why_not.pop(name, None)
                         await self._hold(Line(stream, card, first=self.card.member < card.member))
             except _TROUBLES as error:
-                self._note(name, str(error) or "no answer")
+                self._note(name, _reason(error) or "no answer")
             with suppress(TimeoutError):
                 async with asyncio.timeout(backoff.next_s()):
                     await back.wait()
@@ -192,7 +213,7 @@ class Links:
                 with suppress(*_TROUBLES):
                     await self._hold(Line(stream, card, first=False, spare=True))
         except _TROUBLES as error:
-            event(_log, logging.INFO, "catches up over QUIC; TCP would be faster", member=name, reason=str(error))
+            event(_log, logging.INFO, "catches up over QUIC; TCP would be faster", member=name, reason=_reason(error))
             await asyncio.sleep(SPARE_AGAIN_S)
         finally:
             self._spares.discard(name)
@@ -228,11 +249,11 @@ class Links:
             elif self._unproven < UNPROVEN_MAX:
                 await self._serve(stream)
         except NotProven as error:
-            if self._refusal != str(error):
-                self._refusal = str(error)
+            if self._refusal != _reason(error) and time.monotonic() >= self._refusal_due_s:
+                self._refusal, self._refusal_due_s = _reason(error), time.monotonic() + REFUSAL_LOG_S
                 event(_log, logging.WARNING, "refused a connection", reason=self._refusal)
         except _TROUBLES as error:
-            event(_log, logging.DEBUG, "a connection ended", reason=str(error))
+            event(_log, logging.DEBUG, "a connection ended", reason=_reason(error))
         finally:
             stream.close()
 
@@ -252,9 +273,8 @@ class Links:
     async def _hold(self, line: Line) -> None:
         """Messages come and go until the line breaks."""
         member, name = line.card.member, name_of(line.card.member)
-        for other in self._all_lines():
-            if name_of(other.card.member) == name and other.card.life != line.card.life:
-                other.stream.close()  # to a process that is gone
+        line.is_trusted = partial(self.trusts, member)
+        self._close_replaced(line)
         if member not in self._lines:
             event(_log, logging.INFO, "connected", member=name)
         lines = self._lines.setdefault(member, [])
@@ -263,24 +283,48 @@ class Links:
         try:
             self._tell(ev.Linked(member, line.card.reader))
             await line.read(partial(self._take, line, member))
+        except Malformed as error:
+            self.note_rejected(member, "malformed", _reason(error))
+            raise
         finally:
             lines.remove(line)
             if not lines:
                 del self._lines[member]
                 self._tell(ev.Unlinked(member))
 
+    def _close_replaced(self, new: Line) -> None:
+        """Close the connections to an earlier process of a member, and those above its limit."""
+        others = [line for line in self._all_lines() if name_of(line.card.member) == name_of(new.card.member)]
+        for newer, other in enumerate(sorted(others, key=lambda line: -line.opened_s), 1):
+            if newer >= LINES_MAX or (other.card.member, other.card.life) != (new.card.member, new.card.life):
+                other.stream.close()
+
     def _take(self, line: Line, member: str, data: memoryview) -> None:
-        cluster, message = decode_message(data)
+        trusted = self.trusts(member)
+        try:
+            cluster, message = decode_message(data, trusted=trusted)
+        except VotersOnly as error:
+            self.note_rejected(member, str(error), NOT_A_VOTER)
+            return
         if isinstance(message, int):
-            line.consumed = message
+            line.acknowledge(message)
             return
         if cluster and cluster != self.card.cluster:
             if self.card.cluster:
                 raise NotProven(f"{name_of(member)} has joined another cluster")
+            if not is_name(cluster):
+                raise Malformed("the cluster id is too long or has control characters")
+            if not trusted:
+                return  # the id must come from a member that may also supply the log
             self._join(cluster)
         if type(message) is Chosen and len(data) > CONSUMED_BYTES and self._lines[member][-1].stream.carrier != "tcp":
             self._begin_spare(name_of(member))
         self._tell(ev.Received(member, message))
+
+
+def _reason(error: Exception) -> str:
+    """Return the text of an error, which may quote the other end, as one short line."""
+    return printable(str(error)[:REASON_CHARS_MAX])
 
 
 async def _attempt(carrier: Carrier, peer: Peer) -> Stream:

@@ -83,6 +83,7 @@ class Node:
         self._disk = Disk(self._journal, settings, application, self._told_by_disk, self._handed_out)
         self._catching_up = CatchingUp(self._journal.archive, self._links, lambda: self._journal.segment_bytes)
         self._operating = Operating(settings, self._member.replica, self._links, self._handle)
+        self._links.trusts = self._member.admission.trusts
         self._stop = asyncio.Event()
         self._failure = ""
         self._synced = 0
@@ -115,6 +116,7 @@ class Node:
             me, settings.founders(), lambda: int(time.time() * 1000), settings.beat_s, life=self._links.card.life
         )
         self._member.replica.changes_need_majority = settings.changes_need_majority
+        self._member.replica.readers = settings.readers()
         self._history = History(self._journal, self._member.replica.state)
         self._act(self._member.restore(self._journal.read()))
 
@@ -210,7 +212,8 @@ class Node:
             await self._beat_due.wait()
             self._beat_due.clear()
             timer.cancel()
-            self._act(self._member.expire(time.monotonic()))
+            if not self._failure:
+                self._act(self._member.expire(time.monotonic()))
 
     async def _tick(self) -> None:
         while not self._operating.may_leave():
@@ -228,9 +231,15 @@ class Node:
         if self._failure:
             return
         try:
-            self._act(self._member.handle(what, time.monotonic()))
+            actions = self._member.handle(what, time.monotonic())
+            if type(what) is ev.Received and type(what.message) is Snapshot:
+                actions.sort(key=lambda action: type(action) is not ev.Load)  # never store one that cannot be loaded
+            self._act(actions)
             if self._member.deadline() < self._beat_at_s:
                 self._beat_due.set()
+        except NodeError as error:
+            source = f" after a message from {name_of(what.member)}" if type(what) is ev.Received else ""
+            self._fail(f"stops{source}: {error}")
         except Exception:  # noqa: BLE001 - in a connection's task it would pass for a broken line
             _log.exception("an event could not be handled")
             self._fail("stops, because its state may be incomplete; the log has the reason")
@@ -284,11 +293,22 @@ class Node:
             case ev.Fetch():
                 self._catching_up.fetch(action)
             case ev.Load(snapshot):
-                if self._application is not None:
-                    self._application.load(snapshot.application)
-                self._history.skip_to(snapshot.number)
+                self._load(snapshot)
             case ev.Diverged(member, number):
                 self._diverged(member, number)
+            case ev.Rejected():
+                self._links.note_rejected(*action)
+
+    def _load(self, snapshot: Snapshot) -> None:
+        if self._application is not None:
+            try:
+                self._application.load(snapshot.application)
+            except Exception as error:  # noqa: BLE001 - the bytes come from another member
+                name = self._application.name
+                raise NodeError(
+                    f"{name} cannot load the snapshot at number {snapshot.number}: {error!r:.200}"
+                ) from None
+        self._history.skip_to(snapshot.number)
 
     def _deliver(self, deliver: ev.Deliver) -> None:
         if self._application is not None:

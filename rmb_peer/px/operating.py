@@ -77,6 +77,8 @@ class Operating:
             "not_connected": links.why_not(),
             "guests_ms": {name: round(1000 * s, 1) for name, s in links.guests.round_trip_s.items()},
             "guests_paxos": dict(links.guests.paxos_messages),
+            "guests_rejected": links.guests.rejected,
+            "rejected": dict(links.rejected),
             "disk_full": replica.disk_is_full,
             "message_bytes_max": self._settings.message_bytes_max,
             "changes_need_majority": replica.changes_need_majority,
@@ -128,7 +130,7 @@ class Operating:
                 return f"{name} cannot be reached"
             reader = self._links.card.reader if ids[name] == replica.me else name in replica.left_out
             if reader and ids[name] not in replica.voters():
-                return f"{name} is a reader: take log.reader out of its configuration file first"
+                return f"{name} is a reader: remove log.reader from its configuration file and `reader` from `servers`"
         if not names:
             return "somebody must vote"
         change = ev.Change(tuple(ids[name] for name in names))
@@ -184,7 +186,7 @@ class Operating:
             event(_log, logging.ERROR, "files not reloaded, the old ones stay", reason=str(error))
             return
         self._settings, self._ticks = replace(old, **{name: getattr(new, name) for name in _RELOADED}), 0
-        self._replica.names = self._settings.founders()
+        self._replica.names, self._replica.readers = self._settings.founders(), self._settings.readers()
         others = [field.name for field in fields(new) if field.compare and field.name not in _RELOADED]
         event(_log, logging.INFO, "certificates and servers reloaded")
         if restart := [name for name in others if getattr(old, name) != getattr(new, name)]:

@@ -27,6 +27,9 @@ UDP_BUFFER_BYTES = 4 << 20
 GUEST_UNREAD_BYTES_MAX = 2 << 20
 """qh3 cannot make a sender wait, and guests are read slowly: one that is so far ahead is dropped."""
 
+GUEST_BYTES_PER_S, GUEST_BURST_BYTES = 32 << 10, 64 << 10
+"""Datagrams of a guest above this rate are dropped before decryption; its congestion control then slows it down."""
+
 ACK_S = 0.01
 """So long the acknowledgement of a short burst waits for our answer, to leave in the same packet."""
 
@@ -37,7 +40,7 @@ _CONNECTION_ID = slice(1, 9)
 
 
 class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
-    """Either end. What comes on a second stream is thrown away."""
+    """Either end. A second stream ends a member's connection; a guest's is discarded."""
 
     def __init__(self, quic: QuicConnection, begun: "Callable[[_Connection], None] | None" = None) -> None:
         """`begun` is for the server: it hears when the stream has come, or a guest."""
@@ -52,6 +55,7 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         self._unacknowledged = 0
         self._has_read = False
         self._shaken = asyncio.Event()
+        self._guest_due_s = 0.0
 
     async def open(self, address: Any) -> Stream:
         """Shake hands, as the client."""
@@ -63,7 +67,10 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         return self.stream(self._quic.get_peercert().public_bytes())
 
     def stream(self, certificate: bytes = b"") -> Stream:
-        return Stream(self._reader, self._write, self.end, "quic", certificate, self._guest)
+        return Stream(self._reader, self._write, self.end, "quic", certificate, self._guest, self._unsent)
+
+    def _unsent(self) -> int:
+        return int(self._quic.get_send_buffer_size())
 
     def _write(self, data: bytes) -> None:
         if not self._ended:
@@ -83,7 +90,20 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
             if self._begun is None:
                 self._transport.close()
 
+    def _is_within_rate(self, datagram: bytes) -> bool:
+        now_s = self._loop.time()
+        if self._guest_due_s > now_s + GUEST_BURST_BYTES / GUEST_BYTES_PER_S:
+            return False
+        self._guest_due_s = max(self._guest_due_s, now_s) + len(datagram) / GUEST_BYTES_PER_S
+        return True
+
+    def datagram_received(self, data: bytes, addr: Any) -> None:
+        if not self._guest or self._is_within_rate(data):
+            super().datagram_received(data, addr)
+
     def datagrams_received(self, data: list[bytes], addr: Any) -> None:
+        if self._guest and not (data := list(filter(self._is_within_rate, data))):
+            return
         self._has_read = False
         self._quic.receive_many_datagrams(data, addr, now=self._loop.time())
         self._unacknowledged += len(data)
@@ -120,6 +140,8 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
                 self._reader.feed_data(event.data)
                 if event.end_stream or (self._guest and len(self._reader._buffer) > GUEST_UNREAD_BYTES_MAX):  # type: ignore[attr-defined]
                     self.end()
+            elif not self._guest:
+                self.end()
         elif isinstance(event, events.HandshakeCompleted):
             self._guest = event.alpn_protocol == GUEST_ALPN
             self._shaken.set()
@@ -171,7 +193,7 @@ class QuicCarrier:
 
     def __init__(self, settings: Settings) -> None:
         logging.getLogger("quic").setLevel(logging.ERROR)  # warns of every connection that ends
-        self._server = QuicConfiguration(is_client=False, alpn_protocols=[ALPN, GUEST_ALPN])
+        self._server = QuicConfiguration(is_client=False, alpn_protocols=_protocols(settings))
         self._attempts: dict[str, int] = {}
         self.load(settings)
 
@@ -199,6 +221,10 @@ class QuicCarrier:
         await _open_socket(server, self._settings.host, self._settings.port)
         close: Callable[[], None] = server.close
         return close
+
+
+def _protocols(settings: Settings) -> list[str]:
+    return [ALPN, GUEST_ALPN] if settings.guests else [ALPN]
 
 
 async def _open_socket(protocol: _Connection | _Server, host: str, port: int, attempt: int = 0) -> Any:

@@ -18,7 +18,7 @@ KEEP_S = 7 * 24 * 3600
 NUMBER_MAX = 1 << 53
 LOG_KEYS = (
     *("data", "in", "out", "socket", "format", "carrier", "beat_ms", "message_bytes_max"),
-    *("keep_bytes", "keep_s", "reader", "changes_need_majority"),
+    *("keep_bytes", "keep_s", "reader", "changes_need_majority", "guests"),
 )
 CARRIERS = ("quic", "tcp")
 FORMATS = ("lines", "json")
@@ -30,12 +30,17 @@ class SettingsError(ValueError):
 
 @dataclass(frozen=True)
 class Peer:
-    """Another member: its name, which its certificate must have, where it listens, and roots of its own."""
+    """Another member: its name, which its certificate must have, where it listens, and roots of its own.
+
+    Attributes:
+        reader: it never influences consensus, whatever it claims about itself.
+    """
 
     name: str
     host: str
     port: int
     roots: Path | None = None
+    reader: bool = False
 
 
 @dataclass(frozen=True)
@@ -48,6 +53,7 @@ class Settings:
         output: `-` for standard output, empty for none, or the path of a file.
         first: the number at which the output begins; 0: where it ended.
         until_eof: the member stops when all lines of its inputs are out.
+        guests: whether nodes of the original px, which show no certificate, may connect.
     """
 
     file: Path
@@ -73,10 +79,15 @@ class Settings:
     changes_need_majority: bool = field(default=False, compare=False)
     first: int = field(default=0, compare=False)
     until_eof: bool = field(default=False, compare=False)
+    guests: bool = True
+
+    def readers(self) -> frozenset[str]:
+        """Return the names of the servers that this file marks as readers."""
+        return frozenset(peer.name for peer in self.peers if peer.reader)
 
     def founders(self) -> frozenset[str]:
         """Who founds the cluster, as far as this file tells."""
-        return frozenset(peer.name for peer in self.peers).union(() if self.reader else [self.name])
+        return frozenset(peer.name for peer in self.peers if not peer.reader).union(() if self.reader else [self.name])
 
 
 class _Section:
@@ -175,7 +186,8 @@ def read_settings(path: Path) -> Settings:
     for index, server in enumerate(top.get("servers", list, "[…]")):
         section = _Section(path, f"servers[{index}]", server)
         roots = section.file("ca_cert_path") if "ca_cert_path" in section else None
-        peers.append(Peer(section.get("server_name", str, '"beta"'), *section.address("addr"), roots))
+        reader = section.get("reader", bool, "true or false", False)
+        peers.append(Peer(section.get("server_name", str, '"beta"'), *section.address("addr"), roots, reader))
     names = [name, *(peer.name for peer in peers)]
     if len(set(names)) < len(names):
         raise top.error("servers", f"names a member twice, or this one ({name}): list each of the others once")
@@ -202,4 +214,5 @@ def read_settings(path: Path) -> Settings:
         keep_s=log.number("keep_s", 1, NUMBER_MAX, KEEP_S),
         reader=log.get("reader", bool, "true or false", False),
         changes_need_majority=log.get("changes_need_majority", bool, "true or false", False),
+        guests=log.get("guests", bool, "true or false", True),
     )

@@ -24,6 +24,7 @@ class Stream(NamedTuple):
         close: ends it, and the reader with it.
         certificate: the server's, whose name is proven; empty at the server.
         guest: the other end is a node of the original px; the stream goes one way.
+        unsent: returns the number of written bytes that are still buffered in this process.
     """
 
     reader: asyncio.StreamReader
@@ -32,6 +33,7 @@ class Stream(NamedTuple):
     carrier: str
     certificate: bytes = b""
     guest: bool = False
+    unsent: Callable[[], int] = int
 
 
 async def pour(reader: asyncio.StreamReader, take: Callable[[bytes], None]) -> None:

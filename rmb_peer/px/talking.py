@@ -220,4 +220,5 @@ def describe(answer: dict[str, Any]) -> list[str]:
     lines += [f"{name} is {behind} batches behind" for name, behind in answer["slots_behind"].items() if behind]
     lines += [f"{name} is not connected: {why}" for name, why in answer["not_connected"].items()]
     lines += [f"{name} answers pings within {ms} ms" for name, ms in answer["guests_ms"].items()]
+    lines += [f"rejected {n} messages from {name}; see the log" for name, n in answer.get("rejected", {}).items()]
     return [*lines, *answer["warnings"]]

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+import ssl
 from dataclasses import replace
 
 import pytest
@@ -13,6 +14,7 @@ from qh3.asyncio import connect, serve
 from qh3.quic.configuration import QuicConfiguration
 
 from rmb_peer.protocol.pb import paxos_pb2 as pb
+from rmb_peer.px import guests
 from rmb_peer.px.core.events import LeftOut
 from rmb_peer.px.core.guest_wire import PAXOS, GuestMessage, Ping, Pong, Splitter, encode
 from rmb_peer.px.dev import _free_ports
@@ -90,3 +92,36 @@ async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog, silent
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
         server.close()
+
+
+async def test_a_guest_is_closed_at_its_first_invalid_lines() -> None:
+    """The rest of its input is not parsed."""
+    reader, served = asyncio.StreamReader(), guests.Guests("new", {"old"})
+    reader.feed_data(b"1\r" * 5000 + json.dumps({"from": "old", "to": "", "content": {PAXOS[0]: 0}}).encode() + b"\r")
+    await asyncio.wait_for(served.serve(reader), 20)
+    assert (served.rejected, served.paxos_messages) == (1, {})
+
+
+async def test_guests_are_rejected_while_all_servers_are_members(members, monkeypatch) -> None:
+    """No original px can be among them."""
+    monkeypatch.setattr(guests, "UNEXPECTED_WAIT_S", 0)
+    members.make("a", carrier="quic")
+    members.start("a")
+    await members.vote("a")
+    async with connect("127.0.0.1", members.settings("a").port, configuration=unverified()) as connection:
+        await asyncio.wait_for(connection.wait_closed(), 20)
+    assert members["a"].status()["guests_rejected"] == 1
+
+
+async def test_guests_can_be_turned_off(members) -> None:
+    """The TLS handshake then fails."""
+    members.make("ab", carrier="quic", guests=False)
+    members.start("a")
+    await members.ask("a", status=True)
+    with pytest.raises(ConnectionError):
+        async with connect("127.0.0.1", members.settings("a").port, configuration=unverified()):
+            pass
+
+
+def unverified():
+    return QuicConfiguration(alpn_protocols=["h3"], server_name="a", verify_mode=ssl.CERT_NONE)

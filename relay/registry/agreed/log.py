@@ -5,6 +5,7 @@ from collections.abc import Callable
 from struct import Struct
 
 from relay.registry.agreed.entries import FORMAT
+from rmb_peer.px.node import NodeError
 
 TAIL_BYTES_MIN = 4 << 20
 """A new checkpoint is due when the entries behind the last one are larger than this, and than that one."""
@@ -52,7 +53,8 @@ class RegistryLog:
 
     def apply(self, number: int, data: bytes) -> None:
         """See `Application`."""
-        assert number == self.last + 1
+        if number != self.last + 1:
+            raise NodeError(f"entry {number} follows a snapshot that ends at {self.last}; empty the data directory")
         self._tail.append(data)
         self._tail_bytes += len(data)
         self.grown.set()

@@ -45,7 +45,7 @@ class Clients:
         while seq <= last:
             index = bisect_right(earlier, seq, key=attrgetter("seq")) if seq < latest.seq else 0
             receipt = earlier[index - 1] if index else latest
-            if seq < receipt.seq:
+            if not receipt.seq <= seq <= receipt.last:
                 numbers.append(0)
                 seq += 1
             else:

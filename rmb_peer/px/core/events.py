@@ -194,4 +194,12 @@ class Diverged(NamedTuple):
     number: int
 
 
-Action: TypeAlias = Write | Send | Deliver | Load | Agreed | Busy | Gap | AnswerRead | Fetch | Diverged
+class Rejected(NamedTuple):
+    """A message of this kind from another member was not handled."""
+
+    member: str
+    kind: str
+    reason: str
+
+
+Action: TypeAlias = Write | Send | Deliver | Load | Agreed | Busy | Gap | AnswerRead | Fetch | Diverged | Rejected

@@ -106,7 +106,7 @@ class Follower:
 
     def on_snapshot(self, sender: str, message: Snapshot) -> None:
         """The answer when the entries are gone. Nobody can tell whether they are what we have proposed (R5)."""
-        if message.slot > self._replica.acceptor.mark:
+        if message.slot > self._replica.acceptor.mark and message.number >= self._replica.state.number:
             self._leader.resign()
             self._replica.install(message)
             self._service.answer_all()

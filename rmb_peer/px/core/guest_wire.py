@@ -4,7 +4,7 @@ It pings its peers, and has a Paxos of its own that loses votes. We answer the f
 """
 
 import json
-from contextlib import suppress
+from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
 END = b"\r"
@@ -119,9 +119,17 @@ def _no_constant(name: str) -> None:
 
 
 class Splitter:
-    """Cuts a stream into messages. What is too long is skipped up to its end."""
+    """Cuts a stream into messages. What is too long is skipped up to its end.
 
-    def __init__(self) -> None:
+    Attributes:
+        invalid: the number of lines that were not messages.
+    """
+
+    def __init__(self, bytes_max: int = BYTES_MAX, invalid_max: float = inf) -> None:
+        """Skip lines longer than `bytes_max` without parsing them, and all input after `invalid_max` invalid lines."""
+        self.invalid = 0
+        self._bytes_max = bytes_max
+        self._invalid_max = invalid_max
         self._rest = b""
         self._skips = False
 
@@ -130,10 +138,14 @@ class Splitter:
         *whole, self._rest = (self._rest + data).split(END)
         messages = []
         for text in whole:
-            if text and not self._skips and len(text) <= BYTES_MAX:
-                with suppress(NotUnderstood):
+            if self.invalid >= self._invalid_max:
+                break
+            if not self._skips and len(text) <= self._bytes_max:
+                try:
                     messages.append(decode(text))
+                except NotUnderstood:
+                    self.invalid += 1
             self._skips = False
-        if len(self._rest) > BYTES_MAX:
+        if len(self._rest) > self._bytes_max:
             self._rest, self._skips = b"", True
         return messages

@@ -9,6 +9,7 @@ from typing import Any
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.acceptor import AHEAD_MAX
+from rmb_peer.px.core.admission import Admission
 from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.follower import Follower
 from rmb_peer.px.core.leader import Leader
@@ -28,6 +29,7 @@ class Member:
     Attributes:
         me: see `member_id`.
         replica: the log and what is known of the others, to look at.
+        admission: the filter for messages of other members.
     """
 
     def __init__(
@@ -47,6 +49,7 @@ class Member:
         self._beat_s = beat_s
         self._out = Outbox(me, self._received)
         self.replica = Replica(me, names, beat_s, self._out)
+        self.admission = Admission(self.replica)
         self._leader = Leader(self.replica, self._out, clock_ms)
         self._service = Service(self.replica, self._leader, self._out, life)
         self._stopping = False
@@ -104,7 +107,11 @@ class Member:
         if type(event) is not ev.Received or type(event.message) not in (msg.Beat, msg.Beaten):
             self._rhythm.stir()
         if type(event) is ev.Received:
-            self._received(event.member, event.message)
+            screened = self.admission.screen(event.member, event.message)
+            if isinstance(screened, ev.Rejected):
+                self._out.act(screened)
+            else:
+                self._received(event.member, screened)
         elif type(event) is ev.Synced:
             self._out.synced(event.token, now_s)
         elif type(event) is ev.Submitted:
@@ -119,7 +126,8 @@ class Member:
                 self._service.read(query)
             case ev.Linked(member, reader):
                 self.replica.links.setdefault(member)
-                (self.replica.left_out.add if reader else self.replica.left_out.discard)(name_of(member))
+                left_out, name = self.replica.left_out, name_of(member)
+                (left_out.add if reader or name in self.replica.readers else left_out.discard)(name)
             case ev.LeftOut(name):
                 self.replica.left_out.add(name)
             case ev.Compact():
@@ -174,6 +182,7 @@ class Member:
         election = self.replica.election
         followed, willing = election.leader, self._willing()
         stands = election.end_round(self.replica.voters(), willing)
+        self.admission.beat()
         self._leader.resign_below(election.leader)
         if stands:
             self._leader.stand()

@@ -36,8 +36,9 @@ class Membership:
     def wish(self, member: str, voters: frozenset[str]) -> None:
         """The operator of a member wants these voters."""
         replica = self._replica
+        self._wishes = {one: wish for one, wish in self._wishes.items() if replica.now_s < wish[1]}
         self._wishes[member] = (voters, replica.now_s + WISH_S)
-        agreeing = {one for one, (wanted, end_s) in self._wishes.items() if wanted == voters and replica.now_s < end_s}
+        agreeing = {one for one, (wanted, _) in self._wishes.items() if wanted == voters}
         if not replica.changes_need_majority or is_majority(replica.voters(), agreeing):
             self._plan(voters)
 

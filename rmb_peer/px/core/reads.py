@@ -22,19 +22,19 @@ class MarkQuestions:
         self.ballot = ballot
         self.round = 0
         self._mark = 0
-        self._next: dict[tuple[str, int], None] = {}
+        self._next: dict[str, int] = {}
         self._asking: list[tuple[str, int]] = []
         self._confirmed: set[str] = set()
 
     def ask(self, member: str, token: int) -> None:
-        """A member wants to know the mark."""
-        self._next[member, token] = None
+        """A member wants to know the mark. It has one request in flight, and retries it."""
+        self._next[member] = token
 
     def begin(self, mark: int) -> bool:
         """Whether a new question must be sent to the voters."""
         if self._asking or not self._next:
             return False
-        self._asking, self._next = list(self._next), {}
+        self._asking, self._next = list(self._next.items()), {}
         self._confirmed.clear()
         self._mark = mark
         self.round += 1

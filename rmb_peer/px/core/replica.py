@@ -21,6 +21,7 @@ class Replica:
         me: see `member_id`.
         names: all members in the configuration file.
         left_out: those of them that do not found the cluster: readers, guests, and whom an operator has named.
+        readers: names that the configuration file marks as readers.
         now_s: the time of the event that is handled.
         resend_s: what was not answered for so long may be lost.
         acceptor: what must survive a crash.
@@ -37,6 +38,7 @@ class Replica:
         self.me = me
         self.names = names
         self.left_out: set[str] = set()
+        self.readers: Set[str] = frozenset()
         self.now_s = 0.0
         self.resend_s = RESEND_BEATS * beat_s
         self.acceptor = Acceptor()

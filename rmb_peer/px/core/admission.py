@@ -1,0 +1,66 @@
+"""Decides which messages of other members reach the protocol. Only voters may influence consensus."""
+
+from rmb_peer.px.core import messages as msg
+from rmb_peer.px.core.entries import Configuration, name_of
+from rmb_peer.px.core.events import Rejected
+from rmb_peer.px.core.replica import Replica
+from rmb_peer.px.core.validation import is_valid
+
+ISOLATED_BEATS = 30
+"""After this many beats without a majority, a voter assumes that the voters have changed without it."""
+
+NOT_A_VOTER = "only voters may send it"
+
+_FROM_ANY_MEMBER = (msg.Beat, msg.Want, msg.AskMark, msg.Accepted, msg.Confirmed)
+"""Requests, and votes, which are only ever counted for voters."""
+
+
+class Admission:
+    """The filter in front of a member's message handlers.
+
+    A member that missed a configuration change cannot tell the new voters from non-voters. So while it reaches no
+    majority of the voters that it knows, it trusts every member that is not a configured reader.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._isolated_beats = 0
+
+    def beat(self) -> None:
+        """Count the consecutive beats without a majority."""
+        self._isolated_beats = 0 if self._replica.election.reaches else self._isolated_beats + 1
+
+    def trusts(self, member: str) -> bool:
+        """Return whether a member may lead, and may supply committed entries and snapshots."""
+        replica, configuration = self._replica, self._replica.state.configuration
+        if configuration is not None and member in configuration.voters:
+            return True
+        proposed = (report.entry for report in replica.acceptor.open())
+        if any(type(entry) is Configuration and member in entry.voters for entry in proposed):
+            return True
+        if name_of(member) in replica.readers:
+            return False
+        if configuration is None:
+            return True
+        return self._isolated_beats > (ISOLATED_BEATS if replica.me in configuration.voters else 0)
+
+    def screen(self, sender: str, message: msg.Message) -> msg.Message | Rejected:
+        """Return the message to handle, or why it is rejected."""
+        kind = type(message).__name__
+        if not is_valid(message):
+            return Rejected(sender, kind, "a value is out of range")
+        if type(message) is msg.Submit:
+            is_own = all(submission.origin == sender for submission in message.messages)
+            if is_own or (message.passed_on and self.trusts(sender)):
+                return message
+            return Rejected(sender, kind, "it names another member as its origin")
+        if type(message) in _FROM_ANY_MEMBER or self.trusts(sender):
+            return message
+        if type(message) is msg.Beaten:  # a higher commit index would make this member think that it is behind
+            replica = self._replica
+            return message._replace(
+                round=min(message.round, replica.election.round), mark=min(message.mark, replica.acceptor.mark)
+            )
+        if type(message) is msg.Reconfigure and name_of(sender) not in self._replica.readers:
+            return message  # `px members` may be run at a member that has no vote yet
+        return Rejected(sender, kind, NOT_A_VOTER)
