@@ -48,7 +48,7 @@ def every_message(rng, replica, sender):
         msg.Promise(ballot, mark, (msg.Report(mark + 1, ballot, entries[0]),)),
         *(msg.Accept(ballot, mark + 1, entries, mark), msg.Accepted(ballot, mark + 1, mark + 2)),
         *(msg.Decided(ballot, mark + 2), msg.Want(1), msg.Chosen(mark + 1, entries)),
-        state.snapshot(mark + 3)._replace(application=json.dumps(["word"] * state.number).encode()),
+        state.snapshot(mark + 3)._replace(application=b"[]"),
         *(msg.Beat(1), msg.Beaten(replica.election.round, ballot, True, mark, state.number, state.digest)),
         *(msg.Submit((submission,)), msg.Expected(b"x", 1), msg.AskMark(1), msg.MarkIs(1, mark)),
         *(msg.Confirm(ballot, 1), msg.Confirmed(ballot, 1), 0),
