@@ -191,7 +191,10 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--journal-age", type=int, metavar="SECONDS", help="how long it is kept (default a day)")
     parser.add_argument(
-        "--dead-bytes", type=int, metavar="N", help="dead letters that are kept (default 256 MiB; 0: no limit)"
+        "--dead-bytes",
+        type=int,
+        metavar="N",
+        help="dead letters that are kept (default 256 MiB, plus those from before an upgrade; 0: no limit)",
     )
     parser.add_argument("--dead-age", type=int, metavar="SECONDS", help="how long they are kept (default 0: no limit)")
     parser.add_argument(

@@ -402,6 +402,7 @@ class Gateway:
                     await check_format(redis, FORMAT, "the store")
                 except RedisError as error:
                     raise OtherError(f"the store at {public_url(url)} failed: {error}") from None
+                await queues.dead_letters.note_earlier()
                 yield queues, check
             finally:
                 await queues.close()

@@ -96,7 +96,7 @@ class GatewayConfig:
         status_token_file: file with what opens the status page from other machines.
         journal_bytes: how much of the journal is kept; 0 keeps none.
         journal_age: for how many seconds.
-        dead_bytes, dead_age: the same for dead letters; 0: no limit.
+        dead_bytes, dead_age: the same for dead letters, see `DeadLetterLimits`.
         workers: processes that sign, seal, verify and open; 0: the gateway does it itself.
         debug: 0, 1 or 2, see `logs.setup_logging`.
         log_format: see `logs.setup_logging`.
@@ -134,7 +134,7 @@ class GatewayConfig:
     status_token_file: Path | None = None
     journal_bytes: int = BYTES_DEFAULT
     journal_age: int = AGE_S_DEFAULT
-    dead_bytes: int = DeadLetterLimits().bytes_max
+    dead_bytes: int | None = DeadLetterLimits().bytes_max
     dead_age: int = DeadLetterLimits().age_s_max
     workers: int = 0
     debug: int = 0

@@ -17,7 +17,7 @@ class LetterRoom:
 
     def __init__(self, limits: DeadLetterLimits, clock: Callable[[], float] = time.monotonic) -> None:
         """Share out what is kept; `clock` gives seconds."""
-        self._bytes_max = limits.bytes_max * SHARE
+        self._bytes_max = limits.bytes_in_force * SHARE
         self._entries_max = DEAD_ENTRIES_MAX * SHARE
         self._clock = clock
         self._day = 0

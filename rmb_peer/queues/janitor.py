@@ -161,7 +161,11 @@ class Janitor:
         setting = await cast(Awaitable[Any], self._redis.hget(keys.RETRIES, lease.command))
         tries = _number(failed, 0) + 1
         fate = leases.fate(entry, tries, _number(setting, RETRIES_DEFAULT), now_s)
-        return _Abandoned(lease, digest, fate, leases.life_s(entry, now_s))
+        return _Abandoned(lease, digest, fate, await self._life_s(entry, now_s))
+
+    async def _life_s(self, entry: bytes, now_s: int) -> int:
+        until_ms = await cast(Awaitable[bytes | None], self._redis.hget(keys.EARLIER, "until_ms"))
+        return leases.life_s(entry, now_s, int(until_ms) // 1000 if until_ms and until_ms.isdigit() else 0)
 
     async def _end_lease(self, item: _Abandoned, now_s: int) -> bool:
         lease, fate = item.lease, item.fate
@@ -195,7 +199,7 @@ class Janitor:
         fate = leases.overdue(member[begin:], now_s)
         done = await self._carry_out(
             command, fate, now_s, held_in=keys.LATER, by="pause", identity=member, alive=keys.LATER,
-            tries_key=keys.LATER, begin=begin + 1, life_s=leases.life_s(member[begin:], now_s),
+            tries_key=keys.LATER, begin=begin + 1, life_s=await self._life_s(member[begin:], now_s),
         )  # fmt: skip
         if done and fate is not None:
             self._report(fate, command, "")

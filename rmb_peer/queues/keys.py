@@ -115,6 +115,10 @@ it runs is in `STATUS_LIVE`."""
 FORMAT = "rmb:format"
 """Hash. The version of all this, for later releases and older ones (`rmb_peer/store/data_format.py`)."""
 
+EARLIER = "rmb:earlier"
+"""Hash, written once. Default limits do not delete what was stored up to `until_ms`, by a release that may not have had
+them; `dead_bytes` is the size of the dead letters among that."""
+
 COMMANDS = "rmb:commands"
 """Set. Commands that services announced; with `--known-commands-only` a gateway takes requests for no others."""
 

@@ -110,10 +110,12 @@ def fate(entry: bytes, tries: int, retries_max: int, now_s: int) -> TryAgain | G
     return TryAgain(uid, sent_at_s, tries, pause_s(tries), remember_s)
 
 
-def life_s(entry: bytes, now_s: int) -> int:
-    """Seconds that an entry still lives, 1 at least; 0 when it is no request, and so has no end."""
+def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
+    """Seconds that an entry still lives, 1 at least; 0 (no end) if it is no request or was sent before `earlier_s`."""
     request, _ = _read(entry)
-    return 0 if request is None else max(1, min(request.timestamp_s + request.expiration_s - now_s, TRIES_S_MAX))
+    if request is None or request.timestamp_s < earlier_s:
+        return 0
+    return max(1, min(request.timestamp_s + request.expiration_s - now_s, TRIES_S_MAX))
 
 
 def overdue(entry: bytes, now_s: int) -> GiveUp | None:

@@ -119,7 +119,7 @@ class ServiceLists:
         now_s = time.monotonic()
         for name, length, left_s, size_bytes in zip(names, answers[::3], answers[1::3], answers[2::3], strict=True):
             until_s = now_s + (left_s if left_s > 0 else LIFE_S_MAX)
-            self._waiting.found(name.decode(errors="replace"), length, size_bytes, until_s)
+            self._waiting.found(name.decode(errors="replace"), length, size_bytes, until_s, expires=left_s > 0)
 
     async def _ask(self, commands: Sequence[Command]) -> list[int]:
         """Numbers; 0 for a list that is gone, or has become something else."""

@@ -137,12 +137,18 @@ class Waiting:
                 self._count(found, twin, -size_bytes)
             del found.entries[:taken]
 
-    def found(self, name: str, length: int, size_bytes: int, until_s: float) -> None:
-        """Count what an earlier run of the gateway pushed: for nobody, but as a part of the whole."""
+    def found(self, name: str, length: int, size_bytes: int, until_s: float, expires: bool = True) -> None:
+        """Count what an earlier run of the gateway pushed: for nobody, but as a part of the whole.
+
+        Lists without an expiry may come from a release without a quota, and may have no service. They count up to
+        half of the quota, so that they cannot block all other commands.
+        """
         known = self._list(name, until_s)
         older = length - len(known.entries) + known.under_way
         if older > 0:
             each = size_bytes // length + ENTRY_BYTES
+            if not expires and not self._keep_overdue:
+                each = max(1, min(each, (self._bytes_max // 2 - self._of_twin.get(0, 0)) // older))
             known.entries[:0] = [(0, each)] * older
             self._count(known, 0, each, older)
 
