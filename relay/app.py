@@ -11,7 +11,7 @@ import secrets
 import socket
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any, Self
 
@@ -55,6 +55,7 @@ from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.readiness import Readiness
 from relay.registry.opening import hosts_registry, offered_registry, open_lookup
+from relay.registry.provisional import ProvisionalSignIn
 from relay.routing.exchange import Exchange
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
@@ -65,7 +66,7 @@ from relay.signin.invitations import Invitations
 from relay.signin.membership import Membership
 from relay.signin.suspended import Suspensions
 from relay.store.client import STORE_ERRORS, Store, connect, connect_for_news, server_of
-from relay.store.keys import FORMAT
+from relay.store.keys import EARLIER, FORMAT
 from relay.store.lease import Lease
 from rmb_peer import __version__
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
@@ -202,6 +203,7 @@ class RelayApp:
         await membership.sync()
         stack.push_async_callback(end_tasks, [tasks.create_task(membership.run())])
         app = web.Application(client_max_size=config.message_bytes_max)
+        provisional: list[ProvisionalSignIn] = []
         lookup = self._lookup or await open_lookup(
             stack,
             tasks,
@@ -211,6 +213,7 @@ class RelayApp:
             metrics=self.metrics,
             connect=lambda: self._connect(stack, store_url),
             membership=membership,
+            on_hosted=provisional.append,
         )
         sessions = Sessions(config.sessions_max, config.limits.sessions_per_twin)
         self.metrics.sessions = lambda: len(sessions)
@@ -231,7 +234,7 @@ class RelayApp:
         )
         self.error_replies = ErrorReplies(delivery, lookup, domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
-        mailboxes, janitor = self._keep_house(stack, store_url, stored, lookup)
+        mailboxes, janitor = self._keep_house(stack, store_url, stored, lookup, await self._earlier_ms(client))
         stack.push_async_callback(end_tasks, [tasks.create_task(EvictionWatch(client, self.metrics.evicting).run())])
         self.identity = identity = await open_identity(config.inbound.key_file, client)
         own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
@@ -286,10 +289,11 @@ class RelayApp:
             message_bytes_max=config.message_bytes_max,
             direct_s_max=config.direct_s_max,
             well_known=self._well_known(domains, identity, own_name),
-            admits=ProbeLookup(lookup, self._probe_identity),
+            admits=ProbeLookup(provisional[0] if provisional else lookup, self._probe_identity),
             session_log=session_log,
             membership=membership,
             body_s=config.limits.body_s,
+            confirm=provisional[0].confirm if provisional else None,
         )
         server.add_to(app)
         watching = tasks.create_task(invitations.watch(server.guests, server.send_away))
@@ -461,13 +465,22 @@ class RelayApp:
         tasks.create_task(mailboxes.run())
         return mailboxes
 
+    async def _earlier_ms(self, store: Any) -> int:
+        """The value of `EARLIER`; now, if the store has none. If it cannot be written, the next start does that."""
+        now_ms = int(self._now_s() * 1000)
+        with suppress(*STORE_ERRORS):
+            if (stored := await store.get(EARLIER)) is not None and stored.isdigit():
+                return int(stored)
+            await store.set(EARLIER, now_ms, nx=True)
+        return now_ms
+
     def _keep_house(
-        self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup
+        self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup, earlier_ms: int
     ) -> tuple[Mailboxes, Janitor]:
         """What has waited for too long is left out and dropped, whether anybody reads it or not."""
         age_s = self._config.retention.age_s
         self._dropping = Dropping(self.error_replies, self.metrics, age_s)
-        sieve = partial(Sieve, stored, Expiry(age_s), self._dropping.gone, self._now_s)
+        sieve = partial(Sieve, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
         client = self._connect(stack, url, timeout_s=None)
         self._janitor = Janitor(
             Upkeep(client),

@@ -28,7 +28,9 @@ paths:
       summary: Claim a twin id for an account
       description: >
         Gives the same id each time. The id is not visible to others before its first record, and is forgotten when
-        none arrives within a day. Claims are limited per address.
+        none arrives within a day. Claims are limited per address. Where a ticket is required and the request has
+        none, the id is provisional: its record stays invisible until the twin presents a valid ticket, here or when it
+        connects. Until then responses with that record have `provisional` with the value true beside its fields.
       requestBody: {$ref: "#/components/requestBodies/Claim"}
       responses:
         "200": {$ref: "#/components/responses/Claimed"}
@@ -268,6 +270,9 @@ components:
                 required: [absent]
                 properties:
                   absent: {const: true}
+                  provisional:
+                    const: true
+                    description: the account has a provisional id, whose record it can read with proof of its key
     Malformed:
       description: The request has another form than expected.
       content: &error

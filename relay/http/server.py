@@ -88,6 +88,7 @@ class Server:
         session_log: SessionLog,
         membership: Membership,
         body_s: float,
+        confirm: Callable[[Twin, str | None], Awaitable[Refusal | None]] | None = None,
     ) -> None:
         """Set up.
 
@@ -104,7 +105,9 @@ class Server:
             session_log: says who comes and goes.
             membership: who may sign in; changed by `admit` and `suspend`.
             body_s: how long a posted body may take to arrive.
+            confirm: makes a provisional twin a member by its ticket; needed if `admits` knows such twins.
         """
+        self._confirm = confirm
         self._exchange = exchange
         self._gate = gate
         self._admits = admits
@@ -209,7 +212,7 @@ class Server:
         owner = await self._sign_in(request, acknowledged, lambda twin, key: proofs.append((twin, key)))
         check_handshake(request.headers)
         probes = owner.twin == PROBE_TWIN  # of this process: it has signed in
-        admitted = Admitted() if probes else await self._membership.admit(owner.twin, ticket_of(request))
+        admitted = Admitted() if probes else await self._admit(proofs[0][0], ticket_of(request))
         if isinstance(admitted, Refusal):
             self._exchange.metrics.refusals[admitted.reason] += 1
             return _Plain(admitted.code, admitted.text, refusal_headers(admitted.reason, ADMISSION_RETRY_S))
@@ -220,6 +223,10 @@ class Server:
         [(twin, key)], latest = proofs, self._admits.peek(owner.twin)  # it may have changed during the handshake
         self.revocations.add(connection, latest if isinstance(latest, Twin) else twin, key)
         return self._upgraded(request, connection)
+
+    async def _admit(self, twin: Twin, ticket: str | None) -> Admitted | Refusal:
+        refusal = None if self._confirm is None else await self._confirm(twin, ticket)
+        return refusal or await self._membership.admit(twin.id, ticket)
 
     async def _upgrade_relay(self, request: web.Request) -> web.StreamResponse:
         headers = request.headers

@@ -26,9 +26,14 @@ _NEVER_S = 2**63
 class Expiry:
     """When an entry expires. Pure."""
 
-    def __init__(self, retain_age_s: int) -> None:
-        """Set the longest time that anything waits."""
+    def __init__(self, retain_age_s: int, earlier_ms: int = 0) -> None:
+        """Set the longest time that anything waits. Entries stored before `earlier_ms` need no signature."""
         self._retain_age_s = retain_age_s
+        self._earlier_ms = earlier_ms
+
+    def unsigned_until_s(self, entry: StoredEnvelope) -> int:
+        """The Unix second at which an entry expires if it has no valid signature."""
+        return _NEVER_S if entry.id[0] < self._earlier_ms else entry.id[0] // 1000 + UNSIGNED_S_MAX
 
     def look_at(self, entry: StoredEnvelope, now_s: int) -> tuple[int, Envelope | None, Why]:
         """Examine one entry.
@@ -44,7 +49,7 @@ class Expiry:
         except InvalidPayloadData:
             return ends_at_s, None, why
         if len(envelope.signature) != SIGNATURE_BYTES:
-            ends_at_s = min(ends_at_s, entry.id[0] // 1000 + UNSIGNED_S_MAX)
+            ends_at_s = min(ends_at_s, self.unsigned_until_s(entry))
         own_end_s = envelope.timestamp + envelope.expiration
         if own_end_s < ends_at_s:
             ends_at_s, why = own_end_s, "expired"
@@ -106,7 +111,7 @@ class Sieve:
         return kept, earliest_s
 
     async def _forged(self, entry: StoredEnvelope, now_s: int) -> Envelope | None:
-        if self._is_forged is None or now_s < entry.id[0] // 1000 + UNSIGNED_S_MAX:
+        if self._is_forged is None or now_s < self._expiry.unsigned_until_s(entry):
             return None
         try:
             envelope = parse_envelope(entry.data)

@@ -27,6 +27,12 @@ class Stranger(RegistryRefused):
     """The request does not show that it is a member's; the text says what is missing."""
 
 
+def raise_if_refused(outcome: object) -> None:
+    """Turn a `Refusal` into `Stranger`, or into `RegistryUnavailable` if the store is offline."""
+    if isinstance(outcome, Refusal):
+        raise (RegistryUnavailable if outcome is STORE_AWAY else Stranger)(outcome.text)
+
+
 class RegistryAccess:
     """Decides on requests."""
 
@@ -60,9 +66,18 @@ class RegistryAccess:
             Stranger: it could not sign in.
             RegistryUnavailable: the store does not say.
         """
-        admitted = await self._membership.admit(twin, ticket_of(request))
-        if isinstance(admitted, Refusal):
-            raise (RegistryUnavailable if admitted is STORE_AWAY else Stranger)(admitted.text)
+        raise_if_refused(await self._membership.admit(twin, ticket_of(request)))
+
+    def account_of(self, request: web.Request) -> bytes | None:
+        """The account that a request proves; `None` if it carries no proof.
+
+        Raises:
+            Stranger: the proof is invalid.
+        """
+        try:
+            return proven_account(request.headers.get(hdrs.AUTHORIZATION, ""), self._names, self._now_s())
+        except (BadRequest, InvalidSignature) as error:
+            raise Stranger(str(error)) from None
 
     async def check_reader(self, request: web.Request, about: bytes | None = None) -> None:
         """Let a request read. Everybody may ask `about` their own account, which is how registering begins.
@@ -72,10 +87,7 @@ class RegistryAccess:
         """
         if self._readers is None or within(read_address(request.remote or ""), self._readers):
             return
-        try:
-            account = proven_account(request.headers.get(hdrs.AUTHORIZATION, ""), self._names, self._now_s())
-        except (BadRequest, InvalidSignature) as error:
-            raise Stranger(str(error)) from None
+        account = self.account_of(request)
         if account is None:
             if ticket_of(request) is None:
                 raise Stranger(MEMBERS_ONLY)

@@ -13,7 +13,8 @@ With `fresh=1` a GET sees everything that any relay of an agreed registry has co
 
 Every error is a JSON object `{"error": text}` whose text says what to do. A 404 for a twin that does not exist also has
 `"absent": true`, so that it cannot be mistaken for the 404 of a server that is no registry. What is written carries
-its own proof. A relay that is closed to strangers answers them 401, see `access`.
+its own proof. A relay that is closed to strangers answers them 401, see `access`; for requests without a
+ticket see `provisional`.
 """
 
 import asyncio
@@ -27,9 +28,12 @@ from aiohttp import web
 
 from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import Network, read_address, within
-from relay.registry.access import RegistryAccess, Stranger
+from relay.limits.senders import block_of
+from relay.registry.access import RegistryAccess, Stranger, raise_if_refused
+from relay.registry.provisional import ProvisionalIds
 from relay.registry.store import (
     Changes,
+    Claimed,
     IdNotYours,
     RegistryClosed,
     RegistryFull,
@@ -38,6 +42,7 @@ from relay.registry.store import (
     until_happened,
 )
 from relay.signin.admission import AdmissionRule
+from relay.signin.token import ticket_of
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.ss58 import decode_account
@@ -68,6 +73,9 @@ WAITING_MAX = 1_000
 
 CLAIMS_PER_MINUTE = 10.0
 """Ids that one address may claim, so that one visitor cannot take them all."""
+
+PROVISIONAL_PER_MINUTE = 600.0
+"""Provisional ids for all addresses together. No id is used twice; at this rate they last for 13 years."""
 
 WRITES_PER_MINUTE = 300.0
 """Records that one address may send. All gateways are told of each change; an office whose gateways all start anew
@@ -104,6 +112,7 @@ def add_registry_routes(
     admission: AdmissionRule | None = None,
     uncounted: Collection[Network] = (),
     access: RegistryAccess | None = None,
+    provisional: ProvisionalIds | None = None,
 ) -> None:
     """Serve `store` under `/registry/v1`.
 
@@ -119,9 +128,10 @@ def add_registry_routes(
         admission: who may have an id and a record; everybody when `None`.
         uncounted: addresses that may read and write as often as they like.
         access: looks at tickets, and says who may read; everybody when `None`.
+        provisional: where claims without a ticket go; they are rejected when `None`.
     """
     limits = _Limits(claim_limit or AddressRates(CLAIMS_PER_MINUTE), client_address or _remote, clock, uncounted)
-    api = _RegistryApi(store, audience_names, limits, admission or AdmissionRule(), access)
+    api = _RegistryApi(store, audience_names, limits, admission or AdmissionRule(), access, provisional)
     app.on_shutdown.append(api.stop_waiting)
     routes: dict[str, dict[str, _Handler]] = {
         "/twins": {"GET": api.list_twins, "POST": api.claim},
@@ -149,6 +159,7 @@ class _Limits:
         uncounted: Collection[Network],
     ) -> None:
         self._claims = claims
+        self._provisional = AddressRates(PROVISIONAL_PER_MINUTE)
         self._writes = AddressRates(WRITES_PER_MINUTE)
         self._reads = AddressRates(READS_PER_MINUTE)
         self._client_address = client_address
@@ -158,6 +169,14 @@ class _Limits:
     def claim(self, request: web.Request) -> None:
         """Count an id that is asked for."""
         self._spend(self._claims, self._client_address(request), 1, "claims")
+
+    def provisional(self, request: web.Request) -> str:
+        """Count a provisional id; returns the network that holds it."""
+        if self._provisional.take("all", self._clock()):
+            text = "too many claims without a ticket: try again in 1 s, or use --relay-ticket-file"
+            raise _Refused(429, text, {"Retry-After": "1"})
+        address = self._client_address(request)
+        return block_of(address) or address
 
     def write(self, request: web.Request) -> None:
         """Count a record that is sent."""
@@ -192,7 +211,9 @@ class _RegistryApi:
         limits: _Limits,
         admission: AdmissionRule,
         access: RegistryAccess | None,
+        provisional: ProvisionalIds | None,
     ) -> None:
+        self._provisional = provisional
         self._store = store
         self._audience_names = audience_names
         self._limits = limits
@@ -214,14 +235,37 @@ class _RegistryApi:
             names = ", ".join(sorted(self._audience_names)[:_NAMES_SHOWN_MAX]) or "no name at all"
             raise _Refused(403, f"the claim is made out to another registry; this one is known as {names}")
         claim.verify()
-        invited = await self._store.id_of(claim.account) is None and await self._by_ticket(request, None)
         try:
-            claimed = await self._store.claim(claim.account, may_be_new=invited or not self._admission.closed)
+            claimed = await self._provisional_id(request, claim.account) or await self._claim(request, claim.account)
         except (RegistryFull, RegistryClosed) as error:
             raise _Refused(403, error.detail) from None
+        return _json(201 if claimed.new else 200, {"id": claimed.id})
+
+    async def _claim(self, request: web.Request, account: bytes) -> Claimed:
+        invited = await self._store.id_of(account) is None and await self._by_ticket(request, None)
+        claimed = await self._store.claim(account, may_be_new=invited or not self._admission.closed)
         if invited:
             await self._by_ticket(request, claimed.id)
-        return _json(201 if claimed.new else 200, {"id": claimed.id})
+        return claimed
+
+    async def _provisional_id(self, request: web.Request, account: bytes) -> Claimed | None:
+        """The one that the account has, or a new one if it needs a ticket and has sent none."""
+        if self._provisional is None:
+            return None
+        if (twin_id := await self._provisional.id_of(account)) is not None:
+            return Claimed(twin_id, False)
+        lacks_ticket = self._admission.closed and self._admission.takes_ticket(None) and ticket_of(request) is None
+        if lacks_ticket and await self._store.id_of(account) is None:
+            return await self._provisional.add(account, self._limits.provisional(request))
+        return None
+
+    async def _provisional_record(self, request: web.Request, record: SignedTwin, status: int) -> web.Response:
+        """The response to the owner of a provisional id. A ticket in the request confirms the id."""
+        assert self._provisional is not None
+        if (ticket := ticket_of(request)) is None and self._admission.closed:
+            return _json(status, record.to_json() | {"provisional": True})
+        raise_if_refused(await self._provisional.confirm(record, ticket))
+        return _json(status, record.to_json())
 
     async def store(self, request: web.Request) -> web.Response:
         """`PUT /twins/{id}`: a record that its twin has signed."""
@@ -230,6 +274,8 @@ class _RegistryApi:
         record = SignedTwin.from_json(await _read_json(request))
         if record.twin.id != twin_id:
             raise BadRequest(f"the record has id {record.twin.id}, and the path names {twin_id}: make them equal")
+        if self._provisional is not None and await self._provisional.keep(record):
+            return await self._provisional_record(request, record, 201)
         if not self._admission.has_place(twin_id):
             record.verify()
             accounts = (record.twin.account, *(root.account for root in record.twin.roots[-1:]))
@@ -288,9 +334,14 @@ class _RegistryApi:
         if twin_id is None and (former := await self._store.by_other_key(account)) is not None:
             return _json(200, former.to_json() | {"former": True})
         record = None if twin_id is None else await self._store.record(twin_id)
-        if record is None:
-            raise _Refused(404, "there is no twin of this account here", absent=True)
-        return _answer(200, record)
+        if record is not None:
+            return _answer(200, record)
+        pool, access = self._provisional, self._access
+        if pool and access and (twin_id := await pool.id_of(account)) and (own := await pool.record(twin_id)):
+            if access.account_of(request) == account:
+                return await self._provisional_record(request, own, 200)
+            raise _Refused(404, "this account has a provisional id only", absent=True, provisional=True)
+        raise _Refused(404, "there is no twin of this account here", absent=True)
 
     async def list_twins(self, request: web.Request) -> web.Response:
         """`GET /twins`: chosen ones, or page by page."""

@@ -12,6 +12,7 @@ from relay.monitoring.metrics import Metrics
 from relay.registry.access import RegistryAccess
 from relay.registry.api import add_registry_routes
 from relay.registry.none import NoTwins
+from relay.registry.provisional import ProvisionalIds, ProvisionalSignIn
 from relay.registry.store import RegistryStore, answer_of
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.signin.membership import Membership
@@ -51,6 +52,7 @@ async def open_lookup(
     metrics: Metrics,
     connect: Callable[[], Store],
     membership: Membership,
+    on_hosted: Callable[[ProvisionalSignIn], None] = lambda sign_in: None,
 ) -> RefreshingLookup:
     """Open what the configuration names.
 
@@ -62,6 +64,7 @@ async def open_lookup(
         domains: names under which clients may address a registry that is hosted here.
         metrics: shows how many twins are remembered.
         membership: who may use a registry that is hosted here.
+        on_hosted: gets the lookup for signing in, if the registry is hosted here.
         connect: opens a client of the store: for a registry that is hosted here, and for what is kept of another.
 
     Returns:
@@ -73,16 +76,20 @@ async def open_lookup(
         event(_LOG, logging.WARNING, "no registry: no twin is known, so nobody can sign in")
         return NoTwins()
     registry: Registry
-    kept = None
+    kept = pool = None
     if hosts_registry(config):
-        registry = store = await _open_store(stack, tasks, config, connect(), metrics)
-        _serve(app, store, config, domains, membership)
+        redis = connect()
+        registry = store = await _open_store(stack, tasks, config, redis, metrics)
+        pool = ProvisionalIds(redis, store, membership)
+        _serve(app, store, config, domains, membership, pool)
     else:
         from rmb_peer.registry.opening import open_registry
 
         registry = open_registry(config.registry, at_once=True)
         kept = _keep(connect(), (config.registry,))
     cached = _open_cache(stack, registry, metrics, kept)
+    if pool is not None:
+        on_hosted(ProvisionalSignIn(cached, pool))
     follower = tasks.create_task(cached.follow())
     stack.push_async_callback(end_tasks, [follower])
     return cached
@@ -117,14 +124,21 @@ async def _open_store(
 
 
 def _serve(
-    app: web.Application, store: RegistryStore, config: RelayConfig, domains: Collection[str], membership: Membership
+    app: web.Application,
+    store: RegistryStore,
+    config: RelayConfig,
+    domains: Collection[str],
+    membership: Membership,
+    pool: ProvisionalIds,
 ) -> None:
     limits, rule = config.limits, membership.rule
     readers = limits.registry_read_from if limits.registry_read == "members" else None
     if readers is None and rule.closed:
         event(_LOG, logging.INFO, "strangers can read the records of twins: --registry-read members forbids it")
     access = RegistryAccess(membership, store, domains, readers, time.time)
-    add_registry_routes(app, store, audience_names=domains, admission=rule, uncounted=limits.uncounted, access=access)
+    add_registry_routes(
+        app, store, audience_names=domains, admission=rule, uncounted=limits.uncounted, access=access, provisional=pool
+    )
 
 
 def _chain_nodes(config: RelayConfig) -> tuple[str, ...]:

@@ -128,6 +128,7 @@ class RegistryStore(Registry):
         self._watch_poll_s = watch_poll_s
         self.next_change = asyncio.Event()
         self._claim_script = self._script(read_lua("relay.registry", "claim"))
+        self._reserve_script = self._script(read_lua("relay.registry", "reserve"))
         self._delete_script = self._script(read_lua("relay.registry", "delete"))
         self._store_script = self._script(read_lua("relay.registry", "store_record"))
         self._replace_script = self._script(read_lua("relay.registry", "replace_record"))
@@ -227,10 +228,40 @@ class RegistryStore(Registry):
                 f"`rmb-relay twins add {encode_account(account)}`"
             )
         if number == 0:
-            raise RegistryFull(
-                f"this registry is full ({self._twins_max} twins): ask its operator to raise --twins-max"
-            )
+            raise self._full()
         return Claimed(int(number), bool(new))
+
+    async def reserve(self) -> int:
+        """Allocate an id that no claim will get, for `store_reserved`. It does not count against `twins_max`.
+
+        Raises:
+            RegistryFull: no further id can be allocated.
+        """
+        await self._check_not_full()
+        if not (twin_id := await self._reserve()):
+            raise self._full()
+        return twin_id
+
+    async def _reserve(self) -> int:
+        names = [keys.REGISTRY_LAST_ID, keys.REGISTRY_RECORDS]
+        return int(await answer_of(self._reserve_script(keys=names, args=[TWIN_ID_MAX])))
+
+    async def store_reserved(self, record: SignedTwin) -> None:
+        """Store the first record of a reserved id.
+
+        Raises:
+            RegistryFull: there are `twins_max` twins.
+            InvalidSignature, IdNotYours, VersionNotGreater: see `store`.
+        """
+        await self._check_not_full()
+        await self._store(record, max(self._twins_max, record.twin.id))  # released ids leave gaps
+
+    async def _check_not_full(self) -> None:
+        if await answer_of(self._redis.hlen(keys.REGISTRY_ACCOUNTS)) >= self._twins_max:
+            raise self._full()
+
+    def _full(self) -> RegistryFull:
+        return RegistryFull(f"this registry is full ({self._twins_max} twins): ask its operator to raise --twins-max")
 
     async def store(self, record: SignedTwin, *, returning: bool = False) -> bool:
         """Keep a record that its twin has signed.
@@ -248,6 +279,10 @@ class RegistryStore(Registry):
             IdNotYours: the id was not allocated to the account.
             VersionNotGreater: this or a later version is already here.
         """
+        return await self._store(record, self._twins_max if returning else 0)
+
+    async def _store(self, record: SignedTwin, return_max: int) -> bool:
+        """`return_max` bounds the id, and the number of accounts, for an account without an id; 0 rejects it."""
         record.verify()
         twin = record.twin
         outcome, current = await answer_of(
@@ -267,7 +302,7 @@ class RegistryStore(Registry):
                     twin.account.hex(),
                     twin.version,
                     orjson.dumps(record.with_prekey(b"").to_json()),  # its gateway brings that, and it is checked then
-                    self._twins_max if returning else 0,
+                    return_max,
                     "".join(f"{root.account.hex()} " for root in twin.roots),
                     "".join(f"{key.key.hex()} " for key in twin.keys),
                 ],

@@ -129,6 +129,10 @@ def lease_key(name: str) -> str:
 FORMAT = "relay.format"
 """The version of the data: a hash (`rmb_peer/store/data_format.py`)."""
 
+EARLIER = "relay.earlier"
+"""Unix millisecond, written once. Mail stored before it may come from a release that did not check signatures, and is
+not dropped for lack of one."""
+
 OURS = (b"stream:", b"relay.", b"rmb:registry:", b"{relay.processes}")
 """Begin the names of all keys of a relay."""
 
@@ -156,6 +160,12 @@ INVITED = "relay.invited"
 
 TICKET_HOLDERS = "relay.ticket-holders"
 """Hash: twin to the SHA-256 of the ticket that it showed last, in hex."""
+
+PROVISIONAL_ACCOUNTS = "relay.provisional:{ids}:accounts"
+"""Hash: account in hex to `<provisional id> <network of the client>`."""
+
+PROVISIONAL_RECORDS = "relay.provisional:{ids}:records"
+"""Hash: provisional id to signed record as JSON."""
 
 TICKET_CHANGES = "relay.ticket-changes"
 """How often a twin has shown another ticket than before, or an invitation was taken back."""

@@ -33,7 +33,8 @@ class _Host:
         """Readers say who they are only to a host that has asked for it."""
         if self._credentials is None or (method == "GET" and not self._is_closed_to_strangers):
             reply = await self.http.request(method, path, **options)
-            if reply.status != STRANGER or self._credentials is None:
+            for_owner = reply.status == 404 and reply.provisional
+            if not (reply.status == STRANGER or for_owner) or self._credentials is None:
                 return reply
             self._is_closed_to_strangers = True
         headers = self._credentials.headers(self.url, int(time.time()))

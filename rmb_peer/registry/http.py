@@ -42,6 +42,11 @@ class Reply:
     heard: Answer = field(default=Answer(0, {}), repr=False)
 
     @property
+    def provisional(self) -> bool:
+        """Whether the response is about a twin with a provisional id."""
+        return isinstance(self.body, dict) and self.body.get("provisional") is True
+
+    @property
     def error(self) -> str | None:
         """The server's own words about what went wrong, cleaned for logs and terminals; `None` without any."""
         text = self.body.get("error") if isinstance(self.body, dict) else None

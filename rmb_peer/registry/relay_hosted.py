@@ -222,6 +222,9 @@ class RelayHostedRegistry(Registry):
         if reply.status == _CONFLICT:
             return None
         self._accepted(reply)
+        if reply.provisional:
+            text = "this id is provisional: others see the twin once it has connected with --relay-ticket-file"
+            event(_LOG, logging.WARNING, text, twin=twin.id)
         return await self._is_ours(twin)
 
     async def _give_back(self, twin: Twin) -> SignedTwin:

@@ -15,6 +15,7 @@ from relay.registry.store import WATCH_POLL_S, Changes, Claimed, RegistryStore, 
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
 from relay.store.client import Store
+from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.px.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
@@ -51,6 +52,7 @@ class AgreedRegistry(RegistryStore):
         self._next_round: asyncio.Task[str | RegistryUnavailable] | None = None
         self._rounds: set[asyncio.Task[Any]] = set()
         self._one_round = asyncio.Lock()
+        self._reserving = asyncio.Lock()
 
     def _script(self, source: str) -> StoreScript:
         def refuse(**_: Any) -> Never:
@@ -61,9 +63,21 @@ class AgreedRegistry(RegistryStore):
     async def claim(self, account: bytes, *, may_be_new: bool = True) -> Claimed:
         return Claimed(**await self._agree(entries.Claim(account, may_be_new, self._clock(), self._twins_max)))
 
-    async def store(self, record: SignedTwin, *, returning: bool = False) -> bool:
+    async def _reserve(self) -> int:
+        async with _in_time(), self._reserving:
+            while True:  # until no other process or relay was faster
+                await self.catch_up()
+                twin_id = int(await answer_of(self._redis.get(keys.REGISTRY_LAST_ID)) or 0) + 1
+                while await answer_of(self._redis.hexists(keys.REGISTRY_RECORDS, str(twin_id))):
+                    twin_id += 1
+                if twin_id > TWIN_ID_MAX:
+                    return 0
+                if await self._agree(entries.Adopt(twin_id, None, self._clock())):
+                    return twin_id
+
+    async def _store(self, record: SignedTwin, return_max: int) -> bool:
         record.verify()  # every relay does it again; this keeps forgeries out of the log
-        first = await self._agree(entries.Update(record, returning, self._clock(), self._twins_max))
+        first = await self._agree(entries.Update(record, return_max > 0, self._clock(), return_max or self._twins_max))
         self.stir()
         return bool(first)
 

@@ -1,0 +1,146 @@
+"""Provisional ids, for clients that register at a relay with `--admission ticket` without sending a ticket.
+
+Such an id is reserved in the registry, so it is never allocated twice. Its account and record stay in a bounded pool
+outside the registry: no lookup, listing or route finds them, so the twin has no mailbox. They move into the registry
+when the twin presents a valid ticket.
+"""
+
+import logging
+from typing import Any
+
+import orjson
+
+from relay.registry.store import Claimed, IdNotYours, RegistryFull, RegistryStore, VersionNotGreater, answer_of
+from relay.routing_rules import Refusal
+from relay.signin.admission import not_admitted
+from relay.signin.invitations import STORE_AWAY
+from relay.signin.membership import Membership
+from relay.store.client import Store
+from relay.store.keys import PROVISIONAL_ACCOUNTS, PROVISIONAL_RECORDS
+from relay.store.lua import read_lua
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.runtime.logs import event, get_logger
+
+POOL_MAX = 1000
+"""Provisional ids per store. A record has at most 16 KiB."""
+
+_LOG = get_logger("relay.registry")
+
+
+class ProvisionalIds:
+    """The pool, shared by all processes of a relay. Every call may raise `RegistryUnavailable`."""
+
+    def __init__(self, redis: Store, registry: RegistryStore, membership: Membership) -> None:
+        """Set up; none of these is owned."""
+        self._redis: Any = redis
+        self._registry = registry
+        self._membership = membership
+        self._script = self._redis.register_script(read_lua("relay.registry", "provisional"))
+
+    async def add(self, account: bytes, network: str) -> Claimed:
+        """Give an account a provisional id. In a full pool it replaces the oldest of the network that holds the most.
+
+        Raises:
+            RegistryFull: no further id can be allocated.
+        """
+        reserved = await self._registry.reserve()
+        twin_id, evicted = await self._change("add", account, reserved, network, POOL_MAX)
+        if evicted:
+            event(_LOG, logging.WARNING, "too many provisional ids: one was released", twin=evicted, limit=POOL_MAX)
+        return Claimed(twin_id, twin_id == reserved)
+
+    async def id_of(self, account: bytes) -> int | None:
+        """The provisional id of an account that has no id in the registry."""
+        entry = await answer_of(self._redis.hget(PROVISIONAL_ACCOUNTS, account.hex()))
+        if entry is None:
+            return None
+        twin_id = int(entry.partition(b" ")[0])
+        # The operator may have added the account since, or a twin may have returned to the id after a loss of data.
+        if await self._registry.id_of(account) is None and await self._registry.record(twin_id) is None:
+            return twin_id
+        await self._change("drop", account, twin_id)
+        return None
+
+    async def keep(self, record: SignedTwin) -> bool:
+        """Replace the record of a provisional id; false if its account does not hold that id.
+
+        Versions are not compared: a client that cannot read its provisional record starts again at 1.
+
+        Raises:
+            InvalidSignature: the twin did not sign this.
+        """
+        twin = record.twin
+        if await self.id_of(twin.account) != twin.id:
+            return False
+        record.verify()
+        stored = orjson.dumps(record.with_prekey(b"").to_json())
+        return bool(await self._change("record", twin.account, twin.id, stored))
+
+    async def record(self, twin_id: int) -> SignedTwin | None:
+        """The record of a provisional id."""
+        stored = await answer_of(self._redis.hget(PROVISIONAL_RECORDS, str(twin_id)))
+        return None if stored is None else SignedTwin.from_json(orjson.loads(stored))
+
+    async def confirm(self, record: SignedTwin, ticket: str | None) -> Refusal | None:
+        """Move a provisional twin that has proven its identity into the registry; returns why not.
+
+        It is admitted as a new twin: an id on the operator's list does not help, since anybody may have drawn it.
+        """
+        twin, membership = record.twin, self._membership
+        admitted = await membership.admit(twin.id if twin.id in membership.rule.suspended else None, ticket)
+        if isinstance(admitted, Refusal):
+            return admitted
+        refusal = None
+        try:
+            await self._registry.store_reserved(record)
+        except VersionNotGreater:
+            pass  # another session of this twin was faster
+        except RegistryFull as error:
+            return not_admitted(error.detail)
+        except IdNotYours:
+            refusal = _lost(twin.id)
+        else:
+            await membership.admit(twin.id, ticket)
+        await self._change("drop", twin.account, twin.id)
+        return refusal
+
+    async def _change(self, action: str, account: bytes, twin_id: int, *more: str | bytes | int) -> Any:
+        names = [PROVISIONAL_ACCOUNTS, PROVISIONAL_RECORDS]
+        return await answer_of(self._script(keys=names, args=[action, account.hex(), twin_id, *more]))
+
+
+class ProvisionalSignIn:
+    """The lookup for signing in, and for nothing else: twins of the registry, and provisional ones."""
+
+    def __init__(self, registry: CachedRegistry, pool: ProvisionalIds) -> None:
+        """Wrap the relay's lookup."""
+        self._registry = registry
+        self._pool = pool
+        self.peek = registry.peek
+
+    async def get(self, twin_id: int) -> Twin | None:
+        if (twin := await self._registry.get(twin_id)) is not None:
+            return twin
+        record = await self._pool.record(twin_id)
+        # Without a record, another process may just have confirmed it.
+        return await self._registry.refresh(twin_id) if record is None else record.twin
+
+    async def confirm(self, twin: Twin, ticket: str | None) -> Refusal | None:
+        """Make sure that a twin whose token is valid is in the registry; returns why it is not."""
+        try:
+            known = await self._registry.get(twin.id)
+            if known is None and (record := await self._pool.record(twin.id)) is not None:
+                if (refusal := await self._pool.confirm(record, ticket)) is not None:
+                    return refusal
+                self._registry.invalidate(known := record.twin)
+            known = known or await self._registry.refresh(twin.id)
+        except RegistryUnavailable:
+            return STORE_AWAY
+        return None if known is not None and known.account == twin.account else _lost(twin.id)
+
+
+def _lost(twin_id: int) -> Refusal:
+    return not_admitted(f"twin id {twin_id} does not belong to this key: restart the gateway to register again")
