@@ -31,12 +31,16 @@ _LOG = get_logger("relay.registry")
 
 
 class ProvisionalIds:
-    """The pool, shared by all processes of a relay. Every call may raise `RegistryUnavailable`."""
+    """The pool, shared by all processes of a relay. Every call may raise `RegistryUnavailable`.
+
+    Attributes:
+        registry: where confirmed twins go.
+    """
 
     def __init__(self, redis: Store, registry: RegistryStore, membership: Membership) -> None:
         """Set up; none of these is owned."""
         self._redis: Any = redis
-        self._registry = registry
+        self.registry = registry
         self._membership = membership
         self._script = self._redis.register_script(read_lua("relay.registry", "provisional"))
 
@@ -46,7 +50,7 @@ class ProvisionalIds:
         Raises:
             RegistryFull: no further id can be allocated.
         """
-        reserved = await self._registry.reserve()
+        reserved = await self.registry.reserve()
         twin_id, evicted = await self._change("add", account, reserved, network, POOL_MAX)
         if evicted:
             event(_LOG, logging.WARNING, "too many provisional ids: one was released", twin=evicted, limit=POOL_MAX)
@@ -59,7 +63,7 @@ class ProvisionalIds:
             return None
         twin_id = int(entry.partition(b" ")[0])
         # The operator may have added the account since, or a twin may have returned to the id after a loss of data.
-        if await self._registry.id_of(account) is None and await self._registry.record(twin_id) is None:
+        if await self.registry.id_of(account) is None and await self.registry.record(twin_id) is None:
             return twin_id
         await self._change("drop", account, twin_id)
         return None
@@ -95,7 +99,7 @@ class ProvisionalIds:
             return admitted
         refusal = None
         try:
-            await self._registry.store_reserved(record)
+            await self.registry.store_reserved(record)
         except VersionNotGreater:
             pass  # another session of this twin was faster
         except RegistryFull as error:
@@ -125,8 +129,13 @@ class ProvisionalSignIn:
         if (twin := await self._registry.get(twin_id)) is not None:
             return twin
         record = await self._pool.record(twin_id)
-        # Without a record, another process may just have confirmed it.
-        return await self._registry.refresh(twin_id) if record is None else record.twin
+        return await self._just_confirmed(twin_id) if record is None else record.twin
+
+    async def _just_confirmed(self, twin_id: int) -> Twin | None:
+        """Read past the cache, which may say "absent" of a twin that another session has just moved out of the pool."""
+        if (twin := await self._pool.registry.get(twin_id)) is not None:
+            self._registry.invalidate(twin)
+        return twin
 
     async def confirm(self, twin: Twin, ticket: str | None) -> Refusal | None:
         """Make sure that a twin whose token is valid is in the registry; returns why it is not."""
@@ -136,7 +145,7 @@ class ProvisionalSignIn:
                 if (refusal := await self._pool.confirm(record, ticket)) is not None:
                     return refusal
                 self._registry.invalidate(known := record.twin)
-            known = known or await self._registry.refresh(twin.id)
+            known = known or await self._just_confirmed(twin.id)
         except RegistryUnavailable:
             return STORE_AWAY
         return None if known is not None and known.account == twin.account else _lost(twin.id)

@@ -12,6 +12,7 @@ from rmb_peer.cli import main
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.opening import open_registry
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
@@ -132,3 +133,14 @@ async def test_a_shared_registry_reserves_each_id_once(redis):
             assert (await one.claim(signer("a").account)).id == 5
             await one.store_reserved(record("b", 4))
             assert await one.id_of(signer("b").account) == 4
+
+
+async def test_a_session_finds_a_twin_that_another_has_just_confirmed(host, redis):
+    """Although its cache says that there is no such twin."""
+    cache = CachedRegistry(host.store)
+    lookup = provisional.ProvisionalSignIn(cache, provisional.ProvisionalIds(redis, host.store, None))
+    assert await lookup.get(await host.store.reserve()) is None
+    await host.store.store_reserved(record("1", 1))
+    assert await lookup.confirm(record("1", 1).twin, None) is None
+    assert cache.peek(1) == record("1", 1).twin
+    await cache.close()
