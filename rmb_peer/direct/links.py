@@ -154,6 +154,14 @@ class Links:
             if link.of.peer == peer:
                 link.of.connection.close()
 
+    def close_unless(self, is_valid: Callable[[int, bytes], bool]) -> None:
+        """Close each link whose peer and link key fail the test."""
+        for link in self._all:
+            if not is_valid(link.of.peer, link.of.connection.key):
+                if self._current.get(link.of.peer) is link:
+                    del self._current[link.of.peer]
+                link.of.connection.close()
+
     def state(self, peer: int) -> LinkState:
         """How a peer is reached now."""
         link = self._current.get(peer)

@@ -1,17 +1,14 @@
 """Bundles over direct links to neighbors that offer them, and through relays while there is none."""
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
 from rmb_peer.direct.errors import NoDirectLink
-from rmb_peer.direct.links import Links
 from rmb_peer.direct.quic import Socket
-from rmb_peer.direct.twins import Twins
-from rmb_peer.endpoint.answers import Answer, UnknownCommand
-from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.direct.twin_links import TwinLinks
+from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.envelopes import LIFETIME_S, Envelopes
@@ -19,7 +16,7 @@ from rmb_peer.gossip.large_data import COMMAND as DATA_COMMAND
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.protocol.errors import NotAllowed, RmbError
 from rmb_peer.protocol.names import TOPIC_COMMAND
-from rmb_peer.registry.cached import CachedRegistry, NotCached
+from rmb_peer.registry.cached import CachedRegistry
 
 ADDRESS_COMMAND = "rmb.topic.direct"
 """Exchanges addresses. A rule for `rmb.topic*` covers it."""
@@ -59,22 +56,15 @@ class DirectRoute:
             neighbors: in all topics; nobody else is told where we are.
         """
         self._relays, self._tasks, self._permits = relays, tasks, permits
-        self._registry, self._renew = registry, endpoint.renew_record
-        self._vouched: dict[PeerId, set[bytes]] = {}
-        self._twins = Twins(
-            endpoint.who.twin_id,
-            socket.address,
-            socket.relays,
-            self._ask_address,
-            lambda twin: twin in neighbors(),
+        self._twin_links = TwinLinks(
+            socket, endpoint, registry, tasks, ADDRESS_COMMAND, relays.ask, lambda twin: twin in neighbors()
         )
-        self.links = Links(socket, self._twins, tasks)
+        self.links = self._twin_links.links
         self.links.told = self._told
         self._waiting: dict[PeerId, list[tuple[bytes, Callable[[], None]]]] = {}
         self._unproven: dict[PeerId, deque[bytes]] = {}
         """By peer that is being probed: the bundles that have left since the last probe began."""
         self._stopping = False
-        endpoint.on_request(ADDRESS_COMMAND, self._told_address)
 
     async def run(self, large: LargeData) -> None:
         """Take what comes over links, until cancelled."""
@@ -89,7 +79,7 @@ class DirectRoute:
             return b""
 
         self.links.on_request(TOPIC_COMMAND, asked)
-        await self.links.run()
+        await self._twin_links.run()
 
     def stop(self) -> None:
         """Send the rest through relays: a gateway that stops waits for those."""
@@ -119,30 +109,9 @@ class DirectRoute:
         self._relays.forget(peer)
 
     def look_after(self, offering: Iterable[PeerId]) -> None:
-        """Make links to these neighbors, and end those that a key may have vouched for which counts no more."""
-        for peer, signers in list(self._vouched.items()):
-            now = self._signers(peer)
-            if self._twins.key_of(peer) is None or (now is not None and not signers <= now):
-                del self._vouched[peer]
-                self._twins.forget(peer)
-                self.links.close(peer)
-            elif now is None and self.links.is_open(peer):
-                self._renew(peer)
+        """Make links to these neighbors."""
         for peer in offering:
             self.links.reach(peer)
-
-    def _signers(self, peer: PeerId) -> set[bytes] | None:
-        twin = self._registry.peek(peer)
-        return None if isinstance(twin, NotCached) else set(twin.signers(int(time.time())) if twin else ())
-
-    def _vouches(self, peer: PeerId) -> None:
-        """A twin has named the key of its socket. If its record is not at hand, that is good until it is."""
-        self._vouched.setdefault(peer, set()).update(self._signers(peer) or {b""})
-
-    async def _ask_address(self, peer: PeerId, _command: str, own: bytes, timeout_s: float) -> bytes:
-        address = await self._relays.ask(peer, ADDRESS_COMMAND, own, timeout_s)
-        self._vouches(peer)
-        return address
 
     async def _write(self, peer: PeerId) -> None:
         while waiting := self._waiting[peer]:
@@ -183,14 +152,3 @@ class DirectRoute:
         if not self._permits(peer, TOPIC_COMMAND):
             raise NotAllowed(peer, TOPIC_COMMAND)
         self._relays.arrived(peer, bundle)
-
-    async def _told_address(self, arrival: Arrival) -> Answer:
-        peer = arrival.source.twin
-        known = self._twins.key_of(peer)
-        address, answer = self._twins.told(peer, arrival.payload)
-        self._vouches(peer)
-        if known != address.key:
-            self.links.close(peer)  # it was started anew
-        if address.call_back:
-            self.links.reach(peer, address)
-        return Answer(answer)

@@ -1,0 +1,112 @@
+"""Direct links between twins, which last only as long as the signing keys that authorized them.
+
+A twin announces its link key in a signed request. When a key that could have signed that request is revoked or
+expires, the link key is forgotten and its links are closed, whichever side dialled. A twin that still has a valid key
+announces its link key again.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+
+from rmb_peer.direct.links import Links
+from rmb_peer.direct.quic import Socket
+from rmb_peer.direct.twins import AskThroughRelays, Twins
+from rmb_peer.endpoint.answers import Answer
+from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.cached import CachedRegistry, NotCached
+from rmb_peer.runtime.logs import event, get_logger
+
+CHECK_EVERY_S = 1.0
+"""How often the signing keys are compared with the cached registry records."""
+
+_UNKNOWN_SIGNER = b""
+"""Matches no key, so the link key has to be announced again once the record is known."""
+
+_LOG = get_logger("direct")
+
+
+class TwinLinks:
+    """The links of one socket, the address exchange through relays, and revocation.
+
+    Attributes:
+        links: for requests.
+    """
+
+    def __init__(
+        self,
+        socket: Socket,
+        endpoint: Endpoint,
+        registry: CachedRegistry,
+        tasks: asyncio.TaskGroup,
+        command: str,
+        ask: AskThroughRelays,
+        may_know: Callable[[int], bool],
+    ) -> None:
+        """Set up, before the endpoint runs.
+
+        Args:
+            socket: dials and listens.
+            endpoint: receives the address requests of other twins.
+            registry: lists their valid signing keys.
+            tasks: owns the tasks of the links.
+            command: of address requests.
+            ask: sends our address requests.
+            may_know: whether a twin may learn our address.
+        """
+        self._registry, self._renew, self._command, self._ask = registry, endpoint.renew_record, command, ask
+        self._signers: dict[int, set[bytes]] = {}
+        self._twins = Twins(endpoint.who.twin_id, socket.address, socket.relays, self._request_address, may_know)
+        self.links = Links(socket, self._twins, tasks)
+        endpoint.on_request(command, self._serve_address)
+
+    async def run(self) -> None:
+        """Accept links and enforce revocations, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.links.run())
+            while True:
+                await asyncio.sleep(CHECK_EVERY_S)
+                self._close_revoked()
+
+    def _close_revoked(self) -> None:
+        for peer, signers in list(self._signers.items()):
+            record = self._registry.peek(peer)
+            if self._twins.key_of(peer) is None:
+                del self._signers[peer]
+            elif isinstance(record, NotCached):
+                if self.links.is_open(peer):
+                    self._renew(peer)
+            elif not signers <= _valid_signers(record):
+                event(_LOG, logging.INFO, "a signing key is no longer valid: closing direct links", twin=peer)
+                del self._signers[peer]
+                self._twins.forget(peer)
+        # This includes links whose handshake was still running when their key was forgotten.
+        self.links.close_unless(lambda peer, key: self._twins.key_of(peer) == key)
+
+    def _note_signers(self, peer: int, *records: Twin | NotCached | None) -> None:
+        signers = set[bytes]().union(*map(_valid_signers, records))
+        self._signers.setdefault(peer, set()).update(signers or {_UNKNOWN_SIGNER})
+
+    async def _request_address(self, peer: int, _command: str, own: bytes, timeout_s: float) -> bytes:
+        before = self._registry.peek(peer)
+        address = await self._ask(peer, self._command, own, timeout_s)
+        self._note_signers(peer, before, self._registry.peek(peer))
+        return address
+
+    async def _serve_address(self, request: Arrival) -> Answer:
+        peer = request.source.twin
+        known = self._twins.key_of(peer)
+        address, own = self._twins.told(peer, request.payload)
+        self._note_signers(peer, request.sender)
+        if known != address.key:
+            self.links.close(peer)  # it has restarted
+        if address.call_back:
+            self.links.reach(peer, address)
+        return Answer(own)
+
+
+def _valid_signers(record: Twin | NotCached | None) -> set[bytes]:
+    return set(record.signers(int(time.time()))) if isinstance(record, Twin) else set()
