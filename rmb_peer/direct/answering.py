@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable
 
 from rmb_peer.direct.core.frames import ANSWER_BYTES_MAX, BadFrame, Question, Reply
 from rmb_peer.direct.core.peers import peer_name
+from rmb_peer.direct.core.quota import Quota
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.quic import Stream
-from rmb_peer.endpoint.allowance import Allowance
 from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
@@ -18,6 +18,9 @@ ANSWERS_MAX = 4096
 
 ANSWERS_BYTES_MAX = 4 * ANSWER_BYTES_MAX
 """Their bytes."""
+
+SHARES = 4
+"""One peer gets a quarter of both, so a peer that does not read its responses blocks no other."""
 
 Handler = Callable[[int, str, bytes], Awaitable[bytes]]
 """Answers a command with a payload, asked by a peer; an `RmbError` that it raises is told."""
@@ -35,7 +38,7 @@ class Answering:
     def __init__(self) -> None:
         """Begin without handlers."""
         self._handlers: list[tuple[str, Handler]] = []
-        self._left = Allowance(ANSWERS_MAX, ANSWERS_BYTES_MAX)
+        self._left = Quota(ANSWERS_MAX, ANSWERS_BYTES_MAX, SHARES)
         self.counts: Counter[str] = Counter()
 
     def on_request(self, prefix: str, handler: Handler) -> None:
@@ -48,13 +51,13 @@ class Answering:
         try:
             reply = await self._reply(peer, Question.from_bytes(question))
             size_bytes = len(reply.payload)
-            if not self._left.enter(size_bytes):
+            if not self._left.enter(peer, size_bytes):
                 await stream.answer(Reply.error(429, "too many answers wait to leave: try again later"))
                 return
             try:
                 await stream.answer(reply)
             finally:
-                self._left.leave(size_bytes)
+                self._left.leave(peer, size_bytes)
             self.counts["answered"] += 1
         except (NoDirectLink, BadFrame) as error:
             self.counts["not answered"] += 1
