@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from rmb_peer import __version__
+from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.authors import AUTHOR, Authors
 from rmb_peer.bridges.carrier import Carrier, open_carrier
 from rmb_peer.bridges.core.questions import MESSAGES
@@ -25,6 +26,7 @@ from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.objects.room import Buckets
 from rmb_peer.bridges.positions import Positions, open_positions
+from rmb_peer.bridges.restarts import keep_running
 from rmb_peer.bridges.serving import MessageServer
 from rmb_peer.bridges.settings import BridgeSettings, Wanted, check_rules
 from rmb_peer.endpoint.answers import ErrorAnswer, UnknownCommand
@@ -89,6 +91,7 @@ class Bridge:
         check_rules(settings.publish, settings.subscribe, self.author)
         if settings.buckets is not None:
             settings.buckets.check(self.author)
+        self._admission = Admission(lambda: self.settings)
         self._stop = asyncio.Event()
         self._changed = asyncio.Event()
         self._following: dict[_Entry, _Following] = {}
@@ -107,7 +110,7 @@ class Bridge:
         self._stop.set()
 
     def reload(self, settings: BridgeSettings) -> None:
-        """Take other publications and subscriptions; what stays goes on undisturbed. The rest needs a restart.
+        """Take other publications, subscriptions and rules; what stays goes on undisturbed. The rest needs a restart.
 
         Raises:
             BadSetting: a subscription names our own key.
@@ -117,7 +120,9 @@ class Bridge:
             settings.buckets.check(self.author)
         taken = settings.without_entries()
         if taken != self.settings.without_entries():
-            event(_LOG, logging.WARNING, "of the changed settings only publications and subscriptions are taken now")
+            event(
+                _LOG, logging.WARNING, "only publications, subscriptions and rules are reloaded: restart for the rest"
+            )
         self.settings = self.settings.with_entries_of(settings)
         self._changed.set()
 
@@ -139,7 +144,7 @@ class Bridge:
         async with AsyncExitStack() as stack:
             positions = await stack.enter_async_context(open_positions(self.settings.redis, self.settings.data))
             opening = open_carrier(
-                self.settings, self._identity, self._asked, lambda twin: self.settings.may_know(twin)
+                self.settings, self._identity, self._asked, lambda twin: self.settings.may_know(twin), self._admission
             )
             self._carrier = carrier = await stack.enter_async_context(opening)
             async with until_stopped() as tasks:
@@ -267,16 +272,19 @@ class Bridge:
         wanted, left_to_others = following.entry
 
         def waits(why: str) -> None:
-            following.last_error = why
+            following.follower, following.last_error = None, why
+            self._serve()
 
-        author, peers = await authors.find(wanted.author, wanted.twin, waits)
-        subscription = Subscription(author, (*peers, *wanted.also), wanted.subject, wanted.readers, left_to_others)
-        assert self._nats is not None
-        following.follower = Follower(
-            self.settings.network, subscription, self._ask, Target(self._nats), positions, time.time
-        )
-        self._serve()
-        await following.follower.run()
+        async def run(author: bytes, peers: tuple[int, ...]) -> None:
+            subscription = Subscription(author, (*peers, *wanted.also), wanted.subject, wanted.readers, left_to_others)
+            assert self._nats is not None
+            following.follower = Follower(
+                self.settings.network, subscription, self._ask, Target(self._nats), positions, time.time
+            )
+            self._serve()
+            await following.follower.run()
+
+        await keep_running(lambda: authors.follow(wanted.author, wanted.twin, waits, run), waits)
 
     # --- status -------------------------------------------------------------------------------------------------------
 
@@ -311,7 +319,7 @@ class Bridge:
                 for one in self.settings.publish
             ],
             "subscribed": [self._status_of(one, clock()) for one in self._following.values()],
-            "counts": {} if server is None else dict(server.counts),
+            "counts": dict(self._admission.counts) | ({} if server is None else server.counts),
             "buckets": {"published": [], "subscribed": []} if self._buckets is None else self._buckets.status(),
         }
 

@@ -1,22 +1,32 @@
-"""Finds authors: the peers of a key, or the key of a twin, which is learnt once and then kept."""
+"""Finds authors: the peers of a key, or the key of a twin.
+
+The author key of a twin is stored with the signing key that announced it, and is trusted until that one is revoked.
+"""
 
 import asyncio
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any
 
 from rmb_peer.bridges.carrier import Carrier
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.positions import Positions
+from rmb_peer.bridges.restarts import short
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import OtherError, RmbError
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import Stopped, until_stopped
 
 AUTHOR = "bridge.author"
 """Command: with which key do you sign records?"""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
+
+CHECK_EVERY_S = 1.0
+"""How often the signing key of an author is compared with the cached registry record."""
 
 _LOG = get_logger("bridge")
 
@@ -27,6 +37,24 @@ class Authors:
     def __init__(self, carrier: Carrier, positions: Positions) -> None:
         """Ask by `carrier`, and keep in `positions` what was learnt."""
         self._carrier, self._positions = carrier, positions
+
+    async def follow(
+        self,
+        author: bytes | None,
+        twin: int | None,
+        waits: Callable[[str], None],
+        work: Callable[[bytes, tuple[int, ...]], Coroutine[Any, Any, None]],
+    ) -> None:
+        """Run `work` with the result of `find`; cancel it and return when that author key is no longer trusted."""
+        key, peers = await self.find(author, twin, waits)
+        async with until_stopped() as tasks:
+            tasks.create_task(work(key, peers))
+            signer = author or await self._signer_of(peers[0], key)
+            while signer is not None and not await self._carrier.is_revoked(peers[0], signer):  # noqa: ASYNC110
+                await asyncio.sleep(CHECK_EVERY_S)  # keys also expire, without any event
+            raise Stopped
+        event(_LOG, logging.WARNING, "an author key is no longer valid", twin=peers[0], author=key.hex())
+        waits(f"the key of twin {peers[0]} was revoked or replaced: waiting for its new key")
 
     async def find(
         self, author: bytes | None, twin: int | None, waits: Callable[[str], None]
@@ -42,21 +70,56 @@ class Authors:
             try:
                 return await self._found(author, twin)
             except (RmbError, RegistryUnavailable) as error:
-                waits(str(error))
+                waits(short(str(error)))
                 source = f"twin {twin}" if author is None else author.hex()
-                event(_LOG, logging.WARNING, "an author is not found", source=source, reason=str(error))
+                event(_LOG, logging.WARNING, "an author is not found", source=source, reason=short(str(error)))
             await asyncio.sleep(pauses.next_s())
 
     async def _found(self, author: bytes | None, twin: int | None) -> tuple[bytes, tuple[int, ...]]:
         if author is not None:
-            return author, await self._carrier.peers_of(author)
+            peers = await self._carrier.peers_of(author)
+            if await self._carrier.is_revoked(peers[0], author):
+                raise OtherError(f"the key {author.hex()} no longer signs for twin {peers[0]}: configure its new key")
+            return author, peers
         assert twin is not None
-        name = f"author {twin}"
-        kept = await self._positions.load(name)
-        key = b"" if kept is None else bytes.fromhex(kept)
+        key = bytes.fromhex(await self._positions.load(_key_name(twin)) or "")
         if not key:
-            key = await self._carrier.ask(twin, AUTHOR, b"", RETRY_S_MAX)
-            if len(key) != AUTHOR_BYTES:
-                raise OtherError(f"twin {twin} names no key for its records")
-            await self._positions.save(name, key.hex())
+            return await self._request_key(twin), (twin,)
+        signer = await self._stored_signer(twin, key)
+        if signer is not None and await self._carrier.is_revoked(twin, signer):
+            try:
+                key = await self._request_key(twin)
+            except RmbError as error:
+                raise OtherError(f"the key of twin {twin} was revoked, and its new key is unknown: {error}") from None
         return key, (twin,)
+
+    async def _request_key(self, twin: int) -> bytes:
+        key, signer = await self._carrier.ask_signed(twin, AUTHOR, RETRY_S_MAX)
+        if len(key) != AUTHOR_BYTES:
+            raise OtherError(f"twin {twin} names no key for its records")
+        await self._positions.save(_signer_name(twin, key), signer.hex())  # first: no key is stored without it
+        await self._positions.save(_key_name(twin), key.hex())
+        return key
+
+    async def _stored_signer(self, twin: int, key: bytes) -> bytes | None:
+        stored = await self._positions.load(_signer_name(twin, key))
+        return None if stored is None else bytes.fromhex(stored)
+
+    async def _signer_of(self, twin: int, key: bytes) -> bytes | None:
+        """The key that announced an author key; `None` if the twin announces another author key now.
+
+        Earlier releases stored no signer. Their entries stay in use until the twin responds.
+        """
+        while (signer := await self._stored_signer(twin, key)) is None:
+            with suppress(RmbError):  # the subscription itself reports that the twin is offline
+                return await self._stored_signer(twin, key) if await self._request_key(twin) == key else None
+            await asyncio.sleep(RETRY_S_MAX)
+        return signer
+
+
+def _key_name(twin: int) -> str:
+    return f"author {twin}"
+
+
+def _signer_name(twin: int, key: bytes) -> str:
+    return f"signer {twin} {key.hex()}"

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
 from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
-from rmb_peer.bridges.core.sidecars import PREFIX
+from rmb_peer.bridges.core.object_safety import unsafe_key
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import BadSetting, Fields
 from rmb_peer.bridges.s3.login import ADDRESSING, BadS3Login, S3Login
@@ -87,8 +87,8 @@ class WantedBucket:
     def refusal(self, key: str, size: int) -> str:
         """Why an object is left out; empty for one that is wanted."""
         target = self.prefix + key
-        if target.startswith(PREFIX):
-            return f"keys below {PREFIX} belong to bridges"
+        if why := unsafe_key(self.prefix, key):
+            return why
         if len(target.encode()) > KEY_BYTES_MAX:
             return f"with its prefix the key has more than {KEY_BYTES_MAX} bytes"
         if self.keys and not any(fnmatchcase(key, pattern) for pattern in self.keys):

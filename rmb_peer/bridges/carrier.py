@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Protocol
 
+from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.errors import CannotListen
@@ -56,6 +57,18 @@ class Carrier(Protocol):
         """
         ...
 
+    async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
+        """Send a request without payload; return the response and the key that authenticated it.
+
+        Raises:
+            RmbError: as `ask`.
+        """
+        ...
+
+    async def is_revoked(self, peer: int, key: bytes) -> bool:
+        """Whether the registry shows that a key no longer signs for a peer."""
+        ...
+
     @property
     def has_relay(self) -> bool | None:
         """Whether a relay is connected; nothing when none is wanted."""
@@ -64,7 +77,11 @@ class Carrier(Protocol):
 
 @asynccontextmanager
 async def open_carrier(
-    settings: BridgeSettings, identity: Identity, answer: Handler, may_know: Callable[[int], bool]
+    settings: BridgeSettings,
+    identity: Identity,
+    answer: Handler,
+    may_know: Callable[[int], bool],
+    admission: Admission | None = None,
 ) -> AsyncIterator[Carrier]:
     """Open what the settings ask for, and close it in the end.
 
@@ -73,6 +90,7 @@ async def open_carrier(
         identity: ours.
         answer: answers the questions of others.
         may_know: whether a twin is told where we can be dialled.
+        admission: checks requests; by default with the rules of `settings`.
 
     Raises:
         LocalError: direct links are wanted and cannot be had.
@@ -86,6 +104,7 @@ async def open_carrier(
     from rmb_peer.transport.tickets import Tickets
 
     direct = settings.direct
+    admission = admission or Admission(lambda: settings)
     async with AsyncExitStack() as stack:
         socket = None
         if direct is not None:
@@ -110,8 +129,8 @@ async def open_carrier(
             registry = open_registry(settings.registry or "relay:", relays=settings.relays, credentials=credentials)
             stack.push_async_callback(registry.close)
             registry.remember(known)
-            yield RelayCarrier(settings, identity, registry, answer, socket, may_know, ticket_of)
+            yield RelayCarrier(settings, identity, registry, answer, socket, may_know, ticket_of, admission)
         else:
             assert direct is not None, "a bridge has relays or direct links"
             assert socket is not None
-            yield NodeCarrier(dict(direct.nodes), answer, socket)
+            yield NodeCarrier(dict(direct.nodes), admission.guarded(answer), socket)

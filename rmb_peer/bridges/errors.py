@@ -21,5 +21,17 @@ class OriginAway(PeerError):
     code = 503
 
 
+class RequestTooLarge(PeerError):
+    """The request exceeds the size limit."""
+
+    code = 413
+
+
+class TooManyRequests(PeerError):
+    """The peer has too many open requests."""
+
+    code = 429
+
+
 Readers = frozenset[int] | None
 """Twins that may read; nothing means everybody who reaches us."""

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 
 from rmb_peer.bridges.carrier import PREFIX
 from rmb_peer.direct.answering import Handler
-from rmb_peer.direct.core.peers import peer_of_key
+from rmb_peer.direct.core.peers import key_of_peer, peer_of_key
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.nodes import Nodes
 from rmb_peer.direct.quic import Socket
@@ -35,6 +35,14 @@ class NodeCarrier:
         """See `Carrier`."""
         assert self.links is not None
         return await self.links.ask(peer, command, payload, timeout_s)
+
+    async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
+        """See `Carrier`. The handshake proves the key of a node."""
+        return await self.ask(peer, command, b"", timeout_s), key_of_peer(peer) or b""
+
+    async def is_revoked(self, peer: int, key: bytes) -> bool:
+        """See `Carrier`. Without a registry there is no revocation."""
+        return False
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
         """See `Carrier`. Other nodes may have stored the author's records, and hand them on."""

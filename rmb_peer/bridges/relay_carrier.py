@@ -3,15 +3,18 @@
 import asyncio
 import logging
 import random
+import time
 from collections.abc import Callable
 
+from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.carrier import PREFIX
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.quic import Socket
-from rmb_peer.direct.twins import ADDRESSES, Twins
+from rmb_peer.direct.twin_links import TwinLinks
+from rmb_peer.direct.twins import ADDRESSES
 from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
@@ -45,6 +48,7 @@ class RelayCarrier:
         socket: Socket | None,
         may_know: Callable[[int], bool],
         ticket_of: Callable[[str], str | None],
+        admission: Admission | None = None,
     ) -> None:
         """Prepare; see `open_carrier`."""
         self._settings, self._identity, self._registry, self._answer = settings, identity, registry, answer
@@ -52,7 +56,7 @@ class RelayCarrier:
         self._relays = Relays(settings.relays, ticket_of=ticket_of)
         self._cache = CachedRegistry(registry)
         self._endpoint: Endpoint | None = None
-        self._twins: Twins | None = None
+        self._admission = admission or Admission(lambda: settings)
         self.twin: Twin | None = None
         self.links: Links | None = None
 
@@ -70,12 +74,14 @@ class RelayCarrier:
         )
         self._endpoint = endpoint = Endpoint(who.under(twin), self._relays, self._cache, tasks)
         endpoint.on_request(PREFIX, self._asked)
+        endpoint.admit_by(self._admit)
         if self._socket is not None:
-            self._twins = Twins(twin.id, self._socket.address, self._socket.relays, self._ask_by_relay, self._may_know)
-            self.links = Links(self._socket, self._twins, tasks)
-            self.links.on_request(PREFIX, self._answer)
-            endpoint.on_request(ADDRESSES, self._told_address)
-            tasks.create_task(self.links.run())
+            direct = TwinLinks(
+                self._socket, endpoint, self._cache, tasks, ADDRESSES, self._ask_by_relay, self._may_know
+            )
+            self.links = direct.links
+            self.links.on_request(PREFIX, self._admission.guarded(self._answer))
+            tasks.create_task(direct.run())
         for work in (endpoint.run(), self._cache.follow()):
             tasks.create_task(work)
         self.twin = twin
@@ -108,6 +114,14 @@ class RelayCarrier:
             raise OtherError(f"the registry knows no twin with the key {author.hex()}")
         return (twin.id,)
 
+    async def is_revoked(self, peer: int, key: bytes) -> bool:
+        """See `Carrier`."""
+        try:
+            twin = await self._cache.get(peer)
+        except RegistryUnavailable:
+            return False
+        return twin is None or key not in twin.signers(int(time.time()))
+
     # --- asking -------------------------------------------------------------------------------------------------------
 
     async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:
@@ -121,23 +135,29 @@ class RelayCarrier:
                 pass  # the status shows why; relays reach everybody
         return await self._ask_by_relay(peer, command, payload, max(1.0, until_s - clock()))
 
+    async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
+        """See `Carrier`. Always through relays: a direct link does not show the signing key."""
+        assert self._endpoint is not None
+        response = await self._endpoint.ask(peer, command, timeout_s=timeout_s, session=SESSION)
+        if response.sender is None:
+            raise OtherError(f"the response to {command} is not signed by twin {peer}")
+        signer = response.sender.account if response.epoch is None else response.epoch.head.sender.signer
+        return response.payload, signer
+
     async def _ask_by_relay(self, twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
         assert self._endpoint is not None
         return (await self._endpoint.ask(twin, command, payload, timeout_s=timeout_s, session=SESSION)).payload
 
     # --- being asked --------------------------------------------------------------------------------------------------
 
+    def _admit(self, request: Arrival) -> None:
+        """Check every request through relays, including built-in commands. As at a gateway, our own twin is exempt."""
+        if self.twin is None or request.source.twin != self.twin.id:
+            self._admission.check(request.source.twin, request.envelope.request.command, request.size_bytes)
+
     async def _asked(self, arrival: Arrival) -> Answer:
         """Answer. The question is settled at once: it may be held for long, and whoever misses an answer asks again."""
         arrival.settle()
-        command = arrival.envelope.request.command
-        return Answer(await self._answer(arrival.source.twin, command, arrival.payload))
-
-    async def _told_address(self, arrival: Arrival) -> Answer:
-        """Somebody says where it can be dialled, and asks the same of us."""
-        assert self._twins is not None
-        assert self.links is not None
-        address, answer = self._twins.told(arrival.source.twin, arrival.payload)
-        if address.call_back:
-            self.links.reach(arrival.source.twin, address)
-        return Answer(answer)
+        twin, command = arrival.source.twin, arrival.envelope.request.command
+        with self._admission.held(twin, arrival.size_bytes):
+            return Answer(await self._answer(twin, command, arrival.payload))

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 FLOWS_MAX = 256
-"""Flows that keep a cursor; the one that was not asked for the longest time loses it and gets a new one when it
-asks."""
+"""Flows that keep a cursor. Beyond that, the twin with the most flows loses its least recently used one, and gets a
+new cursor with its next request."""
 
 
 @dataclass(frozen=True)
@@ -147,6 +147,11 @@ class _Flow:
     through: int = 0
     busy: asyncio.Lock = field(default_factory=asyncio.Lock)
 
+    async def close(self) -> None:
+        cursor, self.cursor = self.cursor, None
+        if cursor is not None:
+            await cursor.close()
+
 
 class MessageServer:
     """Answers questions about the publications of one author, and about the authors that are followed here.
@@ -236,14 +241,14 @@ class MessageServer:
         key = (twin, question.stream, question.author, question.flow)
         flow = self._flows.get(key)
         if flow is None or flow.filters != filters:
-            await self._forget(key)
-            flow = self._flows[key] = _Flow(filters)
-        self._flows.move_to_end(key)
-        while len(self._flows) > FLOWS_MAX:
-            await self._forget(next(iter(self._flows)))
+            flow = await self._new_flow(key, filters)
+        else:
+            self._flows.move_to_end(key)
         async with flow.busy:  # questions of one flow are answered one after the other
             try:
                 cursor, source = await self._opened(flow, question)
+                if self._flows.get(key) is not flow:
+                    raise StreamGone("evicted")
                 after = flow.through
                 records: list[tuple[bytes, bytes]] = []
                 while not records:  # messages that are no records of this author make no answer
@@ -254,8 +259,13 @@ class MessageServer:
                         break
                 flow.through = source.through(cursor)
             except (NatsUnavailable, StreamGone):
-                flow.cursor = None  # it is of no use any more; the next question gets a new one
+                await flow.close()  # the next request opens a new cursor
+                if self._flows.get(key) is not flow:  # not a fault of the stream
+                    raise OriginAway("the cursor was closed because too many are open: try again") from None
                 raise
+            finally:
+                if self._flows.get(key) is not flow:  # evicted during this request
+                    await flow.close()
             return Reply(
                 stream=source.name,
                 incarnation_ns=source.incarnation_ns,
@@ -265,6 +275,16 @@ class MessageServer:
                 first=source.first,
                 pending=cursor.pending,
             )
+
+    async def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> _Flow:
+        evicted = self._flows.pop(key, None)
+        flow = self._flows[key] = _Flow(filters)
+        if len(self._flows) > FLOWS_MAX:
+            ((largest, _),) = Counter(twin for twin, *_ in self._flows).most_common(1)
+            evicted = self._flows.pop(next(one for one in self._flows if one[0] == largest))
+        if evicted is not None:
+            await evicted.close()
+        return flow
 
     async def _opened(self, flow: _Flow, question: Question) -> tuple[Cursor | Peeker, Source]:
         if flow.cursor is None or flow.source is None:
@@ -302,12 +322,7 @@ class MessageServer:
         facts = await stream_facts(self._connection, locals_[0])
         return source, reader(self._connection, facts, flow.filters, 0)
 
-    async def _forget(self, key: tuple[int, str, bytes, bytes]) -> None:
-        flow = self._flows.pop(key, None)
-        if flow is not None and flow.cursor is not None:
-            await flow.cursor.close()
-
     async def close(self) -> None:
         """Give all cursors back."""
-        for key in list(self._flows):
-            await self._forget(key)
+        while self._flows:
+            await self._flows.popitem()[1].close()

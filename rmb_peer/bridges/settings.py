@@ -13,6 +13,7 @@ from rmb_peer.bridges.core.subjects import check_filter
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.rules import VERSION, Rules
 from rmb_peer.bridges.serving import Publication
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.setting_values import listen_address
@@ -85,6 +86,7 @@ class BridgeSettings:
         buckets: of S3; none by default.
         relay_ticket_file: tickets for relays that ask for one, as for a gateway.
         sealed_only, least_format, most_format: what goes through relays, as for a gateway.
+        rules: `allow` and `deny` of the gateway.
     """
 
     network: str = NETWORK
@@ -103,6 +105,7 @@ class BridgeSettings:
     sealed_only: bool = False
     least_format: int = 1
     most_format: int = 2
+    rules: Rules = field(default_factory=Rules)
 
     @property
     def needs_nats(self) -> bool:
@@ -110,18 +113,24 @@ class BridgeSettings:
         return bool(self.publish or self.subscribe or (self.buckets is not None and self.buckets.events))
 
     def without_entries(self) -> "BridgeSettings":
-        """All but publications and subscriptions."""
+        """All but publications, subscriptions and rules."""
         buckets = None if self.buckets is None else replace(self.buckets, publish=(), subscribe=())
-        return replace(self, publish=(), subscribe=(), buckets=buckets)
+        return replace(self, publish=(), subscribe=(), buckets=buckets, rules=Rules())
 
     def with_entries_of(self, other: "BridgeSettings") -> "BridgeSettings":
-        """With the publications and subscriptions of others; buckets stay on the server where they began."""
+        """With the publications, subscriptions and rules of others; buckets stay on the server where they began."""
         buckets, others = self.buckets, other.buckets
         if buckets is None or others is None:
             buckets = others or (None if buckets is None else replace(buckets, publish=(), subscribe=()))
         else:
             buckets = replace(buckets, publish=others.publish, subscribe=others.subscribe)
-        return replace(self, publish=other.publish, subscribe=other.subscribe, buckets=buckets)
+        return replace(self, publish=other.publish, subscribe=other.subscribe, buckets=buckets, rules=other.rules)
+
+    def permits(self, twin: int, command: str) -> bool:
+        """Whether the rules let a request through. Without an `allow` list, only readers get the version."""
+        if command == VERSION and self.rules.allow is None and not self.may_know(twin):
+            return False
+        return self.rules.permits(twin, command)
 
     def may_know(self, twin: int) -> bool:
         """Whether a twin is told where we can be dialled: it may read something here."""

@@ -15,7 +15,7 @@
 
 `direct-listen` and `iroh-relay` in `[bridge]` are for direct links. Relays, registry and store are those of the
 gateway: `relay`, `relay-ticket-file`, `registry`, `redis`, `data` at the top of the file. So are `sealed-only`,
-`least-format` and `most-format`.
+`least-format` and `most-format`. The caller adds `allow` and `deny` as `BridgeSettings.rules`.
 """
 
 from collections.abc import Mapping

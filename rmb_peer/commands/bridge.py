@@ -2,6 +2,7 @@
 
 import argparse
 import os
+from dataclasses import replace
 from typing import Any
 
 from rmb_peer.commands.run import from_environment
@@ -78,8 +79,10 @@ def main(argv: list[str]) -> int:
     arguments = build_parser().parse_args(argv)
 
     from rmb_peer.bridges import toml_settings
-    from rmb_peer.bridges.fields import BadSetting, Fields
+    from rmb_peer.bridges.fields import BadSetting, Fields, key_of
+    from rmb_peer.bridges.rules import Rules
     from rmb_peer.bridges.settings import BridgeSettings
+    from rmb_peer.gateway.config import access_rules
     from rmb_peer.protocol.errors import BadRequest, LocalError
     from rmb_peer.protocol.identity import Identity
     from rmb_peer.runtime.logs import setup_logging
@@ -102,7 +105,12 @@ def main(argv: list[str]) -> int:
         return read | from_environment() | {"bridge": {**Fields(read).table("bridge").values, **given}}
 
     def read() -> BridgeSettings:
-        return toml_settings.read(values())
+        given = values()
+        try:
+            rules = Rules(*access_rules({key_of(name): value for name, value in given.items()}))
+        except BadRequest as error:
+            raise BadSetting(str(error)) from None
+        return replace(toml_settings.read(given), rules=rules)
 
     try:
         settings = read()

@@ -360,6 +360,20 @@ def _groups(value: Any) -> tuple[str, ...]:
     return tuple(f"{name}={','.join(map(str, ids if isinstance(ids, list) else [ids]))}" for name, ids in value.items())
 
 
+def access_rules(values: Mapping[str, Any]) -> tuple[Access | None, Access | None]:
+    """The `allow` list and the `deny` list of a configuration, each on its own; `None` for an empty one.
+
+    Raises:
+        BadRequest: a rule or a group is invalid.
+    """
+    try:
+        allow, deny = _rules(values.get("allow", ())), _rules(values.get("deny", ()))
+        groups = _groups(values.get("group", ()))
+    except TypeError:
+        raise BadRequest("allow, deny, group: expected lists of rules such as 7:vm.*, and a table of groups") from None
+    return Access.read(allow, (), groups) if allow else None, Access.read((), deny, groups) if deny else None
+
+
 def _member_lists(value: Any) -> tuple[str, ...]:
     """As groups are given; in a list or table the name of a topic may have blanks."""
     return tuple(map(_text, value)) if isinstance(value, (list, tuple)) else _groups(value)

@@ -7,13 +7,17 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 from rmb_peer.bridges.app import Bridge
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.commands import keys
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.sdk import DirectClient
 from tests.support.bridges import Side
 from tests.support.nats import connected, make_stream, nats_server
-from tests.support.processes import run_peer
+from tests.support.processes import run_here, run_peer
+from tests.support.programs import new_secret
 from tests.support.relay_process import RelayProcess
 
 SEEDS = ("c749c4c7bca73136001520041ac8a00e138dd075da798be33d4644a69cb0c5f8", "d0" * 32)
@@ -46,8 +50,12 @@ async def says(process, text):
 
 @asynccontextmanager
 async def running(settings, seed):
-    """A bridge in this process."""
-    bridge = Bridge(settings, Identity.from_mini(bytes([seed]) * 32, "ed25519", lambda count: bytes(count)))
+    """A bridge in this process; `seed` is a byte, or a secret as in a key file."""
+    if isinstance(seed, str):
+        identity = Identity.from_secret(seed, "sr25519", os.urandom)
+    else:
+        identity = Identity.from_mini(bytes([seed]) * 32, "ed25519", lambda count: bytes(count))
+    bridge = Bridge(settings, identity)
     task = asyncio.create_task(bridge.run())
     try:
         yield bridge
@@ -82,6 +90,21 @@ async def make_identity(side, relay):
     (side.folder / "me").chmod(0o600)
     ended = await run_peer("twin", "create", "--relay", relay.url, "--mnemonic-file", str(side.folder / "me"))
     assert ended.code == 0, ended
+
+
+async def working_key(relay, directory):
+    """A new twin: its id, its root secret, the secret of a working key, and a function that revokes that key."""
+    root, file = new_secret(), directory / "working.key"
+    async with DirectClient(root, [relay.url], register=True) as client:
+        twin = client.twin.id
+
+    async def change(*words):
+        ended = await run_here(keys.main, *words, "--relay", relay.url, "--mnemonic", root)
+        assert ended.code == 0, ended.err
+
+    await change("rotate", "--out", str(file))
+    secret = file.read_text().strip()
+    return SimpleNamespace(twin=twin, root=root, secret=secret, revoke=lambda: change("revoke", "--all"))
 
 
 def configure(side, relay, entry):

@@ -7,7 +7,7 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.bridges.core.changes import ROOT_BYTES, Change, decode
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.questions import ANSWER_BYTES, WAIT_S_MAX
+from rmb_peer.bridges.core.questions import ANSWER_BYTES, NUMBER_MAX, WAIT_S_MAX
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.core.signatures import Verifier
 from rmb_peer.protocol.leb128 import unsigned
@@ -22,6 +22,15 @@ PIECES_MAX = 1024
 
 PIECE_BYTES_MAX = 16 * 1024 * 1024
 """Of one piece, and of an answer with several."""
+
+CHANGES_MAX, CHANGES_BYTES_MAX = 4096, 8 * 1024 * 1024
+"""Changes in one response, and its size. A publisher sends at most 500."""
+
+CHANGE_BYTES_MAX = 64 * 1024
+"""Of one change with its metadata, of which S3 allows 8 KiB."""
+
+OBJECT_BYTES_MAX = 2**46
+"""More than the 10,000 parts of 5 GiB that S3 allows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,10 +118,16 @@ class ObjectsReply:
         Raises:
             BadRecord: it is none.
         """
+        if len(data) > CHANGES_BYTES_MAX:
+            raise BadRecord(f"expected a response of at most {CHANGES_BYTES_MAX} bytes, not {len(data)}")
         try:
             said = pb.ObjectsAnswer.FromString(data)
         except DecodeError:
             raise BadRecord("the answer cannot be read") from None
+        if len(said.changes) > CHANGES_MAX:
+            raise BadRecord(f"expected at most {CHANGES_MAX} changes in a response, not {len(said.changes)}")
+        if (largest := max(said.incarnation_ns, said.through, said.last)) > NUMBER_MAX:
+            raise BadRecord(f"expected numbers of at most {NUMBER_MAX} in a response, not {largest}")
         changes = [(one.record, one.signature) for one in said.changes]
         return cls(said.incarnation_ns, said.after, changes, said.through, said.last, said.whole)
 
@@ -120,13 +135,17 @@ class ObjectsReply:
         """The changes that their author has signed, each with its signature.
 
         Raises:
-            BadRecord: one is not of the author, network and bucket that were asked for, or out of order.
+            BadRecord: one is not of the author, network and bucket that were asked for, out of order, or too large.
         """
         found = []
         verifier = Verifier(question.author)
         last = self.after
         for data, signature in self.changes:
+            if len(data) > CHANGE_BYTES_MAX:
+                raise BadRecord(f"expected a change of at most {CHANGE_BYTES_MAX} bytes, not {len(data)}")
             change = decode(data)
+            if change.size > (0 if change.is_gone else OBJECT_BYTES_MAX):
+                raise BadRecord(f"a change with the impossible object size {change.size}")
             if (change.author, change.network, change.bucket) != (question.author, question.network, question.bucket):
                 raise BadRecord("a change of another author, network or bucket")
             if change.incarnation_ns != self.incarnation_ns or not last < change.number <= self.through:

@@ -21,6 +21,9 @@ ANSWER_BYTES = 1024 * 1024
 WAIT_S_MAX = 60.0
 """Longest time that a question may be held."""
 
+NUMBER_MAX = 2**63 - 1
+"""Largest sequence, change number or incarnation: they are stored as signed 64-bit integers."""
+
 FILTERS_MAX = 256
 """Filters of one question."""
 
@@ -69,6 +72,8 @@ class Question:
             raise BadRecord(f"the question cannot be answered: {error}") from None
         if len(asked.author) != AUTHOR_BYTES or not filters or len(asked.filters) > FILTERS_MAX:
             raise BadRecord(f"a question names an author and 1 to {FILTERS_MAX} filters")
+        if asked.after > NUMBER_MAX:
+            raise BadRecord(f"expected a sequence of at most {NUMBER_MAX}, not {asked.after}")
         return cls(
             asked.network,
             asked.author,

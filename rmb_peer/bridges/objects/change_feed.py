@@ -17,6 +17,12 @@ from rmb_peer.protocol.errors import RmbError
 
 WAIT_S, PATIENCE_S = 30.0, 20.0
 
+EMPTY_EVERY_S = 0.1
+"""Shortest time between two requests when the author returns no changes instead of waiting for some."""
+
+HOLDERS_S_MAX = 60.0
+"""Longest time spent on holders before the author is tried again."""
+
 
 class ChangeFeed:
     """That of one subscription.
@@ -43,6 +49,8 @@ class ChangeFeed:
             self._question(notes.number), wait_s=WAIT_S if wait else 0.0, until_whole=not self.has_caught_up,
             began_at=self._began_at,
         )  # fmt: skip
+        clock = asyncio.get_running_loop().time
+        began_s = clock()
         reply, changes = await self._ask(self._sources.twins[0], question)
         if reply.incarnation_ns != notes.incarnation_ns or reply.after != notes.number:
             if reply.after != 0:
@@ -55,10 +63,14 @@ class ChangeFeed:
         self.has_caught_up = is_all
         self._handed_on.clear()
         self._news()
+        if wait and not changes:
+            await asyncio.sleep(began_s + EMPTY_EVERY_S - clock())
 
     async def ask_holders(self) -> None:
         """Note what the others know. That the author is away is the trouble to tell of, not that they are."""
-        await asyncio.gather(*map(self._ask_holder, self._sources.twins[1:]))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HOLDERS_S_MAX):
+                await asyncio.gather(*map(self._ask_holder, self._sources.twins[1:]))
 
     async def _ask_holder(self, twin: int) -> None:
         with suppress(RmbError, TimeoutError):

@@ -17,6 +17,7 @@ from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.bucket_settings import WantedBucket
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.core.object_questions import Piece
+from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
 from rmb_peer.bridges.core.parts import GROUP_BYTES, part_bytes
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
@@ -29,6 +30,7 @@ from rmb_peer.bridges.objects.notes import Sidecars
 from rmb_peer.bridges.objects.pace import Pace, Rate
 from rmb_peer.bridges.objects.sources import RELAYED_BYTES, Ask, NotFetched, NotThere, Sources
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
+from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
@@ -173,6 +175,8 @@ class BucketFollower:
         except Superseded:
             self.counts["superseded"] += 1
             self._wake()
+        except Exception as error:  # noqa: BLE001 - shown in the status, and retried
+            self._failed(unexpected(error))
 
     def _claim(self, one: Wanted, claims: ExitStack) -> bool:
         """Whether it is for us to fetch this content; otherwise it is copied when it has come."""
@@ -257,7 +261,10 @@ class BucketFollower:
     async def _settled_here(self, one: Wanted, fetch: LargeFetch | None = None) -> bool:
         """Whether nothing has to be fetched: it is not wanted, or its content is here already."""
         policy = self.subscription
-        why = policy.refusal(one.key, one.size)
+        unsafe = unsafe_key(policy.prefix, one.key) or unsafe_headers(one.headers)
+        if unsafe:
+            self._count_unsafe(one, unsafe)
+        why = unsafe or policy.refusal(one.key, one.size)
         key = policy.prefix + one.key
         if not why and not policy.overwrite:
             why = await self._other_there(one, key)
@@ -270,7 +277,7 @@ class BucketFollower:
             await asyncio.to_thread(self.notes.held, [(one, known[1].etag)], needs_sidecar=False)
             return True
         there = await self._locate(one.root) if one.size else None
-        if there is None:
+        if there is None or there[3] != one.size:
             return False
         try:
             etag = await self._copy(one, there[:2], there[2], fetch)
@@ -278,6 +285,13 @@ class BucketFollower:
             return False
         await self._held([(one, etag)], "copied")
         return True
+
+    def _count_unsafe(self, one: Wanted, why: str) -> None:
+        """Count by reason; only the first of each is a warning, so that an author cannot flood the log."""
+        name = f"left out: {why}"
+        self.counts[name] += 1
+        level = logging.WARNING if self.counts[name] == 1 else logging.DEBUG
+        event(_LOG, level, "an object is left out", bucket=self.subscription.remote, key=short(one.key), reason=why)
 
     async def _copy(self, one: Wanted, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
         bucket, key = self.subscription.local, self.subscription.prefix + one.key
@@ -340,6 +354,7 @@ class BucketFollower:
             self.last_error = ""
 
     def _failed(self, why: str) -> None:
+        why = short(why)
         self.counts["failed"] += 1
         if why != self.last_error:
             event(_LOG, logging.WARNING, "objects do not come", bucket=self.subscription.remote, reason=why)

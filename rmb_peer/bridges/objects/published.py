@@ -137,17 +137,18 @@ class PublishedBucket:
         """Give these versions the next numbers."""
         now_s = int(self._clock())
         with self._database.change() as rows:
+            (last,) = rows.execute("SELECT last FROM buckets WHERE id = ?", (self._id,)).fetchone()
             for place, one in enumerate(objects, 1):
                 version = one.version
                 rows.execute(
                     "INSERT OR REPLACE INTO objects"
                     " (bucket, key, number, etag, size, modified_ns, root, headers, noted_s, needs_sidecar)"
                     " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-                    (self._id, one.key, self.last + place, version.etag, version.size, version.modified_ns, one.root,
+                    (self._id, one.key, last + place, version.etag, version.size, version.modified_ns, one.root,
                      json.dumps(one.headers), now_s, one.root != GONE),
                 )  # fmt: skip
-            rows.execute("UPDATE buckets SET last = ? WHERE id = ?", (self.last + len(objects), self._id))
-        self.last += len(objects)
+            rows.execute("UPDATE buckets SET last = ? WHERE id = ?", (last + len(objects), self._id))
+        self.last = max(self.last, last + len(objects))
 
     def note_gone(self, keys: Iterable[str]) -> None:
         """These objects were deleted."""

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,8 +19,9 @@ from rmb_peer.bridges.objects.published import PublishedBucket, open_published
 from rmb_peer.bridges.objects.publishing import Publisher
 from rmb_peer.bridges.objects.serving import ObjectServer, Offer
 from rmb_peer.bridges.objects.sources import Ask
-from rmb_peer.bridges.objects.status import of_follower, of_publisher, of_unknown
+from rmb_peer.bridges.objects.status import of_follower, of_publisher, of_stopped, of_unknown
 from rmb_peer.bridges.objects.subscribed import open_subscribed
+from rmb_peer.bridges.restarts import keep_running
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.runtime.tasks import end_tasks
 
@@ -57,7 +59,7 @@ class Buckets:
         self._publishers: dict[Publication, Publisher] = {}
         self._followers: dict[WantedBucket, BucketFollower] = {}
         self._coming: set[bytes] = set()
-        self._troubles: dict[WantedBucket, str] = {}
+        self._troubles: dict[Publication | WantedBucket, str] = {}
         self._tasks: dict[Publication | WantedBucket, asyncio.Task[None]] = {}
 
     async def apply(self, settings: BucketSettings, tasks: asyncio.TaskGroup) -> None:
@@ -67,35 +69,48 @@ class Buckets:
         gone = self._tasks.keys() - wanted
         await end_tasks([self._tasks.pop(one) for one in gone])
         for one in gone:
-            if isinstance(one, WantedBucket):
-                self._followers.pop(one, None)
-                self._troubles.pop(one, None)
-            else:
-                del self._publishers[one]
+            self._withdraw(one)
+            self._troubles.pop(one, None)
         for publication in settings.publish:
             if publication not in self._tasks:
-                known = PublishedBucket(self._published, publication.bucket)
-                publisher = Publisher(self._store, known, self._folder / "hashing", settings.poll_s, self._pace)
-                self._publishers[publication] = publisher
-                self._tasks[publication] = tasks.create_task(publisher.run())
+                work = keep_running(partial(self._publish, publication), partial(self._stopped, publication))
+                self._tasks[publication] = tasks.create_task(work)
         for subscription in settings.subscribe:
             if subscription not in self._tasks:
-                self._tasks[subscription] = tasks.create_task(self._follow(subscription))
+                self._tasks[subscription] = tasks.create_task(self._subscribe(subscription))
+
+    async def _publish(self, publication: Publication) -> None:
+        known = PublishedBucket(self._published, publication.bucket)
+        publisher = Publisher(self._store, known, self._folder / "hashing", self.settings.poll_s, self._pace)
+        publisher.last_error = self._troubles.pop(publication, "")  # until a listing succeeds
+        self._publishers[publication] = publisher
         self._offer()
+        await publisher.run()
 
-    async def _follow(self, wanted: WantedBucket) -> None:
-        def waits(why: str) -> None:
-            self._troubles[wanted] = why
+    async def _subscribe(self, wanted: WantedBucket) -> None:
+        stopped, follow = partial(self._stopped, wanted), partial(self._follow, wanted)
+        await keep_running(lambda: self._authors.follow(wanted.author, wanted.twin, stopped, follow), stopped)
 
-        author, peers = await self._authors.find(wanted.author, wanted.twin, waits)
+    async def _follow(self, wanted: WantedBucket, author: bytes, peers: tuple[int, ...]) -> None:
         follower = BucketFollower(
             self._network, author, (*peers, *wanted.also), wanted, self._store, self._subscribed,
             self._folder / "fetching", self._ask, self._is_direct, self._locate, self._coming, self._common_pace,
         )  # fmt: skip
+        follower.last_error = self._troubles.pop(wanted, follower.last_error)  # until the author responds
         self._followers[wanted] = follower
-        self._troubles.pop(wanted, None)
         self._offer()
         await follower.run()
+
+    def _stopped(self, one: Publication | WantedBucket, why: str) -> None:
+        self._troubles[one] = why
+        self._withdraw(one)
+
+    def _withdraw(self, one: Publication | WantedBucket) -> None:
+        if isinstance(one, WantedBucket):
+            self._followers.pop(one, None)
+        else:
+            self._publishers.pop(one, None)
+        self._offer()
 
     def _offer(self) -> None:
         self.server.offers = {one.bucket: Offer(run, one.readers) for one, run in self._publishers.items()}
@@ -135,7 +150,12 @@ class Buckets:
     def status(self) -> dict[str, list[dict[str, Any]]]:
         """Each bucket: how much is here, what is on its way, the last error."""
         return {
-            "published": [of_publisher(run, one.readers) for one, run in self._publishers.items()],
+            "published": [
+                of_publisher(self._publishers[one], one.readers)
+                if one in self._publishers
+                else of_stopped(one, self._troubles.get(one, "not asked yet"))
+                for one in self.settings.publish
+            ],
             "subscribed": [
                 of_follower(one.source, self._followers[one])
                 if one in self._followers

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
+from weakref import WeakValueDictionary
 
 from rmb_peer.bridges.core.changes import encode
 from rmb_peer.bridges.core.object_questions import (
@@ -99,6 +100,7 @@ class ObjectServer:
         self.holders: Sequence[Holder] = ()
         self.counts: Counter[str] = Counter()
         self._reading = asyncio.Semaphore(READING)
+        self._turns: WeakValueDictionary[int, asyncio.Semaphore] = WeakValueDictionary()
         self._ahead = ReadAhead(store)
         self._finding = asyncio.Lock()  # so that pieces are read in the order of the questions
 
@@ -182,7 +184,9 @@ class ObjectServer:
             read = partial(self._own, self._offered(twin, question.network, question.bucket))
         else:
             read = partial(self._held, self._holder(twin, question))
-        async with self._reading:  # whoever gives up while waiting here leaves nothing behind
+        # One twin queues at most `READING` requests ahead of the others.
+        turn = self._turns.setdefault(twin, asyncio.Semaphore(READING))
+        async with turn, self._reading:  # whoever gives up while waiting here leaves nothing behind
             await self._pace.take(sum(piece.length for piece in pieces))
             found = await asyncio.gather(*map(read, pieces))
         self.counts["bytes sent"] += sum(len(one) for one in found if isinstance(one, bytes))

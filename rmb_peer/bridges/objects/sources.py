@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
+from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.object_questions import BYTES, BytesQuestion, Piece, read_bytes_answer
 from rmb_peer.protocol.errors import RmbError
 
@@ -13,6 +14,9 @@ DIRECT_BYTES = 2 * 1024 * 1024
 
 RELAYED_BYTES = 256 * 1024
 """Of a piece over relays, which have messages to carry, too."""
+
+PIECE_OVERHEAD_BYTES = 4096
+"""What a response may contain per piece besides its data, such as the reason why it is missing."""
 
 TIMEOUT_S = 60.0
 REST_S = 10.0
@@ -73,7 +77,11 @@ class Sources:
         for twin in self._order():
             try:
                 answer = await self.answer_of(twin, BYTES, question, TIMEOUT_S)
+                if len(answer) > sum(piece.length + PIECE_OVERHEAD_BYTES for piece in wanted):
+                    raise BadRecord("the response is larger than the requested pieces")
                 found = read_bytes_answer(answer, wanted[0].length)
+                if not found:
+                    raise BadRecord("the response contains no piece")
             except (RmbError, TimeoutError) as error:
                 said.append(f"twin {twin}: {error or 'no answer'}")
                 continue

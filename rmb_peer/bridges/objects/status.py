@@ -3,7 +3,7 @@
 import time
 from typing import Any
 
-from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.bucket_settings import PublishedBucket, WantedBucket
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.following import BucketFollower
 from rmb_peer.bridges.objects.publishing import Publisher
@@ -17,7 +17,7 @@ def of_publisher(publisher: Publisher, readers: Readers) -> Status:
     count, size = publisher.bucket.totals()
     return {
         "bucket": publisher.bucket.name,
-        "readers": "everybody" if readers is None else sorted(readers),
+        "readers": _readers(readers),
         "objects": count,
         "bytes": size,
         "hashing": len(publisher.hashing),
@@ -25,6 +25,24 @@ def of_publisher(publisher: Publisher, readers: Readers) -> Status:
         "last_error": publisher.last_error,
         "counts": dict(publisher.counts),
     }
+
+
+def of_stopped(publication: PublishedBucket, why: str) -> Status:
+    """A published bucket that is starting, or waits for its restart after an error."""
+    return {
+        "bucket": publication.bucket,
+        "readers": _readers(publication.readers),
+        "objects": 0,
+        "bytes": 0,
+        "hashing": 0,
+        "hashing_bytes": 0,
+        "last_error": why,
+        "counts": {},
+    }
+
+
+def _readers(readers: Readers) -> str | list[int]:
+    return "everybody" if readers is None else sorted(readers)
 
 
 def of_follower(source: str, follower: BucketFollower) -> Status:
@@ -57,7 +75,7 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
 
 
 def of_unknown(wanted: WantedBucket, why: str) -> Status:
-    """A bucket whose author is not found yet."""
+    """A bucket whose author is not found yet, or that waits for its restart after an error."""
     return {
         "source": wanted.source,
         "bucket": wanted.remote,

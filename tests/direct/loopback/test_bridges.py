@@ -1,12 +1,18 @@
 """Bridges that ask each other over direct links, with real NATS servers."""
 
+from dataclasses import replace
+
 import pytest
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.rules import Rules
 from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import BridgeSettings, DirectLinks, Wanted
-from tests.support.bridge_programs import SEEDS, program, running, says, two_clusters
+from rmb_peer.endpoint.answers import ErrorAnswer
+from rmb_peer.gateway.access import Access
+from tests.support.bridge_programs import SEEDS, program, running, says, two_clusters, working_key
+from tests.support.objects import until
 
 
 @pytest.fixture
@@ -58,6 +64,55 @@ async def test_twins_link_directly_and_need_the_relay_no_more(clusters, tmp_path
             await relay.end()
             await a.say("plant.a", b"2")
             await b.until_stored("PLANT", 2)
+
+
+@pytest.mark.parametrize("revoked", ["author", "reader"])
+async def test_revoking_a_key_closes_its_link(clusters, tmp_path, revoked):
+    """The bridge with the revoked key does not cooperate: it keeps its end open and dials again."""
+    relay, a, b = clusters
+    key = await working_key(relay, tmp_path)
+    common = {"relays": (relay.url,), "direct": DirectLinks("127.0.0.1:0")}
+    offers = BridgeSettings(
+        nats=NatsLogin((a.nats.url,)), data=tmp_path / "a", publish=(Publication("plant.>", "PLANT", None),),
+        register=revoked != "author", **common,
+    )  # fmt: skip
+    async with running(offers, key.secret if revoked == "author" else 1) as author:
+        await until(lambda: author.status()["relay"])
+        wants = BridgeSettings(
+            nats=NatsLogin((b.nats.url,)), data=tmp_path / "b", register=revoked != "reader",
+            subscribe=(Wanted("plant.>", "PLANT", twin=author.twin.id),), **common,
+        )  # fmt: skip
+        async with running(wants, key.secret if revoked == "reader" else 2) as reader:
+            await a.say("plant.a", b"1")
+            await b.until_stored("PLANT", 1)
+            honest, thief = (reader, author) if revoked == "author" else (author, reader)
+            links = honest._carrier.links
+            await until(lambda: links.is_open(key.twin))
+            address = honest._carrier._socket.address()
+            await key.revoke()
+            await until(lambda: not links.is_open(key.twin), 20)
+
+            def is_rejected():
+                thief._carrier.links.reach(honest.twin.id, address)
+                return links.counts["strangers refused"]
+
+            await until(is_rejected)
+            assert not links.is_open(key.twin)
+
+
+async def test_deny_applies_on_an_open_link(clusters, tmp_path):
+    relay, a, _ = clusters
+    common = {"relays": (relay.url,), "register": True, "direct": DirectLinks("127.0.0.1:0")}
+    offered = Publication("plant.>", "PLANT", None)
+    offers = BridgeSettings(nats=NatsLogin((a.nats.url,)), data=tmp_path / "a", publish=(offered,), **common)
+    async with running(offers, 1) as author, running(BridgeSettings(data=tmp_path / "b", **common), 2) as reader:
+        await until(lambda: author.status()["relay"] and reader.status()["relay"])
+        links = reader._carrier.links
+        await until(lambda: links.reach(author.twin.id) and links.is_open(author.twin.id))
+        assert await links.ask(author.twin.id, "bridge.author") == author.author
+        author.reload(replace(offers, rules=Rules(deny=Access.read((), [f"{reader.twin.id}:*"], ()))))
+        with pytest.raises(ErrorAnswer, match="may not ask"):
+            await links.ask(author.twin.id, "bridge.author")
 
 
 async def test_an_author_without_direct_links_is_asked_through_the_relay(clusters, tmp_path):

@@ -1,0 +1,72 @@
+"""Decides which requests a bridge handles, through relays and over direct links: rules, size, and open requests."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from rmb_peer.bridges.errors import RequestTooLarge, TooManyRequests
+from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.direct.answering import Handler
+from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX
+from rmb_peer.direct.core.peers import peer_name
+from rmb_peer.direct.core.quota import Quota
+from rmb_peer.protocol.errors import NotAllowed, PeerError
+
+OPEN_MAX, OPEN_BYTES_MAX, SHARES = 16 * 1024, 64 * 1024 * 1024, 16
+"""Open requests and their bytes in total. One peer gets a share: 1,024 requests and 4 MiB."""
+
+
+class Admission:
+    """The checks before a request reaches its handler.
+
+    Attributes:
+        counts: rejected requests, by reason.
+    """
+
+    def __init__(self, settings: Callable[[], BridgeSettings]) -> None:
+        """Apply the rules that `settings` returns at the time of each request."""
+        self._settings = settings
+        self._open = Quota(OPEN_MAX, OPEN_BYTES_MAX, SHARES)
+        self.counts: Counter[str] = Counter()
+
+    def check(self, peer: int, command: str, size_bytes: int) -> None:
+        """Check the size and the rules.
+
+        Raises:
+            RequestTooLarge, NotAllowed: the request is rejected.
+        """
+        if size_bytes > QUESTION_BYTES_MAX:
+            text = f"a request to a bridge has at most {QUESTION_BYTES_MAX} bytes, not {size_bytes}"
+            raise self._counted(RequestTooLarge(text))
+        if not self._settings().permits(peer, command):
+            raise self._counted(NotAllowed(peer, command[:80]))
+
+    @contextmanager
+    def held(self, peer: int, size_bytes: int) -> Iterator[None]:
+        """Count a request as open.
+
+        Raises:
+            TooManyRequests: the peer has used up its quota.
+        """
+        if not self._open.enter(peer, size_bytes):
+            text = f"too many open requests: {peer_name(peer)} has to wait for responses before it sends more"
+            raise self._counted(TooManyRequests(text))
+        try:
+            yield
+        finally:
+            self._open.leave(peer, size_bytes)
+
+    def guarded(self, handler: Handler) -> Handler:
+        """Wrap a handler of direct links in all checks."""
+
+        async def handle(peer: int, command: str, payload: bytes) -> bytes:
+            size_bytes = len(command) + len(payload)
+            self.check(peer, command, size_bytes)
+            with self.held(peer, size_bytes):
+                return await handler(peer, command, payload)
+
+        return handle
+
+    def _counted(self, error: PeerError) -> PeerError:
+        self.counts[f"refused: {type(error).__name__}"] += 1
+        return error

@@ -1,0 +1,29 @@
+"""Object keys and metadata that a subscriber never passes to its S3 server."""
+
+import re
+from collections.abc import Iterable
+
+from rmb_peer.bridges.core.sidecars import PREFIX
+
+_SEPARATOR = re.compile(r"[/\\]")  # some servers treat a backslash as a slash
+_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+
+
+def unsafe_key(prefix: str, key: str) -> str:
+    """Why a server or proxy that normalizes paths could store the key outside its prefix or in `.rhio/`; else empty."""
+    if "\0" in key:
+        return "its key contains a NUL character"
+    if not {".", ".."}.isdisjoint(_SEPARATOR.split(prefix.rpartition("/")[2] + key)):
+        return "its key has a path segment . or .."
+    first = next(filter(None, _SEPARATOR.split(prefix + key)), None)
+    if first is None:
+        return "its key names the bucket itself"
+    return f"keys below {PREFIX} belong to bridges" if f"{first}/" == PREFIX else ""
+
+
+def unsafe_headers(headers: Iterable[tuple[str, str]]) -> str:
+    """Why the metadata cannot be sent as HTTP headers; empty if it can."""
+    if any(not _HEADER_NAME.fullmatch(name) or _CONTROL.search(value) for name, value in headers):
+        return "its metadata is not valid in HTTP headers"
+    return ""

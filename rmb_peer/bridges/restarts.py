@@ -1,0 +1,46 @@
+"""Confines an unexpected error to the subscription or publication in which it occurs."""
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable
+
+from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.printable import printable
+
+RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
+
+REASON_CHARACTERS_MAX = 500
+
+_LOG = get_logger("bridge")
+
+
+def short(reason: str) -> str:
+    """Text that a peer may have written, as one bounded line for status and logs."""
+    return printable(reason[:REASON_CHARACTERS_MAX])
+
+
+def unexpected(error: BaseException) -> str:
+    """Describe an error whose type no handler expects; of a group, the first one."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return short(f"{type(error).__name__}: {error}")
+
+
+async def keep_running(work: Callable[[], Awaitable[None]], failed: Callable[[str], None]) -> None:
+    """Run `work` until cancelled. After an error, report it to `failed`, pause, and run `work` again."""
+    pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+    clock = asyncio.get_running_loop().time
+    while True:
+        began_s = clock()
+        try:
+            await work()
+        except Exception as error:  # noqa: BLE001 - shown in the status, and retried
+            reason = unexpected(error)
+            failed(reason)
+            event(_LOG, logging.ERROR, "restarting a subscription or publication", reason=reason)
+            _LOG.debug("the error that caused the restart", exc_info=error)
+        if clock() - began_s > RETRY_S_MAX:
+            pauses.reset()
+        await asyncio.sleep(pauses.next_s())
