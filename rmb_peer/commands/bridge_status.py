@@ -100,6 +100,8 @@ def print_buckets(buckets: dict[str, Any]) -> None:
         left = "" if one["remaining_s"] is None else f", {seconds_text(one['remaining_s'])} left"
         pace = f"{bytes_text(one['bytes_per_s'])}/s{left}" if one["bytes_per_s"] else ""
         here = f"{_amount(one['objects'], one['bytes'])}, {one['percent']:g} %"
+        if one["left_out"]:
+            here += f", {one['left_out']} left out"
         to_come = _amount(one["wanted"], one["wanted_bytes"]) if one["wanted"] else "nothing"
         rows.append(("wants", place, source, one["carrier"], here, to_come, pace, one["last_error"]))
     if rows:

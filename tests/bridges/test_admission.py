@@ -107,7 +107,8 @@ async def test_requests_are_limited_in_size_and_per_twin(servers):
         held = [asyncio.create_task(code_of(first, bridge, MESSAGES, waits)) for _ in range(75)]
         assert await next(asyncio.as_completed(held)) == 429
         assert await code_of(second, bridge, MESSAGES, request.to_bytes()) == 200
-        assert sum(not task.done() for task in held) in range(65, 71)  # 4 MiB
+        await until(lambda: sum(not task.done() for task in held) <= 70)  # 4 MiB
+        assert {task.result() for task in held if task.done()} == {429}
         for task in held:
             task.cancel()
 

@@ -22,6 +22,7 @@ from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.room import Buckets
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import CONNECTIONS
+from rmb_peer.commands.bridge_status import print_buckets
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 from tests.bridges.test_hostile_readers import GROWTH_BYTES_MAX, resident_bytes
@@ -123,7 +124,7 @@ async def test_a_number_that_cannot_be_stored_is_shown_and_stops_no_other_subscr
         await until(lambda: str(2**63) in entry(buckets)["last_error"])
 
 
-async def test_unsafe_keys_and_metadata_are_left_out_and_counted(store, tmp_path):
+async def test_unsafe_keys_and_metadata_are_left_out_and_counted(store, tmp_path, capsys):
     author = Author(HOSTILE)
     for key in ("../a", "b/../../c", "..\\d", "ordinary"):
         author.add(key, key.encode())
@@ -133,6 +134,8 @@ async def test_unsafe_keys_and_metadata_are_left_out_and_counted(store, tmp_path
         status = entry(buckets)
         assert (status["objects"], status["left_out"], status["last_error"]) == (1, 4, "")
         assert status["counts"]["left out: its key has a path segment . or .."] == 3
+        print_buckets(buckets.status())
+        assert "4 left out" in capsys.readouterr().out
 
 
 async def test_a_response_without_pieces_is_shown(store, tmp_path):
