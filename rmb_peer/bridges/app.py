@@ -338,6 +338,7 @@ class Bridge:
             "last_message_s_ago": round(now_s - last_s, 1) if last_s else None,
             "last_error": following.last_error if follower is None else follower.last_error,
             "counts": {} if follower is None else dict(follower.counts),
+            "skipped": {"total": 0, "latest": []} if follower is None else follower.skipped(),
         }
 
     def _direct_link(self, follower: Follower | None) -> dict[str, Any] | None:

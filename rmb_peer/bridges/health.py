@@ -32,6 +32,7 @@ def health(status: Status) -> tuple[int, dict[str, Any]]:
                     **_state(one["last_error"], checked_ms),
                     "behind_messages": one["behind_messages"],
                     "last_message_s_ago": one["last_message_s_ago"],
+                    "skipped_messages": one.get("skipped", {}).get("total", 0),
                 }
                 for one in status["subscribed"]
             ],

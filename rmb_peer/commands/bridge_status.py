@@ -84,7 +84,18 @@ def _print(status: dict[str, Any]) -> None:
     head = ("", "subject", "stream", "with", "over", "position", "behind", "last message", "trouble")
     if rows:
         print_table(head, [tuple(printable(str(cell)) for cell in row) for row in rows])
+    for one in status["subscribed"]:
+        _print_skipped(one)
     print_buckets(status["buckets"])
+
+
+def _print_skipped(subscription: dict[str, Any]) -> None:
+    skipped = subscription.get("skipped")  # absent while a bridge of an earlier release runs
+    if not skipped or not skipped["total"]:
+        return
+    print(printable(f"skipped in {subscription['subject']} from {subscription['source'][:20]}: {skipped['total']}"))
+    for one in skipped["latest"]:
+        print(printable(f"  {one['stream']}:{one['sequence']}  {one['reason']}"))
 
 
 def print_buckets(buckets: dict[str, Any]) -> None:

@@ -13,13 +13,13 @@ from typing import Any, TypeVar
 from urllib.parse import unquote, urlsplit
 
 import nats.errors
-from nats.aio.client import Client
 from nats.aio.msg import Msg
 
 from rmb_peer.remaphore.config_file import read_file
 from rmb_peer.remaphore.core import credentials
 from rmb_peer.remaphore.core.configuration import BadConfig
 from rmb_peer.remaphore.core.subjects import redacted
+from rmb_peer.transport.nats_tls import TlsEnforcingClient
 from rmb_peer.transport.tcp import answering_address
 
 T = TypeVar("T")
@@ -61,17 +61,8 @@ class Lost(Exception):
     """The connection has ended."""
 
 
-class _Client(Client):
-    """The library's client, stricter about TLS and complete about logins; both gaps have a test with a real server."""
-
-    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
-        await super()._process_info(info, initial_connection)
-        assert self._current_server is not None
-        if initial_connection and self._current_server.uri.scheme == "tls":
-            # The library would go on in plain text when the server does not insist on TLS.
-            if not (info.get("tls_required") or info.get("tls_available")):
-                raise nats.errors.SecureConnWantedError
-            info["tls_required"] = True
+class _Client(TlsEnforcingClient):
+    """The library's client, which also sends the login of the URL."""
 
     def _connect_command(self) -> bytes:
         command = super()._connect_command()

@@ -16,6 +16,9 @@ OURS = b"X-Rhio-"
 MOVED = OURS + b"Original-"
 """Before names that mean something to a server or to a bridge."""
 
+BLOCK_BYTES_MAX = 65535
+"""JetStream rejects a message with a larger header block, whatever its configuration."""
+
 _RESERVED = (b"nats-", OURS.lower())
 
 

@@ -17,7 +17,7 @@ WINDOW = 256
 many."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, order=True)
 class Position:
     """Where a subscription is in one stream of one author.
 

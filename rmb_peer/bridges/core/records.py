@@ -20,13 +20,22 @@ from typing import NamedTuple
 
 from rmb_peer.bridges.core.canonical import Reader, field
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.headers import Headers, for_target, of_origin, value_of
+from rmb_peer.bridges.core.headers import (
+    BLOCK_BYTES_MAX,
+    BadHeaders,
+    Headers,
+    for_target,
+    of_origin,
+    serialize,
+    value_of,
+)
 from rmb_peer.bridges.core.subjects import BadSubject, check_subject
 from rmb_peer.protocol.leb128 import unsigned
 
 MARK = b"RB\x01"
 AUTHOR_BYTES = 32
 _NUMBERS = struct.Struct(">QQQ")
+_HEADERS_MAX = BLOCK_BYTES_MAX // len(b"a:\r\n")
 
 PUBLIC_KEY = b"X-Rhio-PublicKey"
 SIGNATURE = b"X-Rhio-Signature"
@@ -78,7 +87,7 @@ def encode(record: Record) -> bytes:
 
 
 def decode(data: bytes) -> Record:
-    """The record in these bytes.
+    """The record in these bytes. Check it with `why_unstorable` before using its subject or headers.
 
     Raises:
         BadRecord: they are not what `encode` makes of any record.
@@ -90,10 +99,12 @@ def decode(data: bytes) -> Record:
     incarnation_ns, sequence, timestamp_ns = _NUMBERS.unpack(reader.take(_NUMBERS.size))
     try:
         network, stream, subject = (reader.field().decode() for _ in range(3))
-        check_subject(subject)
-    except (UnicodeDecodeError, BadSubject) as error:
+    except UnicodeDecodeError as error:
         raise BadRecord(f"a record with an unusable name: {error}") from None
-    headers = tuple((reader.field(), reader.field()) for _ in range(reader.number()))
+    count = reader.number()
+    if count > _HEADERS_MAX:
+        raise BadRecord(f"a record has {count} headers; a NATS message has at most {_HEADERS_MAX}")
+    headers = tuple((reader.field(), reader.field()) for _ in range(count))
     return Record(
         network, author, stream, incarnation_ns, sequence, timestamp_ns, subject, headers, data[reader.position :]
     )
@@ -110,6 +121,20 @@ def headers_at_target(record: Record, signature: bytes) -> Headers:
         (MESSAGE_ID, record.message_id.encode()),
         *for_target(record.headers),
     )
+
+
+def why_unstorable(record: Record, signature: bytes) -> str | None:
+    """Return why no NATS server can safely store this record, or `None` if one can."""
+    try:
+        check_subject(record.subject)
+        size_bytes = len(serialize(headers_at_target(record, signature))) if record.headers else 0
+    except BadSubject as error:
+        return f"invalid subject: {error}"
+    except BadHeaders:
+        return "a header has an invalid name or contains a line break"
+    if size_bytes > BLOCK_BYTES_MAX:
+        return f"its headers need {size_bytes} bytes, and JetStream accepts at most {BLOCK_BYTES_MAX}"
+    return None
 
 
 def came_from_elsewhere(headers: Headers) -> bool:

@@ -79,13 +79,13 @@ class Verifier:
             BadRecord: its author has not signed it.
         """
         path = signature[SIGNATURE_BYTES:]
+        if len(signature) < SIGNATURE_BYTES or len(path) % HASH_BYTES or len(path) > PATH_BYTES_MAX:
+            raise BadRecord("a signature of an impossible length")
         if not path:
             if data.startswith(ROOT):
                 raise BadRecord("the root of a tree is no record")
             self._check(data, signature)
             return
-        if len(path) % HASH_BYTES or len(path) > PATH_BYTES_MAX:
-            raise BadRecord("a signature of an impossible length")
         root = sha256(_LEAF + data).digest()
         for start in range(0, len(path), HASH_BYTES):
             root = _node(root, path[start : start + HASH_BYTES])

@@ -12,6 +12,12 @@ SUBJECT_BYTES_MAX = 1024
 
 ONE, REST = "*", ">"
 
+STREAM_NAME_BYTES_MAX = 255
+"""The limit of a NATS server."""
+
+_SYSTEM = ("$JS", "$JSC", "$SYS", "$NRG", "$MQTT", "$SRV", "$GR", "$GNR", "$LDS", "_INBOX", "_GR_", "_R_", "_SYS")
+"""First tokens of the subjects that NATS servers and clients use for their APIs, replies and cluster traffic."""
+
 
 class BadSubject(ValueError):
     """Not a subject, or not a filter; the text says why."""
@@ -66,6 +72,27 @@ def matches(filter_: str, subject: str) -> bool:
     elif len(tokens) != len(wanted):
         return False
     return all(want in (ONE, token) for want, token in zip(wanted, tokens, strict=False))
+
+
+def why_reserved(filter_: str, subject: str) -> str | None:
+    """Return why a subscription with this filter must not publish a matching subject, or `None` if it may.
+
+    System subjects are never published. Others that start with `$` or `_`, such as those of KV buckets, are published
+    only if the filter spells out their first token.
+    """
+    if not subject.startswith(("$", "_")):
+        return None
+    first = subject.partition(".")[0]
+    if first in _SYSTEM or first.startswith("_INBOX_"):
+        return f"{subject} is a NATS system subject"
+    if first != filter_.partition(".")[0]:
+        return f"a wildcard does not match the first token of {subject}: subscribe to {first}.> to receive it"
+    return None
+
+
+def is_stream_name(text: str) -> bool:
+    """Return whether a NATS server can have a stream of this name."""
+    return 0 < len(text.encode()) <= STREAM_NAME_BYTES_MAX and set(text).isdisjoint(" \t\r\n\f.*>/\\")
 
 
 def overlap(first: str, second: str) -> bool:

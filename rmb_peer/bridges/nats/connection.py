@@ -14,13 +14,13 @@ from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
 
 import nats.errors
-from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
 from rmb_peer.bridges.nats.login import NatsLogin, public
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.nats_tls import TlsEnforcingClient
 
 T = TypeVar("T")
 
@@ -65,7 +65,7 @@ class Raw(NamedTuple):
     payload: bytes
 
 
-class _Client(Client):
+class _Client(TlsEnforcingClient):
     """The library's client, with a way past its queues, tasks and header dictionaries for subscriptions of our own."""
 
     def __init__(self) -> None:

@@ -15,6 +15,7 @@ from rmb_peer.bridges.core.subjects import (
     intersection,
     matches,
     overlap,
+    why_reserved,
     without_covered,
 )
 
@@ -91,3 +92,16 @@ def test_fewer_filters_mean_the_same(filters):
     assert len(fewer) <= len(filters)
     wide = check_filter(common_filter(fewer))
     assert all(covers(wide, one) for one in fewer)
+
+
+@pytest.mark.parametrize("first", ["$JS", "$SYS", "$NRG", "$MQTT", "_INBOX", "_INBOX_app", "_R_"])
+def test_system_subjects_are_reserved_for_every_filter(first):
+    for filter_ in (">", "*.a", f"{first}.>", f"{first}.a"):
+        assert "system subject" in why_reserved(filter_, f"{first}.a")
+
+
+@pytest.mark.parametrize("first", ["$KV", "$O", "_own"])
+def test_other_special_subjects_need_their_first_token_in_the_filter(first):
+    assert why_reserved(f"{first}.>", f"{first}.a") is None
+    assert why_reserved("*.a", f"{first}.a") is not None
+    assert why_reserved(">", f"a.{first}") is None

@@ -7,9 +7,11 @@ import pytest
 
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.login import BadLogin, NatsLogin, public
+from rmb_peer.runtime.tasks import end_tasks
 from tests.support.certificates import authority_pem, issue
 from tests.support.nats import connected, nats_server
 from tests.support.nats_login import make_operator
+from tests.support.scripted_streams import until
 
 PAIR = nkeys.from_seed(nkeys.encode_seed(bytes(32), nkeys.PREFIX_BYTE_USER))
 
@@ -57,6 +59,18 @@ async def test_own_authority_and_client_certificate(tmp_path):
         )
         async with connected(login) as connection:
             assert connection.up.is_set()
+
+
+async def test_a_tls_url_never_logs_in_without_tls(tmp_path):
+    """The server would accept the password in plaintext; nats-py 2.16 would send it."""
+    async with nats_server(tmp_path, "authorization { user: me, password: secret }") as server:
+        connection = NatsConnection(NatsLogin((server.url.replace("nats:", "tls:"),), user="me", password="secret"))
+        running = asyncio.create_task(connection.run())
+        await until(lambda: connection.last_error != "not connected yet")
+        is_up, error = connection.up.is_set(), connection.last_error
+        await end_tasks([running])
+    assert not is_up
+    assert "secure connection" in error
 
 
 async def test_another_server_when_one_is_away(tmp_path):

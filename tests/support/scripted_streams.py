@@ -1,0 +1,96 @@
+"""A real subscription on a real NATS server, whose author and holders are scripted."""
+
+import asyncio
+import inspect
+import time
+from contextlib import asynccontextmanager
+
+from nacl.signing import SigningKey
+
+from rmb_peer.bridges.core.questions import Question, Reply
+from rmb_peer.bridges.core.records import Record, encode
+from rmb_peer.bridges.following import Follower, Subscription
+from rmb_peer.bridges.nats.target import Target
+from rmb_peer.protocol.errors import RefusedByRelay
+from rmb_peer.runtime.tasks import end_tasks
+
+NETWORK = "tests"
+
+
+class SavedPositions(dict):
+    """Positions that outlive a follower, as a file or Redis would."""
+
+    async def load(self, name):
+        return self.get(name)
+
+    async def save(self, name, text):
+        self[name] = text
+
+
+class Author:
+    """Serves the same messages in each of its streams; `messages` maps a sequence to subject, headers and payload."""
+
+    def __init__(self, seed=1, streams=("S",)):
+        self.key = SigningKey(bytes([seed]) * 32)
+        self.public_key = bytes(self.key.verify_key)
+        self.streams = streams
+        self.messages = {}
+        self.online = True
+
+    def add(self, subject, headers=(), sequence=None):
+        sequence = sequence or max(self.messages, default=0) + 1
+        self.messages[sequence] = (subject, headers, b"%d" % sequence)
+
+    def signed(self, record):
+        data = encode(record)
+        return data, self.key.sign(data).signature
+
+    def record(self, stream, sequence):
+        return Record(NETWORK, self.public_key, stream, 1, sequence, 1, *self.messages[sequence])
+
+    def reply(self, question, without=()):
+        """The response of the author, or of a holder that lacks the sequences in `without`."""
+        if not question.stream:
+            return Reply(streams=self.streams)
+        sequences = [one for one in self.messages if one > question.after and one not in without]
+        records = [self.signed(self.record(question.stream, one)) for one in sequences]
+        return Reply(question.stream, 1, question.after, records, max([question.after, *self.messages]))
+
+    def __call__(self, question):
+        if not self.online:
+            raise RefusedByRelay(503, "offline")
+        return self.reply(question)
+
+
+@asynccontextmanager
+async def subscribed(connection, author, subject, peers=None, positions=None):
+    """Run a follower. `peers` are functions from a request to a response: the author's, then those of the holders."""
+    peers = peers or [author]
+
+    async def ask(twin, command, payload, timeout_s):
+        await asyncio.sleep(0.005)  # the network
+        reply = peers[twin - 1](Question.from_bytes(payload))
+        return reply if isinstance(reply, bytes) else reply.to_bytes()
+
+    subscription = Subscription(author.public_key, tuple(range(1, len(peers) + 1)), subject)
+    positions = SavedPositions() if positions is None else positions
+    follower = Follower(NETWORK, subscription, ask, Target(connection), positions, time.time)
+    owner = asyncio.current_task()
+    running = asyncio.create_task(follower.run())
+    running.add_done_callback(lambda task: task.cancelled() or owner.cancel())  # a crash ends the test at once
+    try:
+        yield follower
+    finally:
+        await end_tasks([running])
+        if not running.cancelled():
+            raise AssertionError("the follower has ended") from running.exception()
+
+
+async def until(condition, timeout_s=30):
+    """Poll a function, which may be async, until it returns something true."""
+    async with asyncio.timeout(timeout_s):
+        while True:
+            result = condition()
+            if await result if inspect.isawaitable(result) else result:
+                return
+            await asyncio.sleep(0.01)
