@@ -179,6 +179,7 @@ class Follower:
                 await asyncio.sleep(LOOK_FOR_STREAMS_EVERY_S)
         finally:
             await end_tasks(tasks.values())
+            self._target.close()
 
     async def _list_streams(self, twin: int) -> Sequence[str]:
         """Return the streams that a twin names; at most one more than the limit."""

@@ -11,6 +11,7 @@ from rmb_peer.bridges.health import health, metrics
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.commands import bridge_status
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.sdk import DirectClient
 from tests.support.bridge_programs import running
@@ -62,6 +63,25 @@ async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monke
                 with pytest.raises(BadSetting, match="our own key"):
                     reader.reload(BridgeSettings(subscribe=(Wanted("x", "B", reader.author),), **common))
         await side.say("b.x")
+
+
+async def test_skipped_messages_are_shown(tmp_path, relay, capsys):
+    """A message on a subject that no subscriber may publish is named in the status, `/health` and `/metrics`."""
+    async with nats_server(tmp_path / "n") as server, connected(NatsLogin((server.url,))) as connection:
+        await make_stream(connection, "A", "_own.>")
+        await connection.request("_own.a", b"")
+        common = {"nats": NatsLogin((server.url,)), "relays": (relay.url,), "register": True}
+        offers = BridgeSettings(data=tmp_path / "1", publish=(Publication("_own.>", "A", None),), **common)
+        async with running(offers, 1) as author:
+            await until(lambda: author.status()["relay"])
+            wants = BridgeSettings(data=tmp_path / "2", subscribe=(Wanted(">", "A", author.author),), **common)
+            async with running(wants, 2) as reader:
+                await until(lambda: any(one["skipped"]["total"] for one in reader.status()["subscribed"]))
+                status = reader.status()
+    bridge_status._print(status)
+    assert "A:1  a wildcard does not match the first token of _own.a" in capsys.readouterr().out
+    assert health(status)[1]["streams"]["subscribed"][0]["skipped_messages"] == 1
+    assert b'message_failure_total{subject=">",reason="skipped"} 1' in metrics(status)
 
 
 @pytest.mark.slow

@@ -108,16 +108,17 @@ async def test_a_subject_without_a_stream_is_not_published(nats):
 
 
 @pytest.mark.parametrize("response", [b"done", b"", b'{"error": "no"}', b'{"stream": "OTHER", "seq": 7}'])
-async def test_the_response_of_a_service_is_no_acknowledgement(nats, response):
-    """The stream rejects the second message, and the service responds to both."""
-    await make_stream(nats, "FULL", "full.>", storage="memory", max_msgs=1, discard="new")
-    received = await listen(nats, "full.a", response)
+async def test_the_response_of_a_service_is_no_acknowledgement(nats, monkeypatch, response):
+    """The stream never acknowledges, so the service's response is the only one."""
+    monkeypatch.setattr("rmb_peer.bridges.nats.target.ANSWER_S_MAX", 0.2)
+    await make_stream(nats, "SILENT", "silent.>", storage="memory", no_ack=True)
+    received = await listen(nats, "silent.a", response)
     author = Author()
-    author.add("full.a")
-    author.add("full.a")
-    async with subscribed(nats, author, "full.>") as follower:
-        await until(lambda: len(received) >= 3 and "maximum messages" in follower.last_error)
-    assert follower.streams["S"].sequence == 1
+    author.add("silent.a")
+    async with subscribed(nats, author, "silent.>") as follower:
+        await until(lambda: received and (follower.counts["failed"] or follower.counts["stored"]))
+        assert follower.counts["stored"] == 0
+        assert "no confirmation" in follower.last_error
 
 
 async def test_streams_of_one_subscription_do_not_mix_their_acknowledgements(nats):

@@ -71,12 +71,27 @@ class _Client(TlsEnforcingClient):
     def __init__(self) -> None:
         super().__init__()
         self._takers: dict[int, Callable[[Raw], None]] = {}
+        self._releasing: set[asyncio.Task[None]] = set()
 
     async def take(self, subject: str, taker: Callable[[Raw], None]) -> Subscription:
         """Subscribe, and call `taker` with each message; it must be quick and not raise."""
         subscription = await self.subscribe(subject, cb=_nothing)
-        self._takers[subscription._id] = taker
+        if subscription._id in self._subs:  # the library swallows cancellations, so it may be released by now
+            self._takers[subscription._id] = taker
         return subscription
+
+    def release(self, subject: str) -> None:
+        """Undo `take`, also one that was cancelled. It does not wait, so a cancellation cannot interrupt it."""
+        for subscription in self._subs.values():
+            if subscription.subject == subject:
+                task = asyncio.create_task(self._unsubscribe(subscription))
+                self._releasing.add(task)
+                task.add_done_callback(self._releasing.discard)
+
+    async def _unsubscribe(self, subscription: Subscription) -> None:
+        with suppress(nats.errors.Error, OSError):  # the connection has ended, and the subscription with it
+            await subscription.unsubscribe()
+        self._takers.pop(subscription._id, None)
 
     async def _process_msg(self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
         taker = self._takers.get(sid)

@@ -100,7 +100,7 @@ class Cursor:
         self.pending = 0
         self._consumer = ""
         self._inbox = ""
-        self._subscription: Any = None
+        self._client: Any = None
         self._arrived: deque[Raw] = deque()
         self._something = asyncio.Event()
         self._ready: deque[Stored] = deque()
@@ -141,8 +141,11 @@ class Cursor:
             self._arrived.append(message)
             self._something.set()
 
-        self._inbox = (await self._connection.client()).new_inbox()
-        self._subscription = await self._connection.calling(lambda client: client.take(self._inbox, keep))
+        async def subscribe(client: Any) -> None:
+            self._client, self._inbox = client, client.new_inbox()
+            await client.take(self._inbox, keep)
+
+        await self._connection.calling(subscribe)
 
     async def _filter_config(self) -> dict[str, Any]:
         """How the server is to filter; what it cannot do is done here, when messages arrive."""
@@ -249,9 +252,9 @@ class Cursor:
 
     async def close(self) -> None:
         """Delete the consumer, as far as the server can be reached; it forgets it by itself otherwise."""
-        subscription, self._subscription = self._subscription, None
-        if subscription is None:
+        client, self._client = self._client, None
+        if client is None:
             return
+        client.release(self._inbox)
         with suppress(NatsUnavailable, JetStreamRefused):
-            await self._connection.calling(lambda _: subscription.unsubscribe())
             await self._connection.api(f"CONSUMER.DELETE.{self._stream}.{self._consumer}")

@@ -148,10 +148,19 @@ class Target:
         """The connection, with a subscription for confirmations."""
         async with self._subscribing:
             if client is not self._client:
-                inbox = client.new_inbox()
-                await client.take(f"{inbox}.*", self._heard)
-                self._client, self._inbox = client, inbox
+                self._client, self._inbox = client, client.new_inbox()
+                try:
+                    await client.take(f"{self._inbox}.*", self._heard)
+                except BaseException:
+                    self.close()
+                    raise
         return client
+
+    def close(self) -> None:
+        """End the subscription for confirmations; a later `store` creates a new one."""
+        client, self._client = self._client, None
+        if client is not None:
+            client.release(f"{self._inbox}.*")
 
     def _heard(self, message: Raw) -> None:
         number, _, digits = message.subject.rpartition(".")[2].partition("-")
@@ -183,8 +192,8 @@ class Target:
         """
         facts = await stream_facts(self.connection, place.stream)
         cursor = reader(self.connection, facts, (), place.sequence)
-        await cursor.open()
         try:
+            await cursor.open()
             while messages := await cursor.read(8 * 1024 * 1024, 0):
                 for message in messages:
                     found = from_stored(message.subject, message.headers, message.payload)
