@@ -21,7 +21,7 @@ from typing import Any
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step, recovered, step
 from rmb_peer.bridges.core.progress import Progress
-from rmb_peer.bridges.core.questions import MESSAGES, Question, Reply
+from rmb_peer.bridges.core.questions import MESSAGES, NUMBER_MAX, Question, Reply
 from rmb_peer.bridges.core.records import Record, why_unstorable
 from rmb_peer.bridges.core.subjects import is_stream_name, matches, why_reserved
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
@@ -29,12 +29,12 @@ from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import NotStored, Place, Target
 from rmb_peer.bridges.positions import Positions
+from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.signing_work import in_thread_unless_few
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.tasks import end_tasks
 
 UNDER_WAY = 2
@@ -63,9 +63,6 @@ STREAMS_MAX = 256
 
 BUFFER_BYTES_MAX = 128 * 1024 * 1024
 """Responses of one subscription that wait to be stored. Further ones are dropped and requested again."""
-
-REASON_CHARS_MAX = 400
-"""Longer error texts are cut: peers choose parts of them."""
 
 _PEER_ERRORS = (RmbError, TimeoutError)
 _TARGET_ERRORS = (NotStored, NatsUnavailable, StreamGone, JetStreamRefused)
@@ -325,7 +322,7 @@ class Follower:
             reason = why_reserved(self.subscription.subject, record.subject)
             if reason is None:
                 return True
-        reason = reason[:REASON_CHARS_MAX]
+        reason = short(reason)
         progress.skip(record.sequence, reason)
         self.counts["skipped"] += 1
         if self.counts["skipped"].bit_count() == 1:  # the 1st, 2nd, 4th, ...: an author must not flood the log
@@ -379,6 +376,8 @@ class Follower:
                 made = step(cursor, answer)
                 if made is None:
                     return
+                if max(made.end.incarnation_ns, made.end.sequence) > NUMBER_MAX:
+                    raise BadRecord(f"{peer_name(twin)} sent a sequence or incarnation above {NUMBER_MAX}")
                 yield made, signatures
                 cursor, self.pending[stream], is_idle = made.end, answer.pending, not made.records
                 del reply, records, answer, signatures, made
@@ -428,7 +427,6 @@ class Follower:
 
 def _reason(error: Exception) -> str:
     """Return an error as one short line."""
-    text = str(error)
-    if not isinstance(error, _PEER_ERRORS + _TARGET_ERRORS):
-        text = f"{type(error).__name__}: {text}"
-    return printable(text[:REASON_CHARS_MAX]) or "no answer"
+    if isinstance(error, _PEER_ERRORS + _TARGET_ERRORS):
+        return short(str(error)) or "no answer"
+    return unexpected(error)

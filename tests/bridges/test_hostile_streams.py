@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from rmb_peer.bridges import following
+from rmb_peer.bridges import following, restarts
 from rmb_peer.bridges.core.progress import RANGES_MAX, SKIPPED_MAX
 from rmb_peer.bridges.core.questions import Reply
 from rmb_peer.bridges.nats.login import NatsLogin
@@ -85,7 +85,7 @@ class Hostile:
 def assert_bounded(follower, positions):
     assert len(follower.streams) <= following.STREAMS_MAX
     assert len(follower.pending) <= following.STREAMS_MAX
-    assert len(follower.last_error) <= 10 * following.REASON_CHARS_MAX
+    assert len(follower.last_error) <= 10 * restarts.REASON_CHARACTERS_MAX
     assert follower.last_error.isprintable()
     assert not any("Error: " in why for why in follower._errors.values()), "an unexpected exception"
     assert 0 <= follower._buffered_bytes <= following.BUFFER_BYTES_MAX

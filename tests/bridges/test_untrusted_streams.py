@@ -138,6 +138,15 @@ async def test_an_invalid_stream_name_is_rejected(nats):
         await until(lambda: "not a valid stream name" in follower.last_error)
 
 
+@pytest.mark.parametrize("field", ["through", "incarnation_ns"])
+async def test_a_number_out_of_range_is_rejected(nats, field):
+    author = Author()
+    peers = [lambda question: replace(author(question), after=0, **{field: 2**63})]
+    async with subscribed(nats, author, "plant.>", peers) as follower:
+        await until(lambda: "sequence or incarnation above" in follower.last_error)
+    assert (follower.streams["S"].incarnation_ns, follower.streams["S"].sequence) == (0, 0)
+
+
 async def test_the_number_of_streams_is_limited(nats):
     author = Author(streams=[f"S{number}" for number in range(1000)])
     before = len(asyncio.all_tasks())
@@ -166,7 +175,7 @@ async def test_any_error_is_shown_and_retried(nats):
     assert await payloads(nats) == [1]
 
 
-@pytest.mark.parametrize("claim", [{"through": 10**9}, {"incarnation_ns": 2**63, "after": 0}])
+@pytest.mark.parametrize("claim", [{"through": 10**9}, {"incarnation_ns": 2**62, "after": 0}])
 async def test_a_holder_cannot_move_the_position(nats, claim):
     author, asked = Author(), []
 
