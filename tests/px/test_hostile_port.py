@@ -108,6 +108,7 @@ async def hostile_guest(rng, port) -> None:
         writer.transport.is_closing = lambda: True
 
 
+@pytest.mark.filterwarnings("ignore::cryptography.utils.CryptographyDeprecationWarning")  # negative serial numbers
 async def test_a_non_voter_or_an_unauthenticated_client_cannot_harm_the_voters(members, caplog) -> None:
     pytest.importorskip("qh3")
     await voters_and_outsider(members, "ab", carrier="quic", changes_need_majority=True)
