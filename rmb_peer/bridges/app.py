@@ -8,31 +8,26 @@ import json
 import logging
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any
 
 from rmb_peer import __version__
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.authors import AUTHOR, Authors
 from rmb_peer.bridges.carrier import Carrier, open_carrier
-from rmb_peer.bridges.core.questions import MESSAGES
-from rmb_peer.bridges.core.subjects import overlap
-from rmb_peer.bridges.following import Follower, Subscription
+from rmb_peer.bridges.control import serve_commands
 from rmb_peer.bridges.health import health, metrics
 from rmb_peer.bridges.keys import author_key
 from rmb_peer.bridges.nats.connection import NatsConnection
-from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.objects.room import Buckets
 from rmb_peer.bridges.positions import Positions, open_positions
-from rmb_peer.bridges.restarts import keep_running
-from rmb_peer.bridges.serving import MessageServer
-from rmb_peer.bridges.settings import BridgeSettings, Wanted, check_rules
+from rmb_peer.bridges.settings import BridgeSettings, check_rules
+from rmb_peer.bridges.streams import Streams
 from rmb_peer.endpoint.answers import ErrorAnswer, UnknownCommand
 from rmb_peer.monitoring.http import Page, json_page, serve_pages
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
-from rmb_peer.protocol.errors import LocalError, OtherError
+from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.logs import event, get_logger
@@ -45,29 +40,6 @@ STATUS = "status"
 """Where the status is kept among the positions, for `rmb-peer bridge status`."""
 
 _LOG = get_logger("bridge")
-
-
-class _Entry(NamedTuple):
-    """A subscription, and the filters of others to the same author that store what matches both."""
-
-    wanted: Wanted
-    left_to_others: tuple[str, ...]
-
-    @classmethod
-    def of(cls, wanted: Wanted, all_wanted: Sequence[Wanted]) -> "_Entry":
-        """The first in alphabetical order takes what several want."""
-        subjects = {one.subject for one in all_wanted if one.source == wanted.source and one.subject < wanted.subject}
-        return cls(wanted, tuple(sorted(one for one in subjects if overlap(one, wanted.subject))))
-
-
-@dataclass
-class _Following:
-    """A subscription and what works for it."""
-
-    entry: _Entry
-    task: "asyncio.Task[None] | None" = None
-    follower: Follower | None = None
-    last_error: str = "not asked yet"
 
 
 class Bridge:
@@ -94,8 +66,7 @@ class Bridge:
         self._admission = Admission(lambda: self.settings)
         self._stop = asyncio.Event()
         self._changed = asyncio.Event()
-        self._following: dict[_Entry, _Following] = {}
-        self._server: MessageServer | None = None
+        self._streams: Streams | None = None
         self._carrier: Carrier | None = None
         self._nats: NatsConnection | None = None
         self._buckets: Buckets | None = None
@@ -155,19 +126,20 @@ class Bridge:
                     raise Stopped
                 connecting.result()
                 self._nats = NatsConnection(self.settings.nats)
+                authors = Authors(carrier, positions)
+                self._streams = Streams(self.settings, self._key, self._nats, carrier, authors, positions)
+                await stack.enter_async_context(serve_commands(self.settings.data, self._execute))
                 if self.settings.http is not None:
                     await stack.enter_async_context(self._http(self.settings.http))
                 telling = tasks.create_task(self._keep_status(positions))
-                tasks.create_task(self._apply(positions, tasks))
+                tasks.create_task(self._apply(authors, tasks))
                 twin = None if carrier.twin is None else carrier.twin.id
                 event(_LOG, logging.INFO, "bridge runs", twin=twin, author=self.author.hex())
                 tell(READY)
                 await self._stop.wait()
                 await end_tasks([telling])
                 await self._withdraw_status(positions)
-                await end_tasks(one.task for one in self._following.values() if one.task is not None)
-                if self._server is not None:
-                    await self._server.close()
+                await self._streams.close()
                 if self._buckets is not None:
                     await self._buckets.close()
                 raise Stopped
@@ -196,11 +168,20 @@ class Bridge:
             return self.author
         if self._buckets is not None and command in self._buckets.commands:
             return await self._buckets.answer(peer, command, payload)
-        if command != MESSAGES:
+        if command not in Streams.commands:
             raise UnknownCommand(command)
-        if self._server is None:
+        if self._streams is None:
             raise ErrorAnswer(503, "this bridge is starting")
-        return await self._server.answer(peer, payload)
+        return await self._streams.answer(peer, command, payload)
+
+    async def _execute(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Execute an operator command."""
+        assert self._streams is not None
+        if request["command"] in ("rewind", "skip"):
+            return await self._streams.execute(request)
+        if self._buckets is None:
+            raise BadRequest("this bridge has no bucket subscription")
+        return await self._buckets.execute(request)
 
     async def _ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:
         assert self._carrier is not None
@@ -208,33 +189,25 @@ class Bridge:
 
     # --- publications and subscriptions -------------------------------------------------------------------------------
 
-    async def _apply(self, positions: Positions, tasks: asyncio.TaskGroup) -> None:
+    async def _apply(self, authors: Authors, tasks: asyncio.TaskGroup) -> None:
         """Bring what runs in line with the settings, now and whenever they change."""
-        assert self._carrier is not None
+        assert self._streams is not None
         assert self._nats is not None
-        authors = Authors(self._carrier, positions)
         has_nats = False
         while True:
+            self._changed.clear()
             if self.settings.needs_nats and not has_nats:
                 has_nats = True
                 tasks.create_task(self._nats.run())
             await self._apply_buckets(authors, tasks)
-            wanted = {_Entry.of(one, self.settings.subscribe) for one in self.settings.subscribe}
-            for gone in self._following.keys() - wanted:
-                following = self._following.pop(gone)
-                if following.task is not None:
-                    await end_tasks([following.task])
-            for new in wanted - self._following.keys():
-                following = self._following[new] = _Following(new)
-                following.task = tasks.create_task(self._follow(following, authors, positions))
-            self._serve()
-            self._changed.clear()
+            await self._streams.apply(self.settings, tasks)
             await self._changed.wait()
 
     async def _apply_buckets(self, authors: Authors, tasks: asyncio.TaskGroup) -> None:
         settings = self.settings.buckets
         if settings is None:
             return
+        assert self._streams is not None
         if self._buckets is None:
 
             def is_direct(peer: int) -> bool:
@@ -249,42 +222,12 @@ class Bridge:
                 self._ask,
                 is_direct,
                 authors,
-                self._carried,
+                self._streams.carried,
             )
             if settings.events is not None:
                 assert self._nats is not None
                 tasks.create_task(self._nats.listen(settings.events, lambda raw: buckets.happened(raw.payload)))
         await self._buckets.apply(settings, tasks)
-
-    def _carried(self) -> int:
-        """Messages that were sent or stored."""
-        server = self._server
-        return server.counts["messages sent"] + sum(one.counts["stored"] for one in server.followers) if server else 0
-
-    def _serve(self) -> None:
-        assert self._nats is not None
-        followers = [one.follower for one in self._following.values() if one.follower is not None]
-        if self._server is None:
-            self._server = MessageServer(self.settings.network, self._key, self._nats, self.settings.publish, followers)
-        self._server.publications, self._server.followers = self.settings.publish, tuple(followers)
-
-    async def _follow(self, following: _Following, authors: Authors, positions: Positions) -> None:
-        wanted, left_to_others = following.entry
-
-        def waits(why: str) -> None:
-            following.follower, following.last_error = None, why
-            self._serve()
-
-        async def run(author: bytes, peers: tuple[int, ...]) -> None:
-            subscription = Subscription(author, (*peers, *wanted.also), wanted.subject, wanted.readers, left_to_others)
-            assert self._nats is not None
-            following.follower = Follower(
-                self.settings.network, subscription, self._ask, Target(self._nats), positions, time.time
-            )
-            self._serve()
-            await following.follower.run()
-
-        await keep_running(lambda: authors.follow(wanted.author, wanted.twin, waits, run), waits)
 
     # --- status -------------------------------------------------------------------------------------------------------
 
@@ -300,8 +243,8 @@ class Bridge:
 
     def status(self, clock: Callable[[], float] = time.time) -> dict[str, Any]:
         """Each publication and subscription: position, lag, last error."""
-        server, nats = self._server, self._nats
-        errors = {} if server is None else server.last_errors
+        nats = self._nats
+        streams = {"published": [], "subscribed": []} if self._streams is None else self._streams.status(clock())
         return {
             "time_s": clock(),
             "pid": os.getpid(),
@@ -309,41 +252,7 @@ class Bridge:
             "author": self.author.hex(),
             "relay": self._carrier is not None and self._carrier.has_relay,
             "nats": "" if nats is None or not self.settings.needs_nats else nats.last_error,
-            "published": [
-                {
-                    "subject": one.subject,
-                    "stream": one.stream,
-                    "readers": "everybody" if one.readers is None else sorted(one.readers),
-                    "last_error": errors.get(one.stream, "" if nats is None else nats.last_error),
-                }
-                for one in self.settings.publish
-            ],
-            "subscribed": [self._status_of(one, clock()) for one in self._following.values()],
-            "counts": dict(self._admission.counts) | ({} if server is None else server.counts),
+            **streams,
+            "counts": dict(self._admission.counts) | ({} if self._streams is None else self._streams.counts),
             "buckets": {"published": [], "subscribed": []} if self._buckets is None else self._buckets.status(),
         }
-
-    def _status_of(self, following: _Following, now_s: float) -> dict[str, Any]:
-        follower, wanted = following.follower, following.entry.wanted
-        last_s = 0.0 if follower is None else follower.last_message_s
-        pending = 0 if follower is None else sum(follower.pending.values())
-        return {
-            "source": wanted.source,
-            "subject": wanted.subject,
-            "stream": wanted.stream,
-            "direct_link": self._direct_link(follower),
-            "positions": {} if follower is None else {name: at.sequence for name, at in follower.streams.items()},
-            "behind_messages": pending,
-            "behind_s": round(now_s - follower.last_written_s, 1) if follower and pending and last_s else 0.0,
-            "last_message_s_ago": round(now_s - last_s, 1) if last_s else None,
-            "last_error": following.last_error if follower is None else follower.last_error,
-            "counts": {} if follower is None else dict(follower.counts),
-            "skipped": {"total": 0, "latest": []} if follower is None else follower.skipped(),
-        }
-
-    def _direct_link(self, follower: Follower | None) -> dict[str, Any] | None:
-        """Whether there is one to the author, and why not; nothing when none is wanted."""
-        links = None if self._carrier is None else self._carrier.links
-        if links is None or follower is None:
-            return None
-        return links.state(follower.subscription.twins[0])._asdict()

@@ -41,10 +41,20 @@ class PublishedBucket:
     Attributes:
         bucket: its name.
         readers: twins that may; nobody by default.
+        prefix: only keys that start with it are published.
+        exclude: patterns of keys that are not published, see `matches_any`.
+        read_only: never write to the bucket, and keep hash trees in the data directory.
     """
 
     bucket: str
     readers: Readers = frozenset()
+    prefix: str = ""
+    exclude: tuple[str, ...] = ()
+    read_only: bool = False
+
+    def publishes(self, key: str) -> bool:
+        """Return whether an object with this key is published."""
+        return key.startswith(self.prefix) and not matches_any(key, self.exclude)
 
 
 @dataclass(frozen=True)
@@ -91,7 +101,7 @@ class WantedBucket:
             return why
         if len(target.encode()) > KEY_BYTES_MAX:
             return f"with its prefix the key has more than {KEY_BYTES_MAX} bytes"
-        if self.keys and not any(fnmatchcase(key, pattern) for pattern in self.keys):
+        if self.keys and not matches_any(key, self.keys):
             return "no pattern of the subscription fits its key"
         if self.bytes_max and size > self.bytes_max:
             return f"it is larger than {self.bytes_max} bytes"
@@ -147,6 +157,11 @@ class BucketSettings:
                 raise BadSetting(f"{own.hex()} is our own key: a bridge does not follow itself")
 
 
+def matches_any(key: str, patterns: tuple[str, ...]) -> bool:
+    """Return whether a key matches a pattern; `*` stands for any characters and `?` for one."""
+    return any(fnmatchcase(key, pattern.replace("[", "[[]")) for pattern in patterns)
+
+
 def _overlap(one: str, other: str) -> bool:
     return one.startswith(other) or other.startswith(one)
 
@@ -198,13 +213,21 @@ def of_toml(
     )
     published = []
     for entry in publish.tables("buckets"):
-        published.append(PublishedBucket(entry.checked("bucket", check_bucket), readers(entry)))
+        published.append(
+            PublishedBucket(
+                entry.checked("bucket", check_bucket),
+                readers(entry),
+                entry.text("prefix", ""),
+                entry.patterns("exclude"),
+                entry.switch("read-only", False),
+            )
+        )
         entry.refuse_unknown()
     wanted = []
     relay_bytes = _size(bridge, "relay-bytes", RELAY_BYTES)
     for entry in subscribe.tables("buckets"):
-        if ("twin" in entry) == ("author" in entry):
-            raise entry.wrong("", 'name the author by `twin = N` or by `author = "KEY"`')
+        if "twin" not in entry and "author" not in entry:
+            raise entry.wrong("", 'name the author by `twin = N`, by `author = "KEY"`, or by both')
         remote = entry.checked("bucket", check_bucket)
         wanted.append(
             WantedBucket(
@@ -215,7 +238,7 @@ def of_toml(
                 also=twins(entry, "also-ask"),
                 readers=readers(entry),
                 prefix=entry.text("prefix", ""),
-                keys=entry.texts("keys"),
+                keys=entry.patterns("keys"),
                 deletes=entry.switch("deletes", True),
                 overwrite=entry.switch("overwrite", True),
                 bytes_max=_size(entry, "largest", 0),
@@ -244,9 +267,9 @@ def of_rhio(top: Fields, publish: Fields, subscribe: Fields, author: Callable[[s
         BadSetting: one cannot be used; the text names key and line.
     """
     buckets, wanted = publish.texts("s3_buckets"), list(subscribe.tables("s3_buckets"))
+    s3, relay_bytes = top.table("s3"), _size(top, "relay_bytes", RELAY_BYTES)
     if "s3" not in top:
         return None
-    s3 = top.table("s3")
     credentials = s3.table("credentials")
     credentials.text("expiration", None)
     login = S3Login(
@@ -268,6 +291,7 @@ def of_rhio(top: Fields, publish: Fields, subscribe: Fields, author: Callable[[s
                 one.checked("public_key", author),
                 readers=None,
                 deletes=False,
+                relay_bytes=relay_bytes,
             )
             for one in wanted
         ),

@@ -140,6 +140,20 @@ class Fields:
                 raise self.wrong(name, f"expected texts, not {_kind(value)}")
         return several(found)
 
+    def patterns(self, name: str) -> tuple[str, ...]:
+        """Return a list of key patterns. Each element is one pattern, whatever spaces or commas it contains.
+
+        A string in place of the list is split at commas, and at spaces if every word has a wildcard.
+        """
+        found = self.several(name)
+        if isinstance(text := self._take(name), str):
+            words = several(text)
+            found = words if all("*" in word or "?" in word for word in words) else tuple(plain(text).split(","))
+        for value in found:
+            if not isinstance(value, str):
+                raise self.wrong(name, f'expected patterns such as "*.csv", not {_kind(value)}')
+        return tuple(value.strip() for value in found if value.strip())
+
     def table(self, name: str) -> "Fields":
         """A table below this one; empty when it is missing."""
         return Fields(self._take(name), f"{self.place}.{name}".strip("."), self.lines)

@@ -14,6 +14,7 @@ from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.rules import VERSION, Rules
+from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.serving import Publication
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.setting_values import listen_address
@@ -113,18 +114,26 @@ class BridgeSettings:
         return bool(self.publish or self.subscribe or (self.buckets is not None and self.buckets.events))
 
     def without_entries(self) -> "BridgeSettings":
-        """All but publications, subscriptions and rules."""
-        buckets = None if self.buckets is None else replace(self.buckets, publish=(), subscribe=())
-        return replace(self, publish=(), subscribe=(), buckets=buckets, rules=Rules())
+        """Return the settings that need a restart: all but publications, subscriptions, rules and logins."""
+        buckets = self.buckets
+        if buckets is not None:
+            buckets = replace(buckets, publish=(), subscribe=(), login=S3Login(buckets.login.endpoint))
+        return replace(
+            self, publish=(), subscribe=(), buckets=buckets, rules=Rules(), nats=NatsLogin(self.nats.servers)
+        )
 
     def with_entries_of(self, other: "BridgeSettings") -> "BridgeSettings":
-        """With the publications, subscriptions and rules of others; buckets stay on the server where they began."""
+        """Return these settings with the entries, rules and logins of `other`; a login only for the same server."""
         buckets, others = self.buckets, other.buckets
         if buckets is None or others is None:
             buckets = others or (None if buckets is None else replace(buckets, publish=(), subscribe=()))
         else:
-            buckets = replace(buckets, publish=others.publish, subscribe=others.subscribe)
-        return replace(self, publish=other.publish, subscribe=other.subscribe, buckets=buckets, rules=other.rules)
+            login = others.login if others.login.endpoint == buckets.login.endpoint else buckets.login
+            buckets = replace(buckets, publish=others.publish, subscribe=others.subscribe, login=login)
+        nats = other.nats if other.nats.servers == self.nats.servers else self.nats
+        return replace(
+            self, publish=other.publish, subscribe=other.subscribe, buckets=buckets, rules=other.rules, nats=nats
+        )
 
     def permits(self, twin: int, command: str) -> bool:
         """Whether the rules let a request through. Without an `allow` list, only readers get the version."""

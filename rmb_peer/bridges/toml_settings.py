@@ -91,8 +91,8 @@ def _publication(entry: Fields) -> Publication:
 
 
 def _wanted(entry: Fields) -> Wanted:
-    if ("twin" in entry) == ("author" in entry):
-        raise entry.wrong("", 'name the author by `twin = N` or by `author = "KEY"`')
+    if "twin" not in entry and "author" not in entry:
+        raise entry.wrong("", 'name the author by `twin = N`, by `author = "KEY"`, or by both')
     made = Wanted(
         entry.checked("subject", check_filter),
         entry.checked("stream", check_stream),

@@ -5,6 +5,7 @@ import os
 from dataclasses import replace
 from typing import Any
 
+from rmb_peer.commands import bridge_control
 from rmb_peer.commands.run import from_environment
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
@@ -44,7 +45,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "what",
         nargs="?",
-        choices=("run", "status", "sync"),
+        choices=("run", "status", "sync", *bridge_control.FLAGS),
         default="run",
         help="run it (default); ask the one that runs; or bring all wanted objects of S3 buckets here once, and end",
     )
@@ -69,6 +70,7 @@ def build_parser() -> argparse.ArgumentParser:
         help="larger objects wait for a direct link, unless their subscription says otherwise (default: 64MiB)",
     )
     parser.add_argument("--json", action="store_true", help="status as JSON, nothing else on standard output")
+    bridge_control.add_flags(parser)
     add_secret_flags(parser)
     add_log_flags(parser)
     return parser
@@ -118,6 +120,8 @@ def main(argv: list[str]) -> int:
             from rmb_peer.commands.bridge_status import show_status
 
             return show_status(settings, arguments.json)
+        if arguments.what in bridge_control.FLAGS:
+            return bridge_control.send(settings.data, arguments)
         file = Fields(values())
         key_type = file.text("key-type", "sr25519").lower()
         secret = read_secret(arguments.mnemonic, arguments.mnemonic_file or file.path("mnemonic-file"))

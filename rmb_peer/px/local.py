@@ -14,7 +14,8 @@ from rmb_peer.px.core.submissions import BATCH_MAX
 from rmb_peer.px.forms import LineSplitter, as_json, json_line
 from rmb_peer.px.history import History
 from rmb_peer.px.settings import Settings
-from rmb_peer.px.streams import a_task_each, socket_address
+from rmb_peer.px.streams import a_task_each
+from rmb_peer.runtime.unix_socket import socket_address
 
 READ_BYTES = 256 << 10
 ID_CHARACTERS_MAX = 128

@@ -1,17 +1,14 @@
 """Streams between members, and to local programs."""
 
 import asyncio
-import os
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import NamedTuple, ParamSpec
 
 ALPN = "px-log/1"
 HELLO_S = 5.0
 UNPROVEN_MAX = 256
-SOCKET_PATH_BYTES_MAX = 100
 
 P = ParamSpec("P")
 
@@ -74,16 +71,3 @@ def a_task_each(work: Callable[P, Coroutine[None, None, None]]) -> Iterator[Call
     finally:
         for task in tasks:
             task.cancel()
-
-
-@contextmanager
-def socket_address(path: Path) -> Iterator[str]:
-    """What to bind or connect to. The kernel takes short paths only; Linux has a short one for every open folder."""
-    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or not Path("/proc/self/fd").is_dir():
-        yield str(path)
-        return
-    folder = os.open(path.parent, os.O_RDONLY)
-    try:
-        yield f"/proc/self/fd/{folder}/{path.name}"
-    finally:
-        os.close(folder)

@@ -14,7 +14,7 @@ import orjson
 
 from rmb_peer.px.forms import LineSplitter, json_line
 from rmb_peer.px.settings import Settings
-from rmb_peer.px.streams import socket_address
+from rmb_peer.runtime.unix_socket import socket_address
 
 READ_BYTES = 1 << 16
 OPEN_MAX = 1000

@@ -16,8 +16,9 @@ from rmb_peer.px.forms import LineSplitter
 from rmb_peer.px.hello import frame, read_frame
 from rmb_peer.px.quic import QuicCarrier
 from rmb_peer.px.settings import read_settings
-from rmb_peer.px.streams import a_task_each, socket_address
+from rmb_peer.px.streams import a_task_each
 from rmb_peer.runtime.server import event_loop_factory
+from rmb_peer.runtime.unix_socket import socket_address
 
 
 async def serve(settings) -> None:

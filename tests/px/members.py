@@ -8,7 +8,7 @@ from rmb_peer.px.dev import _free_ports
 from rmb_peer.px.founding import make_cluster
 from rmb_peer.px.node import Node
 from rmb_peer.px.settings import read_settings
-from rmb_peer.px.streams import socket_address
+from rmb_peer.runtime.unix_socket import socket_address
 
 
 class Words:

@@ -23,6 +23,7 @@ from rmb_peer.bridges.objects.status import of_follower, of_publisher, of_stoppe
 from rmb_peer.bridges.objects.subscribed import open_subscribed
 from rmb_peer.bridges.restarts import keep_running
 from rmb_peer.bridges.s3.store import S3Store
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
@@ -139,6 +140,10 @@ class Buckets:
             PeerError: why it is not answered; the asker is told.
         """
         return await (self.server.changes if command == OBJECTS else self.server.contents)(peer, payload)
+
+    async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Execute an operator command; see `control.Handler`."""
+        raise BadRequest(f"unknown command {request['command']!r}")
 
     def happened(self, event: bytes) -> None:
         """Take a notification of the S3 server: it only says where to look."""

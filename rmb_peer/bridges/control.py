@@ -1,0 +1,98 @@
+"""The Unix socket through which operator commands reach a running bridge: one line of JSON in each direction."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import orjson
+
+from rmb_peer.bridges.restarts import unexpected
+from rmb_peer.protocol.errors import BadRequest, OtherError
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.unix_socket import socket_address
+
+SOCKET = "bridge.sock"
+"""Its name in the data directory."""
+
+RESPONSE_BYTES_MAX = 64 * 1024 * 1024
+
+Handler = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
+"""Executes the request's `command`. The response has a `message` for people; `BadRequest` rejects the request."""
+
+_LOG = get_logger("bridge")
+
+
+class NotRunning(OtherError):
+    """No bridge listens on the control socket."""
+
+
+@asynccontextmanager
+async def serve_commands(data: Path, handle: Handler) -> AsyncIterator[None]:
+    """Accept commands until the block ends. A bridge without a writable data directory runs without them."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            with suppress(OSError):  # the client has disconnected
+                writer.write(orjson.dumps(await _execute(reader, handle)) + b"\n")
+                await writer.drain()
+        finally:
+            writer.close()
+
+    server = None
+    try:
+        await asyncio.to_thread(data.mkdir, parents=True, exist_ok=True, mode=0o700)
+        with socket_address(data / SOCKET) as address:
+            server = await asyncio.start_unix_server(serve, address, start_serving=False)
+        (data / SOCKET).chmod(0o600)
+        await server.start_serving()
+    except OSError as error:
+        text = "cannot open the control socket, so operator commands such as `bridge skip` will fail"
+        event(_LOG, logging.WARNING, text, path=str(data / SOCKET), reason=error.strerror)
+    try:
+        yield
+    finally:
+        if server is not None:
+            server.close()
+            with suppress(OSError):
+                (data / SOCKET).unlink()
+
+
+async def _execute(reader: asyncio.StreamReader, handle: Handler) -> dict[str, Any]:
+    try:
+        return await handle(orjson.loads(await reader.readline()))
+    except BadRequest as error:
+        return {"error": str(error), "rejected": True}
+    except Exception as error:  # noqa: BLE001 - reported to the operator; the bridge keeps running
+        return {"error": unexpected(error), "rejected": False}
+
+
+async def send_command(data: Path, request: dict[str, Any], timeout_s: float | None = 60.0) -> dict[str, Any]:
+    """Send a command to the bridge that runs with this data directory, and return its response.
+
+    Raises:
+        NotRunning: there is no such bridge.
+        BadRequest: the bridge rejected the command.
+        OtherError: the command failed, or there was no response.
+    """
+    path = data / SOCKET
+    try:
+        with socket_address(path) as address:
+            reader, writer = await asyncio.open_unix_connection(address, limit=RESPONSE_BYTES_MAX)
+    except (FileNotFoundError, ConnectionRefusedError):
+        raise NotRunning(f"no bridge listens on {path}: start it, or run this command in its directory") from None
+    except OSError as error:
+        raise OtherError(f"cannot open {path}: {error.strerror}; run this command as the bridge's user") from None
+    try:
+        async with asyncio.timeout(timeout_s):
+            writer.write(orjson.dumps(request) + b"\n")
+            response: dict[str, Any] = orjson.loads(await reader.readline())
+    except (OSError, ValueError):
+        raise OtherError("the bridge did not respond: check `rmb-peer bridge status` before you retry") from None
+    finally:
+        writer.close()
+    if "error" in response:
+        raise (BadRequest if response["rejected"] else OtherError)(response["error"])
+    return response

@@ -1,0 +1,42 @@
+"""`rmb-peer bridge rewind`, `skip` and `confirm`: commands that the running bridge executes."""
+
+import argparse
+import asyncio
+import json
+from pathlib import Path
+
+from rmb_peer.commands.shared.command_line import EXIT_OK
+from rmb_peer.commands.shared.payload_text import printable
+
+FLAGS = {
+    "rewind": ("subject", "stream", "source", "to"),
+    "skip": ("subject", "stream", "source", "sequence"),
+    "confirm": ("bucket",),
+}
+"""The flags that each command passes on."""
+
+
+def add_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the flags of these commands."""
+    add = parser.add_argument_group("rewind and skip").add_argument
+    add("--subject", metavar="FILTER", help="the subscription's subject filter; needed if there are several")
+    add("--source", metavar="TWIN|KEY", help="the subscription's publisher; needed if several have that filter")
+    add("--stream", metavar="NAME", help="the publisher's stream; needed if the subscription reads several")
+    add("--to", metavar="START", help="rewind: all, new, a sequence, or a time such as 2026-03-01T08:00:00Z")
+    add("--sequence", type=int, metavar="N", help="skip: the message to skip (default: the one that blocks)")
+    add = parser.add_argument_group("buckets").add_argument
+    add("--bucket", metavar="NAME", help="only the subscriptions with this remote or local bucket")
+
+
+def send(data: Path, arguments: argparse.Namespace) -> int:
+    """Send the command to the running bridge and print its response.
+
+    Raises:
+        LocalError: no bridge runs, or it rejected the command.
+    """
+    from rmb_peer.bridges.control import send_command
+
+    request = {"command": arguments.what} | {name: getattr(arguments, name) for name in FLAGS[arguments.what]}
+    response = asyncio.run(send_command(data, request))
+    print(json.dumps(response) if arguments.json else printable(response["message"]))
+    return EXIT_OK
