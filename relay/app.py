@@ -467,7 +467,10 @@ class RelayApp:
 
     async def _earlier_ms(self, store: Any) -> int:
         """The value of `EARLIER`; now, if the store has none. If it cannot be written, the next start does that."""
-        now_ms = int(self._now_s() * 1000)
+        now_ms = time.time_ns() // 1_000_000
+        with suppress(*STORE_ERRORS):
+            seconds, microseconds = await store.time()  # the clock of the stream ids that it is compared with
+            now_ms = seconds * 1000 + microseconds // 1000
         with suppress(*STORE_ERRORS):
             if (stored := await store.get(EARLIER)) is not None and stored.isdigit():
                 return int(stored)
