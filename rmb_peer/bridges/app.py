@@ -14,7 +14,8 @@ from typing import Any
 
 from rmb_peer import __version__
 from rmb_peer.bridges.admission import Admission
-from rmb_peer.bridges.authors import AUTHOR, Authors
+from rmb_peer.bridges.author_search import AUTHOR, announcement
+from rmb_peer.bridges.authors import Authors
 from rmb_peer.bridges.carrier import Carrier, open_carrier
 from rmb_peer.bridges.control import serve_commands
 from rmb_peer.bridges.health import health, metrics
@@ -34,6 +35,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.service_manager import READY, tell
 from rmb_peer.runtime.setting_values import listen_address
 from rmb_peer.runtime.tasks import Stopped, end_tasks, until_stopped
+from rmb_peer.store.library import AWAY
 
 STATUS_EVERY_S = 2.0
 STATUS = "status"
@@ -50,20 +52,22 @@ class Bridge:
         author: our key, under which others subscribe to us.
     """
 
-    def __init__(self, settings: BridgeSettings, identity: Identity) -> None:
-        """Prepare to run.
+    def __init__(self, settings: BridgeSettings, identity: Identity, *, health_is_liveness: bool = False) -> None:
+        """Prepare to run. With `health_is_liveness`, `/health` fails only for a lost connection, as in rhio.
 
         Raises:
             BadSetting: a subscription names our own key.
         """
         self.settings = settings
         self._identity = identity
+        self._health_is_liveness = health_is_liveness
         self._key = author_key(identity)
         self.author = bytes(self._key.verify_key)
         check_rules(settings.publish, settings.subscribe, self.author)
         if settings.buckets is not None:
             settings.buckets.check(self.author)
         self._admission = Admission(lambda: self.settings)
+        self._positions_error = ""
         self._stop = asyncio.Event()
         self._changed = asyncio.Event()
         self._streams: Streams | None = None
@@ -92,7 +96,9 @@ class Bridge:
         taken = settings.without_entries()
         if taken != self.settings.without_entries():
             event(
-                _LOG, logging.WARNING, "only publications, subscriptions and rules are reloaded: restart for the rest"
+                _LOG,
+                logging.WARNING,
+                "only entries, rules and logins are reloaded: restart for the other changes",
             )
         self.settings = self.settings.with_entries_of(settings)
         self._changed.set()
@@ -147,14 +153,17 @@ class Bridge:
     @asynccontextmanager
     async def _http(self, address: str) -> AsyncIterator[None]:
         async def healthy() -> Page:
-            return json_page(*health(self.status()))
+            return json_page(*health(self.status(), liveness=self._health_is_liveness))
+
+        async def alive() -> Page:
+            return json_page(200, {"alive": True})
 
         async def measured() -> Page:
             return Page(200, metrics(self.status()), CONTENT_TYPE)
 
         try:
             host, port = listen_address(address)
-            pages = {"/health": healthy, "/metrics": measured}
+            pages = {"/health": healthy, "/healthz": alive, "/metrics": measured}
             async with serve_pages(host or "127.0.0.1", port, pages, f"rmb-bridge/{__version__}") as bound:
                 event(_LOG, logging.INFO, "http listening", address=bound)
                 yield
@@ -165,7 +174,7 @@ class Bridge:
 
     async def _asked(self, peer: int, command: str, payload: bytes) -> bytes:
         if command == AUTHOR:
-            return self.author
+            return announcement(self._key, None if self.twin is None else self.twin.id, payload)
         if self._buckets is not None and command in self._buckets.commands:
             return await self._buckets.answer(peer, command, payload)
         if command not in Streams.commands:
@@ -233,7 +242,13 @@ class Bridge:
 
     async def _keep_status(self, positions: Positions) -> None:
         while True:
-            await positions.save(STATUS, json.dumps(self.status()))
+            try:
+                await positions.save(STATUS, json.dumps(self.status() | {"positions_error": ""}))
+                self._positions_error = ""
+            except (*AWAY, OtherError) as error:
+                if not self._positions_error:
+                    event(_LOG, logging.ERROR, "cannot save positions; retrying", reason=str(error))
+                self._positions_error = f"cannot save positions: {error}"
             await asyncio.sleep(STATUS_EVERY_S)
 
     async def _withdraw_status(self, positions: Positions) -> None:
@@ -252,6 +267,7 @@ class Bridge:
             "author": self.author.hex(),
             "relay": self._carrier is not None and self._carrier.has_relay,
             "nats": "" if nats is None or not self.settings.needs_nats else nats.last_error,
+            "positions_error": self._positions_error,
             **streams,
             "counts": dict(self._admission.counts) | ({} if self._streams is None else self._streams.counts),
             "buckets": {"published": [], "subscribed": []} if self._buckets is None else self._buckets.status(),

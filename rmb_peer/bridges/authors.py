@@ -10,7 +10,8 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from rmb_peer.bridges.carrier import Carrier
+from rmb_peer.bridges.author_search import AUTHOR
+from rmb_peer.bridges.carrier import Carrier, UnknownAccount
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
@@ -20,10 +21,8 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 
-AUTHOR = "bridge.author"
-"""Command: with which key do you sign records?"""
-
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
+RETRY_S_FIRST, RETRY_S_MAX = 0.5, 10.0
+REQUEST_TIMEOUT_S = 20.0
 
 CHECK_EVERY_S = 1.0
 """How often the signing key of an author is compared with the cached registry record."""
@@ -49,7 +48,8 @@ class Authors:
         key, peers = await self.find(author, twin, waits)
         async with until_stopped() as tasks:
             tasks.create_task(work(key, peers))
-            signer = author or await self._signer_of(peers[0], key)
+            is_account = twin is None and await self._positions.load(_twin_name(key)) is None
+            signer = key if is_account else await self._signer_of(peers[0], key)
             while signer is not None and not await self._carrier.is_revoked(peers[0], signer):  # noqa: ASYNC110
                 await asyncio.sleep(CHECK_EVERY_S)  # keys also expire, without any event
             raise Stopped
@@ -62,7 +62,7 @@ class Authors:
         """The key of an author and the peers who are asked, the author first; waits until they are known.
 
         Args:
-            author, twin: one of them, as it is configured.
+            author, twin: one of them or both, as configured.
             waits: told why they are not known yet.
         """
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
@@ -76,25 +76,40 @@ class Authors:
             await asyncio.sleep(pauses.next_s())
 
     async def _found(self, author: bytes | None, twin: int | None) -> tuple[bytes, tuple[int, ...]]:
-        if author is not None:
-            peers = await self._carrier.peers_of(author)
-            if await self._carrier.is_revoked(peers[0], author):
-                raise OtherError(f"the key {author.hex()} no longer signs for twin {peers[0]}: configure its new key")
-            return author, peers
-        assert twin is not None
+        if twin is None:
+            assert author is not None
+            if (stored := await self._positions.load(_twin_name(author))) is None:
+                with suppress(UnknownAccount):
+                    return author, await self._peers_of_account(author)
+                stored = str(await self._carrier.search(author))
+                await self._positions.save(_twin_name(author), stored)
+            twin = int(stored)
+        key = await self._key_of(twin, author)
+        if author not in (None, key):
+            raise OtherError(f"twin {twin} has the author key {key.hex()}, not the configured one: check `author`")
+        return key, (twin,)
+
+    async def _peers_of_account(self, author: bytes) -> tuple[int, ...]:
+        peers = await self._carrier.peers_of(author)
+        if await self._carrier.is_revoked(peers[0], author):
+            raise OtherError(f"the key {author.hex()} no longer signs for twin {peers[0]}: configure its new key")
+        return peers
+
+    async def _key_of(self, twin: int, expected: bytes | None) -> bytes:
+        """Return a twin's author key; the stored one unless it is revoked or differs from the configured one."""
         key = bytes.fromhex(await self._positions.load(_key_name(twin)) or "")
-        if not key:
-            return await self._request_key(twin), (twin,)
+        if not key or expected not in (None, key):
+            return await self._request_key(twin)
         signer = await self._stored_signer(twin, key)
         if signer is not None and await self._carrier.is_revoked(twin, signer):
             try:
                 key = await self._request_key(twin)
             except RmbError as error:
                 raise OtherError(f"the key of twin {twin} was revoked, and its new key is unknown: {error}") from None
-        return key, (twin,)
+        return key
 
     async def _request_key(self, twin: int) -> bytes:
-        key, signer = await self._carrier.ask_signed(twin, AUTHOR, RETRY_S_MAX)
+        key, signer = await self._carrier.ask_signed(twin, AUTHOR, REQUEST_TIMEOUT_S)
         if len(key) != AUTHOR_BYTES:
             raise OtherError(f"twin {twin} names no key for its records")
         await self._positions.save(_signer_name(twin, key), signer.hex())  # first: no key is stored without it
@@ -119,6 +134,10 @@ class Authors:
 
 def _key_name(twin: int) -> str:
     return f"author {twin}"
+
+
+def _twin_name(author: bytes) -> str:
+    return f"twin {author.hex()}"
 
 
 def _signer_name(twin: int, key: bytes) -> str:

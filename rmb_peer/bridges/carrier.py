@@ -16,6 +16,7 @@ from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.errors import CannotListen
 from rmb_peer.direct.links import Links
+from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.logs import event, get_logger
@@ -24,6 +25,10 @@ PREFIX = "bridge."
 """Commands of bridges begin with it."""
 
 _LOG = get_logger("bridge")
+
+
+class UnknownAccount(OtherError):
+    """The registry has no twin with this key as its account."""
 
 
 class Carrier(Protocol):
@@ -53,7 +58,16 @@ class Carrier(Protocol):
         """Who is asked for an author's records, the author first.
 
         Raises:
-            RmbError: nobody is known.
+            UnknownAccount: the key is not the account of a twin.
+            RmbError: the registry is unavailable.
+        """
+        ...
+
+    async def search(self, author: bytes) -> int:
+        """Return the twin whose bridge proves that it owns an author key.
+
+        Raises:
+            RmbError: none does.
         """
         ...
 

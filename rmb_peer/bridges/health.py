@@ -8,17 +8,24 @@ Status = dict[str, Any]
 """As `Bridge.status` returns it."""
 
 
-def health(status: Status) -> tuple[int, dict[str, Any]]:
-    """The status code and document of `/health`."""
+def problems(status: Status) -> list[str]:
+    """Return everything that makes a bridge unhealthy, each reason once."""
     buckets = status["buckets"]
     entries = [*status["published"], *status["subscribed"], *buckets["published"], *buckets["subscribed"]]
-    troubles = [one["last_error"] for one in entries if one["last_error"]]
-    if status["relay"] is False:  # nothing means that none is wanted
-        troubles.insert(0, "no relay is connected")
+    relay = "no relay is connected" if status["relay"] is False else ""  # None: no relay is configured
+    reasons = [relay, status["nats"], status.get("positions_error"), *(one["last_error"] for one in entries)]
+    return list(dict.fromkeys(filter(None, reasons)))
+
+
+def health(status: Status, *, liveness: bool = False) -> tuple[int, dict[str, Any]]:
+    """Return the status code and document of `/health`. With `liveness`, only a lost connection makes it fail."""
+    buckets, troubles = status["buckets"], problems(status)
+    is_down = bool(status["nats"] or status["relay"] is False) if liveness else bool(troubles)
     checked_ms = int(status["time_s"] * 1000)
     document: dict[str, Any] = {
-        "status": "Error" if status["nats"] or status["relay"] is False else "Running",
-        "msg": "; ".join(dict.fromkeys(troubles)) or None,
+        "status": "Error" if is_down else "Running",
+        "healthy": not troubles,
+        "msg": "; ".join(troubles) or None,
         "streams": {
             "published": [
                 {"stream": one["stream"], "subject": one["subject"], **_state(one["last_error"], checked_ms)}
@@ -113,6 +120,7 @@ def metrics(status: Status) -> bytes:
         *family("blobs_download_total", "counter", "Objects of others that came here, or did not.", downloads),
         *family("blobs_wanted_bytes", "gauge", "Bytes of objects that are still to come.", wanted),
         *family("question_refused_total", "counter", "Questions that were not answered, by reason.", refused),
+        *family("bridge_healthy", "gauge", "Whether every entry is verified and works.", [({}, not problems(status))]),
         *family("nats_connected", "gauge", "Whether the NATS server is connected.", [({}, not status["nats"])]),
         *family("relay_connected", "gauge", "Whether a relay is connected.", relay),
     ]

@@ -44,6 +44,10 @@ class NodeCarrier:
         """See `Carrier`. Without a registry there is no revocation."""
         return False
 
+    async def search(self, author: bytes) -> int:
+        """A node is addressed by its author key."""
+        return peer_of_key(author)
+
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
         """See `Carrier`. Other nodes may have stored the author's records, and hand them on."""
         first = peer_of_key(author)

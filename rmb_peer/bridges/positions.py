@@ -40,13 +40,16 @@ async def open_positions(redis_url: str | None, data: Path) -> AsyncIterator[Pos
     """Those of a Redis, or of a file in the folder `data` where there is no Redis.
 
     Raises:
-        OtherError: the file holds something else.
+        OtherError: the file holds something else, or the directory cannot be used.
     """
     if redis_url is None:
         try:
             positions = FilePositions(data / FILE)
         except ValueError as error:
             raise OtherError(str(error)) from None
+        except OSError as error:
+            advice = "set `data` to a writable directory"
+            raise OtherError(f"cannot keep positions in {data}: {error.strerror}; {advice}") from None
         yield positions
         return
     from rmb_peer.store.library import open_redis
@@ -91,6 +94,8 @@ class FilePositions:
         if path.exists():
             try:
                 self._all = json.loads(path.read_text(encoding="utf-8"))
+                if not isinstance(self._all, dict) or not all(isinstance(text, str) for text in self._all.values()):
+                    raise ValueError
             except ValueError:
                 raise ValueError(f"{path} holds no positions of a bridge: move it away to begin anew") from None
 

@@ -6,8 +6,9 @@ import random
 import time
 from collections.abc import Callable
 
+from rmb_peer.bridges import author_search
 from rmb_peer.bridges.admission import Admission
-from rmb_peer.bridges.carrier import PREFIX
+from rmb_peer.bridges.carrier import PREFIX, UnknownAccount
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.errors import NoDirectLink
@@ -20,6 +21,7 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.names import relay_of_url
@@ -32,6 +34,7 @@ SESSION = "bridge"
 """Bridges are asked under this session of their twin, so one runs beside a gateway with the same identity."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
+SEARCH_PAUSE_S_PER_TWIN = 0.3
 
 _LOG = get_logger("bridge")
 
@@ -57,6 +60,7 @@ class RelayCarrier:
         self._cache = CachedRegistry(registry)
         self._endpoint: Endpoint | None = None
         self._admission = admission or Admission(lambda: settings)
+        self._search_again_s: dict[bytes, float] = {}
         self.twin: Twin | None = None
         self.links: Links | None = None
 
@@ -111,8 +115,24 @@ class RelayCarrier:
         """See `Carrier`."""
         twin = await self._cache.get_by_account(author)
         if twin is None:
-            raise OtherError(f"the registry knows no twin with the key {author.hex()}")
+            raise UnknownAccount(f"the registry knows no twin with the key {author.hex()}")
         return (twin.id,)
+
+    async def search(self, author: bytes) -> int:
+        """See `Carrier`. A search that fails is repeated the later, the more twins it asked."""
+        clock = asyncio.get_running_loop().time
+        if clock() >= self._search_again_s.get(author, 0):
+            twins = await self._cache.listed(0, author_search.TWINS_MAX)
+            if (found := await author_search.search(author, twins, self._request_proof)) is not None:
+                return found
+            self._search_again_s[author] = clock() + SEARCH_PAUSE_S_PER_TWIN * len(twins)
+        raise OtherError(f"no bridge that is online has the author key {author.hex()}: start it, or add `twin = N`")
+
+    async def _request_proof(self, twin: int) -> bytes:
+        assert self._endpoint is not None
+        command, payload, timeout_s = author_search.AUTHOR, author_search.PROVE, author_search.TIMEOUT_S
+        request = self._endpoint.ask(twin, command, payload, timeout_s=timeout_s, session=SESSION, tags=FAIL_FAST)
+        return (await request).payload
 
     async def is_revoked(self, peer: int, key: bytes) -> bool:
         """See `Carrier`."""

@@ -2,7 +2,8 @@
 
 Some keys are ours. With `relay`, messages go through relays instead of links between `nodes`; `direct_listen` adds
 direct links then. `iroh_relay` leads to nodes that cannot be dialled. `readers` in a publication narrows who may read
-it; without it everybody who reaches us may, as in rhio.
+it; without it everybody who reaches us may, as in rhio. `data` is the data directory, and `relay_bytes` the largest
+object that goes through relays.
 """
 
 import os
@@ -43,7 +44,8 @@ NODE_PORT = 9102
 PREFIX = "RHIO_"
 VARIABLES = (
     "bind_port", "http_bind_port", "network_id", "private_key_path", "log_level", "nodes", "nats", "s3", "publish",
-    "subscribe", "protocol", "discovery", "relay", "registry", "direct_listen", "iroh_relay",
+    "subscribe", "protocol", "discovery", "relay", "registry", "direct_listen", "iroh_relay", "relay_bytes",
+    "data",
 )  # fmt: skip
 PLAIN_VARIABLES = ("bind_port", "http_bind_port", "network_id", "private_key_path", "log_level")
 """Those that rhio's documents name without a prefix; others could belong to any program."""
@@ -180,7 +182,7 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
     if direct is not None and not (relays or direct.nodes or direct.iroh_relays):
         notes.append("there are no `nodes`: this bridge reaches only those who dial it")
     buckets = bucket_settings.of_rhio(top, publish, subscribe, check_author)
-    if "s3" not in top and ("s3_buckets" in publish or "s3_buckets" in subscribe):
+    if "s3" not in top and (publish.several("s3_buckets") or subscribe.several("s3_buckets")):
         notes.append("no buckets are bridged: `s3` says where they are, and it is missing")
     for ignored in ("protocol", "discovery", "private_key_path", "log_level"):
         top.several(ignored)
@@ -192,7 +194,7 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
         relays=relays,
         registry=top.text("registry", None),
         register=True,
-        data=Path("rhio-data"),
+        data=top.path("data") or Path("rhio-data"),
         http=f"0.0.0.0:{top.number('http_bind_port', HTTP_PORT, most=65535)}",
         direct=direct,
         buckets=buckets,

@@ -22,11 +22,18 @@ _LOG = get_logger("bridge")
 class RunningBridge:
     """A bridge and its file."""
 
-    def __init__(self, read: Callable[[], BridgeSettings], identity: Identity, file: Path | None) -> None:
+    def __init__(
+        self,
+        read: Callable[[], BridgeSettings],
+        identity: Identity,
+        file: Path | None,
+        *,
+        health_is_liveness: bool = False,
+    ) -> None:
         """Run with what `read` says now, and again when `file` has changed."""
         self._read = read
         self._file = file
-        self._bridge = Bridge(read(), identity)
+        self._bridge = Bridge(read(), identity, health_is_liveness=health_is_liveness)
 
     def stop(self) -> None:
         """Ask it to stop in order."""
@@ -66,7 +73,9 @@ class RunningBridge:
             event(_LOG, logging.INFO, "settings read again")
 
 
-def run(read: Callable[[], BridgeSettings], identity: Identity, file: Path | None) -> None:
+def run(
+    read: Callable[[], BridgeSettings], identity: Identity, file: Path | None, *, health_is_liveness: bool = False
+) -> None:
     """Run until SIGINT or SIGTERM.
 
     Raises:
@@ -74,4 +83,8 @@ def run(read: Callable[[], BridgeSettings], identity: Identity, file: Path | Non
         OtherError: it cannot start.
     """
     give_memory_back()
-    run_until_signalled(lambda: RunningBridge(read, identity, file), "bridge", RunningBridge.reload)
+    run_until_signalled(
+        lambda: RunningBridge(read, identity, file, health_is_liveness=health_is_liveness),
+        "bridge",
+        RunningBridge.reload,
+    )

@@ -48,6 +48,8 @@ def show_status(settings: "BridgeSettings", as_json: bool) -> int:
     Raises:
         OtherError: its notes cannot be read.
     """
+    from rmb_peer.bridges.health import problems
+
     text = running_status(settings)
     if text is None:
         complain(PROG, "no bridge runs with this file: start `rmb-peer bridge --config FILE`")
@@ -57,10 +59,7 @@ def show_status(settings: "BridgeSettings", as_json: bool) -> int:
         print(text)
     else:
         _print(status)
-    buckets = status["buckets"]
-    entries = [*status["published"], *status["subscribed"], *buckets["published"], *buckets["subscribed"]]
-    well = status["relay"] is not False and not status["nats"] and not any(one["last_error"] for one in entries)
-    return EXIT_OK if well else EXIT_TROUBLE
+    return EXIT_TROUBLE if problems(status) else EXIT_OK
 
 
 def _print(status: dict[str, Any]) -> None:

@@ -29,10 +29,11 @@ other publications and subscriptions.
 
 examples:
   rhio -c config.yaml -k private-key.txt
+  rhio -c config.yaml -k private-key.txt --check-config
   RHIO_RELAY=wss://relay.example.org rhio -c config.yaml
 
 exit codes:
-  {EXIT_OK}  stopped in order
+  {EXIT_OK}  shut down gracefully; with --check-config: the configuration is valid
   {EXIT_FAILED}  it could not start
   {EXIT_USAGE}  wrong usage, or settings that cannot be used
 """
@@ -61,6 +62,7 @@ def build_parser() -> argparse.ArgumentParser:
         help=f"file with the private key (default {KEY_FILE})",
     )
     add("-l", "--log-level", metavar="LEVEL", help="ERROR, WARN, INFO, DEBUG or TRACE")
+    add("--check-config", action="store_true", help="validate the configuration and the key, print a summary, and exit")
     add("-V", "--version", action="version", version=f"rhio of rmb-peer {__version__}")
     return parser
 
@@ -102,10 +104,13 @@ def _run(arguments: argparse.Namespace) -> int:
         for note in notes:
             complain(PROG, note)
         identity = _identity(fields.path("private_key_path"))
+        if arguments.check_config:
+            _check(settings(), identity)
+            return EXIT_OK
 
         from rmb_peer.bridges.running import run
 
-        run(settings, identity, file)
+        run(settings, identity, file, health_is_liveness=True)
     except (BadSetting, BadRequest) as error:
         complain(PROG, str(error))
         return EXIT_USAGE
@@ -113,6 +118,27 @@ def _run(arguments: argparse.Namespace) -> int:
         complain(PROG, str(error))
         return EXIT_FAILED
     return EXIT_OK
+
+
+def _check(settings: "BridgeSettings", identity: "Identity") -> None:
+    """Check what a start would check, without connecting, and print a summary.
+
+    Raises:
+        BadSetting: the settings cannot be used.
+    """
+    from rmb_peer.bridges.app import Bridge
+    from rmb_peer.bridges.preflight import check_logins
+
+    check_logins(settings)
+    author = Bridge(settings, identity).author
+    buckets = settings.buckets
+    print(f"public key: {author.hex()}")
+    print(f"network: {settings.network}, through {', '.join(settings.relays) or 'direct links'}")
+    print(f"data directory: {settings.data}")
+    print(f"subjects: {len(settings.publish)} published, {len(settings.subscribe)} subscribed")
+    if buckets is not None:
+        print(f"buckets: {len(buckets.publish)} published, {len(buckets.subscribe)} subscribed")
+    print("the configuration is valid")
 
 
 def _debug(level: str) -> int:

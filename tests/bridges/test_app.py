@@ -51,7 +51,9 @@ async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monke
                 entry = lambda: reader.status()["subscribed"][0]  # noqa: E731 - read anew each time
                 await until(lambda: reader.status()["subscribed"] and "nothing under b.*" in entry()["last_error"])
                 code, document = health(reader.status())
-                assert (code, document["streams"]["subscribed"][0]["status"]) == (200, "Inactive")
+                assert (code, document["streams"]["subscribed"][0]["status"]) == (500, "Inactive")
+                code, document = health(reader.status(), liveness=True)
+                assert (code, document["status"], document["healthy"]) == (200, "Running", False)
                 author.reload(BridgeSettings(publish=(Publication("b.>", "B", None),), **common))
                 await until(lambda: entry()["last_error"] == "")
                 assert health(reader.status())[1]["msg"] is None

@@ -1,0 +1,67 @@
+"""Finds the twin of an author key that is not the twin's account, by asking the bridges in the registry for a proof."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING
+
+from rmb_peer.bridges.core.records import AUTHOR_BYTES
+from rmb_peer.protocol.delimited import delimited
+from rmb_peer.protocol.errors import RmbError
+from rmb_peer.runtime.tasks import end_tasks
+
+if TYPE_CHECKING:
+    from nacl.signing import SigningKey
+
+AUTHOR = "bridge.author"
+"""The request for a bridge's author key."""
+
+PROVE = b"prove"
+"""With this payload the key is followed by its signature of the twin id."""
+
+TWINS_MAX = 1000
+"""A search asks only the first twins of a registry."""
+
+AT_ONCE = 32
+TIMEOUT_S = 5.0
+
+
+def announcement(key: "SigningKey", twin: int | None, payload: bytes) -> bytes:
+    """Return the response to `AUTHOR`."""
+    proof = key.sign(_statement(twin)).signature if payload == PROVE and twin is not None else b""
+    return bytes(key.verify_key) + proof
+
+
+def proves(response: bytes, author: bytes, twin: int) -> bool:
+    """Return whether a response shows that the owner of an author key runs this twin's bridge."""
+    from nacl.exceptions import CryptoError
+    from nacl.signing import VerifyKey
+
+    try:
+        VerifyKey(author).verify(_statement(twin), response[AUTHOR_BYTES:])
+    except CryptoError:
+        return False
+    return True
+
+
+async def search(author: bytes, twins: Sequence[int], request_proof: Callable[[int], Awaitable[bytes]]) -> int | None:
+    """Return the twin that proves ownership of the key, or `None` if no twin that is online does."""
+
+    async def check(twin: int) -> int | None:
+        try:
+            return twin if proves(await request_proof(twin), author, twin) else None
+        except RmbError:
+            return None
+
+    for start in range(0, len(twins), AT_ONCE):
+        checks = [asyncio.create_task(check(twin)) for twin in twins[start : start + AT_ONCE]]
+        try:
+            for finished in asyncio.as_completed(checks):
+                if (found := await finished) is not None:
+                    return found
+        finally:
+            await end_tasks(checks)
+    return None
+
+
+def _statement(twin: int) -> bytes:
+    return delimited(b"rmb-bridge-author-1", b"%d" % twin)

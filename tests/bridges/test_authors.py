@@ -1,0 +1,52 @@
+"""A subscription finds its publisher by the author key that `bridge status` shows, whatever the twin's key type."""
+
+import json
+from dataclasses import replace
+
+import pytest
+from nacl.signing import SigningKey
+
+from rmb_peer.bridges import author_search
+from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.serving import Publication
+from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.protocol.errors import NoAnswer
+from tests.bridges.test_app import relay, until  # noqa: F401 - a fixture
+from tests.support.bridge_programs import running
+from tests.support.nats import connected, make_stream, nats_server
+from tests.support.programs import new_secret
+
+KEY = SigningKey(bytes(32))
+
+
+async def test_only_a_proof_for_the_responding_twin_counts():
+    """Twin 1 is offline, 2 only names the key, 3 passes on the proof of 40, and 4 responds with noise."""
+    genuine = author_search.announcement(KEY, 40, author_search.PROVE)
+    responses = {2: author_search.announcement(KEY, 2, b""), 3: genuine, 4: b"x" * 500, 40: genuine}
+
+    async def request_proof(twin):
+        if twin not in responses:
+            raise NoAnswer(twin, 5)
+        return responses[twin]
+
+    assert await author_search.search(bytes(KEY.verify_key), range(1, 50), request_proof) == 40
+    assert await author_search.search(bytes(KEY.verify_key), range(1, 40), request_proof) is None
+
+
+@pytest.mark.slow
+async def test_the_author_key_of_an_sr25519_twin(tmp_path, relay):  # noqa: F811
+    async with nats_server(tmp_path / "n") as server, connected(NatsLogin((server.url,))) as connection:
+        await make_stream(connection, "A", "a.>")
+        common = BridgeSettings(nats=NatsLogin((server.url,)), relays=(relay.url,), register=True)
+        offers = replace(common, data=tmp_path / "1", publish=(Publication("a.>", "A", None),))
+        async with running(offers, new_secret()) as publisher:
+            await until(lambda: publisher.status()["relay"])
+            twin, other = publisher.twin.id, bytes(KEY.verify_key)
+            wanted = (Wanted("a.x", "A", publisher.author), Wanted("a.y", "A", other, twin))
+            async with running(replace(common, data=tmp_path / "2", subscribe=wanted), 2) as subscriber:
+
+                def errors():
+                    return {one["subject"]: one["last_error"] for one in subscriber.status()["subscribed"]}
+
+                await until(lambda: errors().get("a.x") == "" and "not the configured one" in errors()["a.y"])
+    assert json.loads((tmp_path / "2" / "bridge.json").read_text())[f"twin {publisher.author.hex()}"] == str(twin)
