@@ -25,6 +25,9 @@ def read_login(server: Fields, login: Fields, *, servers: str, user: str, file: 
         ca=server.path("ca-file"),
         certificate=server.path("certificate-file"),
         key=server.path("key-file"),
+        domain=server.text("domain", None),
+        api_prefix=server.text("api-prefix", None),
+        inbox_prefix=server.text("inbox-prefix", None),
     )
     try:
         made.check()

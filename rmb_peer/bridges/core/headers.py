@@ -48,6 +48,17 @@ def parse(block: bytes) -> Headers:
     return tuple(headers)
 
 
+def parse_stored(block: bytes) -> Headers:
+    """Return the headers of a stored message. JetStream stores any bytes as a header block.
+
+    A block that `parse` rejects becomes one header without a name, so that `serialize` rejects only this message.
+    """
+    try:
+        return parse(block)
+    except BadHeaders:
+        return ((b"", block),)
+
+
 def serialize(headers: Headers) -> bytes:
     """The block of these headers; empty when there are none.
 

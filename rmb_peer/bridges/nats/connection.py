@@ -1,26 +1,22 @@
-"""One connection to NATS, kept up for as long as the bridge runs, with headers as bytes.
-
-The library nats-py parses headers into a dictionary, which loses repeated names, and takes each message through a queue
-and a task. `_Client.take` hands messages over as they came, and `write` sends commands as they are. Both use methods
-that the library does not document; `tests/bridges/nats` runs them against a real server.
-"""
+"""One connection to NATS, kept up for as long as the bridge runs."""
 
 import asyncio
 import json
 import logging
 import random
+from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 import nats.errors
 from nats.aio.msg import Msg
-from nats.aio.subscription import Subscription
 
+from rmb_peer.bridges.nats.budget import Budget
+from rmb_peer.bridges.nats.client import Client, Denial
+from rmb_peer.bridges.nats.client import Raw as Raw
 from rmb_peer.bridges.nats.login import NatsLogin, public
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.transport.nats_tls import TlsEnforcingClient
 
 T = TypeVar("T")
 
@@ -30,7 +26,7 @@ CONNECT_S_MAX = 5
 ANSWER_S_MAX = 10.0
 """Longest wait for an answer of JetStream's API. Estimate: a busy cluster needs seconds to place a consumer."""
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 10.0
+RETRY_S_FIRST, RETRY_S_MAX = 0.25, 3.0
 """Pauses between attempts to connect."""
 
 PING_EVERY_S, PINGS_OUT_MAX = 5, 2
@@ -41,6 +37,10 @@ _LOG = get_logger("bridge")
 
 class NatsUnavailable(Exception):
     """The server is away or did not answer; trying again may help."""
+
+
+class NatsDenied(NatsUnavailable):
+    """The NATS user lacks a permission for this request; the connection is not affected."""
 
 
 class JetStreamRefused(Exception):
@@ -56,61 +56,6 @@ class JetStreamRefused(Exception):
         self.code, self.text = code, text
 
 
-class Raw(NamedTuple):
-    """A message as it came."""
-
-    subject: str
-    reply: str
-    headers: bytes
-    payload: bytes
-
-
-class _Client(TlsEnforcingClient):
-    """The library's client, with a way past its queues, tasks and header dictionaries for subscriptions of our own."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._takers: dict[int, Callable[[Raw], None]] = {}
-        self._releasing: set[asyncio.Task[None]] = set()
-
-    async def take(self, subject: str, taker: Callable[[Raw], None]) -> Subscription:
-        """Subscribe, and call `taker` with each message; it must be quick and not raise."""
-        subscription = await self.subscribe(subject, cb=_nothing)
-        if subscription._id in self._subs:  # the library swallows cancellations, so it may be released by now
-            self._takers[subscription._id] = taker
-        return subscription
-
-    def release(self, subject: str) -> None:
-        """Undo `take`, also one that was cancelled. It does not wait, so a cancellation cannot interrupt it."""
-        for subscription in self._subs.values():
-            if subscription.subject == subject:
-                task = asyncio.create_task(self._unsubscribe(subscription))
-                self._releasing.add(task)
-                task.add_done_callback(self._releasing.discard)
-
-    async def _unsubscribe(self, subscription: Subscription) -> None:
-        with suppress(nats.errors.Error, OSError):  # the connection has ended, and the subscription with it
-            await subscription.unsubscribe()
-        self._takers.pop(subscription._id, None)
-
-    async def _process_msg(self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
-        taker = self._takers.get(sid)
-        if taker is None:
-            await super()._process_msg(sid, subject, reply, data, headers)
-        else:
-            taker(Raw(subject.decode(), reply.decode(), bytes(headers or b""), bytes(data)))
-
-    async def write(self, commands: bytes) -> None:
-        """Send commands of the protocol as they are."""
-        await self._send_command(commands)
-        if self._flush_queue is not None and self._flush_queue.empty():
-            await self._flush_pending()
-
-
-async def _nothing(message: Msg) -> None:
-    """What the library is told to call; our messages do not get there."""
-
-
 class NatsConnection:
     """Dials until it is connected, and again when the connection is lost.
 
@@ -118,22 +63,40 @@ class NatsConnection:
         up: set while it is connected.
         last_error: why it is not, in words; empty while it is.
         max_payload: the largest message that the server takes, headers included.
+        budget: shared by all readers of streams.
     """
 
     def __init__(self, login: NatsLogin) -> None:
         self._login = login
-        self._client: _Client | None = None
+        self._client: Client | None = None
         self._lost = asyncio.Event()
         self.up = asyncio.Event()
         self.last_error = "not connected yet"
         self.max_payload = 1024 * 1024
+        self.budget = Budget()
+        self._files_digest = b""
+
+    @property
+    def api_prefix(self) -> str:
+        """The subject prefix of the JetStream API, without a trailing dot."""
+        return self._login.jetstream_prefix
+
+    def use_login(self, login: NatsLogin) -> None:
+        """Use these settings from now on. Reconnects if they, or the contents of their files, have changed."""
+        if login == self._login and login.files_digest() == self._files_digest:
+            return
+        self._login = login
+        if self._client is not None:
+            self.last_error = "reconnecting with changed settings"
+        self._lost.set()
 
     async def run(self) -> None:
         """Keep the connection until cancelled."""
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
-            client = _Client()
+            client = Client()
             self._lost.clear()
+            self._files_digest = self._login.files_digest()
             try:
                 await self._connect(client)
             except (nats.errors.Error, OSError, TimeoutError, ValueError, EOFError) as error:
@@ -142,6 +105,8 @@ class NatsConnection:
                 await asyncio.sleep(pauses.next_s())
                 continue
             pauses.reset()
+            if client.is_closed:
+                self._lost.set()
             try:
                 self._client, self.max_payload, self.last_error = client, client.max_payload, ""
                 self.up.set()
@@ -162,16 +127,23 @@ class NatsConnection:
             event(_LOG, logging.WARNING, "NATS is away", reason=why)
         self.last_error = why
 
-    async def _connect(self, client: _Client) -> None:
+    async def _connect(self, client: Client) -> None:
         refused: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
+        reasons: deque[str] = deque(maxlen=1)
+
         async def on_error(error: Exception) -> None:
-            self.last_error = _said(error)
+            if client is self._client:
+                reasons.append(_said(error))
             if not client.is_connected and not refused.done():
                 refused.set_exception(error)
 
         async def on_closed() -> None:
-            self._lost.set()
+            if client is self._client:
+                if client.last_error is not None:
+                    reasons.append(_said(client.last_error))
+                self._down(reasons[0] if reasons else "the connection was lost")
+                self._lost.set()
 
         connecting = asyncio.ensure_future(
             client.connect(
@@ -195,32 +167,68 @@ class NatsConnection:
                 connecting.cancel()
                 await asyncio.gather(connecting, return_exceptions=True)
 
-    async def client(self) -> _Client:
+    async def client(self) -> Client:
         """The connection, when it is up."""
         while self._client is None:
             await self.up.wait()
         return self._client
 
-    async def listen(self, subject: str, taker: Callable[[Raw], None]) -> None:
-        """Call `taker` with each message on a subject, on every connection, until cancelled."""
-        while True:
-            client = await self.client()
-            with suppress(nats.errors.Error, OSError):
+    def is_current(self, client: Client) -> bool:
+        """Return whether this client is still the live connection."""
+        return client is self._client and not self._lost.is_set()
+
+    async def listen(
+        self, subject: str, taker: Callable[[Raw], None], on_error: Callable[[str], None] | None = None
+    ) -> None:
+        """Call `taker` with each message on a subject, on every connection, until cancelled.
+
+        A subscription that is denied is retried. `on_error` gets the reason, and an empty text once it works.
+        """
+        reported = ""
+
+        def report(reason: str) -> None:
+            nonlocal reported
+            if reason and reason != reported:
+                event(_LOG, logging.WARNING, "cannot subscribe to NATS", reason=reason)
+            reported = reason
+            if on_error is not None:
+                on_error(reason)
+
+        async def subscribe(client: Client) -> None:
+            try:
                 await client.take(subject, taker)
-                await self._lost.wait()
-            while self._client is client:  # noqa: ASYNC110 - for one step of `run`
-                await asyncio.sleep(0)
+                await client.flush()
+                await asyncio.sleep(RETRY_S_FIRST)  # a denial ends this call first
+                report("")
+                await asyncio.Event().wait()
+            finally:
+                client.release(subject)
+
+        while True:
+            await self.client()
+            try:
+                await self.calling(subscribe, lambda _, denial: denial == Denial(False, subject))
+            except NatsDenied as error:
+                report(str(error))
+                await asyncio.sleep(RETRY_S_MAX)
+            except NatsUnavailable:
+                await asyncio.sleep(RETRY_S_FIRST)
 
     async def api(self, name: str, question: dict[str, Any] | None = None) -> dict[str, Any]:
-        """Ask JetStream's API, `$JS.API.<name>`.
+        """Ask JetStream's API, `<api_prefix>.<name>`.
 
         Raises:
             NatsUnavailable: no answer.
             JetStreamRefused: the answer is an error.
         """
         payload = b"" if question is None else json.dumps(question).encode()
-        reply = await self.request(f"$JS.API.{name}", payload)
-        answer: dict[str, Any] = json.loads(reply.data)
+        reply = await self.request(f"{self.api_prefix}.{name}", payload)
+        try:
+            answer = json.loads(reply.data)
+        except ValueError:
+            answer = None
+        if not isinstance(answer, dict):
+            raise NatsUnavailable(f"the response on {self.api_prefix}.{name} is not from JetStream")
         if error := answer.get("error"):
             raise JetStreamRefused(error.get("err_code", 0), error.get("description", "refused"))
         return answer
@@ -231,36 +239,56 @@ class NatsConnection:
         Raises:
             NatsUnavailable: none came.
         """
-        return await self.calling(lambda client: client.request(subject, payload, timeout=ANSWER_S_MAX))
+        return await self.calling(
+            lambda client: client.request(subject, payload, timeout=ANSWER_S_MAX),
+            lambda client, denial: denial == Denial(True, subject) or client.is_request_inbox(denial.subject),
+        )
 
-    async def calling(self, call: Callable[[_Client], Awaitable[T]]) -> T:
+    async def calling(
+        self, call: Callable[[Client], Awaitable[T]], concerns: Callable[[Client, Denial], bool] | None = None
+    ) -> T:
         """Call the library, for as long as the connection lives.
 
         Raises:
             NatsUnavailable: there is no connection, it was lost meanwhile, or the server did not answer.
+            NatsDenied: the server reported a permissions error that `concerns` this call.
         """
         client = self._client
         if client is None:
             raise NatsUnavailable(self.last_error)
         doing = asyncio.ensure_future(call(client))
         lost = asyncio.ensure_future(self._lost.wait())
+        denials: list[Denial] = []
+
+        def on_denied(denial: Denial) -> None:
+            if concerns is not None and concerns(client, denial):
+                denials.append(denial)
+                lost.cancel()
+
+        client.on_denied.add(on_denied)
         try:
             await asyncio.wait({doing, lost}, return_when=asyncio.FIRST_COMPLETED)
+            if denials:
+                raise NatsDenied(str(denials[0]))
             if not doing.done():
                 raise NatsUnavailable(self.last_error or "the connection was lost")
             return doing.result()
         except nats.errors.NoRespondersError:
-            raise NatsUnavailable("JetStream does not answer: is it enabled on this server?") from None
+            raise NatsUnavailable(
+                f"JetStream does not answer on {self.api_prefix}: is it enabled on this server? "
+                "If it runs elsewhere, set `domain` or `api-prefix`"
+            ) from None
         except (nats.errors.Error, OSError, TimeoutError) as error:
             raise NatsUnavailable(_said(error)) from None
         finally:
+            client.on_denied.discard(on_denied)
             lost.cancel()
             if not doing.done():
                 doing.cancel()
                 doing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
 
 
-async def _closed(client: _Client) -> None:
+async def _closed(client: Client) -> None:
     try:
         async with asyncio.timeout(CONNECT_S_MAX):
             await client.close()

@@ -6,35 +6,33 @@ be made again at any time, after a lost connection or a restarted server, and go
 
 import asyncio
 import hashlib
-import json
 import secrets
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from rmb_peer.bridges.core.headers import Headers, parse
+from rmb_peer.bridges.core.headers import Headers, parse_stored
 from rmb_peer.bridges.core.subjects import common_filter, matches, overlap
-from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable, Raw
+from rmb_peer.bridges.nats.client import Raw
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.pulls import Pulls
+from rmb_peer.bridges.nats.pulls import StreamGone as StreamGone
 
 BATCH_MESSAGES = 2000
 """Messages asked for at once. The answer to a question holds about as many small ones."""
 
-FORGET_AFTER_S = 120
+FORGET_AFTER_S = 60
 """A consumer that nobody asks for so long is deleted by the server."""
 
 SETTLE_S_MAX = 2.0
 """Longest wait for the next message of a batch that the server has announced."""
 
-HEARTBEAT_S = 5.0
-"""How often the server says that a question which waits is still open. Without it a consumer that has gone is noticed
-by nobody."""
+WAITING_BYTES = 64 * 1024
+"""Limit of a pull that waits for new messages. It is outside the budget, because every cursor may have one open."""
 
 _NS = 1_000_000_000
-
-
-class StreamGone(Exception):
-    """The stream, or the consumer in it, is not there; the text says which."""
+_THRESHOLD_ABOVE_LIMIT = 10153
 
 
 class Stored(NamedTuple):
@@ -81,7 +79,6 @@ class Cursor:
 
     Attributes:
         position: everything that matches has been handed out up to and with this sequence.
-        pending: how many matching messages are left, as far as the server has said.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
@@ -97,17 +94,18 @@ class Cursor:
         self._stream = stream
         self._filters = tuple(filters)
         self.position = after
-        self.pending = 0
+        self._undelivered = 0
         self._consumer = ""
-        self._inbox = ""
-        self._client: Any = None
-        self._arrived: deque[Raw] = deque()
-        self._something = asyncio.Event()
+        self._pulls = Pulls(connection, stream, self._take)
         self._ready: deque[Stored] = deque()
+        self._ready_bytes = 0
         self._deliveries = 0
         self._filters_here = False
-        self._wanted = 0
-        """Messages that the open question may still bring; 0: there is none."""
+
+    @property
+    def pending(self) -> int:
+        """How many matching messages are left, as far as the server has said."""
+        return self._undelivered + len(self._ready)
 
     async def open(self) -> None:
         """Make the consumer.
@@ -129,23 +127,30 @@ class Cursor:
             "mem_storage": True,
             **await self._filter_config(),
         }
-        question = {"stream_name": self._stream, "config": config}
+        self._consumer = name
         try:
-            answer = await self._connection.api(f"CONSUMER.CREATE.{self._stream}.{name}", question)
+            await self._pulls.subscribe()
+            info = await self._create(config)
         except JetStreamRefused as error:
+            self._consumer = ""
+            await self.close()
             raise StreamGone(f"stream {self._stream}: {error.text}") from None
-        self._consumer, self.pending = name, answer["num_pending"]
-        self._deliveries, self._wanted = 0, 0
+        except BaseException:
+            await self.close()  # the server may have created it
+            raise
+        self._pulls.use(info)
+        self._undelivered, self._deliveries = info["num_pending"], 0
 
-        def keep(message: Raw) -> None:
-            self._arrived.append(message)
-            self._something.set()
-
-        async def subscribe(client: Any) -> None:
-            self._client, self._inbox = client, client.new_inbox()
-            await client.take(self._inbox, keep)
-
-        await self._connection.calling(subscribe)
+    async def _create(self, config: dict[str, Any]) -> dict[str, Any]:
+        api = f"CONSUMER.CREATE.{self._stream}.{self._consumer}"
+        request = {"stream_name": self._stream, "config": config}
+        try:
+            return await self._connection.api(api, request)
+        except JetStreamRefused as error:
+            if error.code != _THRESHOLD_ABOVE_LIMIT:
+                raise
+        del config["inactive_threshold"]  # the stream's limit applies
+        return await self._connection.api(api, request)
 
     async def _filter_config(self) -> dict[str, Any]:
         """How the server is to filter; what it cannot do is done here, when messages arrive."""
@@ -169,92 +174,85 @@ class Cursor:
         """
         clock = asyncio.get_running_loop().time
         until = clock() + wait_s
-        self._take_arrived()
-        asked = False
-        while not self._ready and not (asked and self._wanted == 0 and clock() >= until):
-            if self._wanted == 0:
-                await self._ask(max(0.0, until - clock()))
-                asked = True
-            left_s = max(0.0, until - clock())
-            if not await self._next(min(left_s, 2 * HEARTBEAT_S) + SETTLE_S_MAX):
-                if left_s > 2 * HEARTBEAT_S:
-                    raise StreamGone(f"stream {self._stream}: the server has forgotten who reads it")
-                self._wanted = 0
-        while self._ready and self._ready[-1].pending and self._wanted:  # the server has more at hand
-            if not await self._next(SETTLE_S_MAX):
-                self._wanted = 0
-        return self._hand_out(bytes_max)
+        budget, pulls = self._connection.budget, self._pulls
+        budget.release()
+        try:
+            pulls.collect()
+            while not self._ready:
+                left_s = until - clock()
+                if pulls.is_open:
+                    if not await pulls.wait(max(left_s, 0) + SETTLE_S_MAX):
+                        break
+                elif self._undelivered or pulls.has_more or left_s <= 0:
+                    await self._fetch(bytes_max)
+                    if self._ready or (clock() >= until and not self._undelivered):
+                        return self._hand_out(bytes_max)
+                    budget.release()
+                else:
+                    await pulls.request(BATCH_MESSAGES, WAITING_BYTES, left_s)
+            while pulls.is_open and self._undelivered:  # the server has more at hand
+                if not await pulls.wait(SETTLE_S_MAX):
+                    break
+            if not pulls.is_open and self._undelivered and self._ready_bytes < bytes_max:
+                await self._fetch(bytes_max)
+            return self._hand_out(bytes_max)
+        except BaseException:
+            budget.release()
+            raise
+
+    async def _fetch(self, bytes_max: int) -> None:
+        """Pull what the server has now, within the budget of the connection."""
+        budget, pulls = self._connection.budget, self._pulls
+        size_bytes = max(bytes_max - self._ready_bytes, WAITING_BYTES)
+        await budget.reserve(size_bytes)
+        count = await pulls.fetch(BATCH_MESSAGES, size_bytes)
+        if not count and pulls.has_more and not self._ready:  # the next message alone is larger
+            await budget.reserve(self._connection.max_payload)
+            count = await pulls.fetch(1, 0)
+        if not count and not pulls.has_more:
+            self._undelivered = 0
 
     def _hand_out(self, bytes_max: int) -> list[Stored]:
+        self._connection.budget.keep(self._ready_bytes)
         messages: list[Stored] = []
+        if self._ready_bytes <= bytes_max:
+            messages, self._ready_bytes = list(self._ready), 0
+            self._ready.clear()
         left = bytes_max
         while self._ready and (not messages or self._ready[0].size_bytes <= left):
             messages.append(self._ready.popleft())
             left -= messages[-1].size_bytes
-            self.position, self.pending = messages[-1].sequence, messages[-1].pending
+            self._ready_bytes -= messages[-1].size_bytes
+        if messages:
+            self.position = messages[-1].sequence
         return messages
 
-    async def _ask(self, wait_s: float) -> None:
-        """Ask for a batch; with `wait_s` the server keeps the question and answers it as messages come."""
-        question: dict[str, Any] = {"batch": BATCH_MESSAGES}
-        if wait_s > 0:
-            question["expires"] = int(wait_s * _NS)
-            if wait_s > 2 * HEARTBEAT_S:
-                question["idle_heartbeat"] = int(HEARTBEAT_S * _NS)
-        else:
-            question["no_wait"] = True
-        payload = json.dumps(question).encode()
-        subject = f"$JS.API.CONSUMER.MSG.NEXT.{self._stream}.{self._consumer}"
-        await self._connection.calling(lambda client: client.publish(subject, payload, reply=self._inbox))
-        self._wanted = BATCH_MESSAGES
-
-    async def _next(self, patience_s: float) -> bool:
-        """Take what has come, at least one message or status; whether there was any in time."""
-        if not self._arrived:
-            self._something.clear()
-            try:
-                async with asyncio.timeout(patience_s):
-                    await self._connection.calling(lambda _: self._something.wait())
-            except TimeoutError:
-                return False
-        self._take_arrived()
-        return True
-
-    def _take_arrived(self) -> None:
-        while self._arrived:
-            self._take(self._arrived.popleft())
-
     def _take(self, message: Raw) -> None:
-        if not message.reply:
-            self._told(message)
-            return
         place = place_of(message.reply)
         self._deliveries += 1
-        self._wanted = max(0, self._wanted - 1)
         if place.delivery != self._deliveries:
             raise StreamGone("messages were dropped on the way, because they came faster than they were read")
+        self._undelivered = place.pending
         if self._filters_here and not any(matches(one, message.subject) for one in self._filters):
             if not self._ready:
                 self.position = place.sequence
             return
-        headers = parse(message.headers) if message.headers else ()
-        self._ready.append(
-            Stored(place.sequence, place.timestamp_ns, message.subject, headers, message.payload, place.pending)
-        )
+        headers = parse_stored(message.headers) if message.headers else ()
+        stored = Stored(place.sequence, place.timestamp_ns, message.subject, headers, message.payload, place.pending)
+        self._ready.append(stored)
+        self._ready_bytes += stored.size_bytes
 
-    def _told(self, message: Raw) -> None:
-        """A status, `NATS/1.0 404 No Messages`: nothing more comes for the question, or the consumer has gone."""
-        _, status, why = (message.headers.partition(b"\r\n")[0].decode() + "  ").split(" ", 2)
-        if status in ("404", "408"):
-            self._wanted = 0
-        elif status != "100":
-            raise StreamGone(f"stream {self._stream}: {why.strip() or f'status {status}'}")
+    def take_missed(self) -> int:
+        """Return 0: no consumer removes messages from the streams that a cursor reads. See `Peeker.take_missed`."""
+        return 0
 
     async def close(self) -> None:
         """Delete the consumer, as far as the server can be reached; it forgets it by itself otherwise."""
-        client, self._client = self._client, None
-        if client is None:
-            return
-        client.release(self._inbox)
-        with suppress(NatsUnavailable, JetStreamRefused):
-            await self._connection.api(f"CONSUMER.DELETE.{self._stream}.{self._consumer}")
+        self._pulls.close()
+        self._connection.budget.release()
+        self._ready.clear()
+        self._ready_bytes = 0
+        name, self._consumer = self._consumer, ""
+        if name:
+            with suppress(NatsUnavailable, JetStreamRefused):
+                await self._connection.api(f"CONSUMER.DELETE.{self._stream}.{name}")

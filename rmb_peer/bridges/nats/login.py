@@ -1,11 +1,14 @@
 """How to reach and log in to NATS: every way that its users have."""
 
+import hashlib
 import ssl
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from rmb_peer.bridges.core.subjects import BadSubject, check_subject
 from rmb_peer.runtime.text_file import read_text_file
 
 NAME = "rmb-bridge"
@@ -30,6 +33,9 @@ class NatsLogin:
         credentials: path of a `.creds` file, instead of a login.
         ca: file with the certificates that sign the server's; those of the system by default.
         certificate, key: files with our own certificate and its key.
+        domain: the JetStream domain, if it is not that of the server.
+        api_prefix: instead of a domain, the prefix under which the JetStream API is imported from another account.
+        inbox_prefix: replaces `_INBOX` in the subjects on which responses arrive.
     """
 
     servers: tuple[str, ...] = ("nats://localhost:4222",)
@@ -41,6 +47,25 @@ class NatsLogin:
     ca: Path | None = None
     certificate: Path | None = None
     key: Path | None = None
+    domain: str | None = None
+    api_prefix: str | None = None
+    inbox_prefix: str | None = None
+
+    @property
+    def jetstream_prefix(self) -> str:
+        """The subject prefix of the JetStream API, without a trailing dot."""
+        if self.domain is not None:
+            return f"$JS.{self.domain}.API"
+        return (self.api_prefix or "$JS.API").removesuffix(".")
+
+    def files_digest(self) -> bytes:
+        """Return a value that changes with the contents of the credentials and certificate files."""
+        digest = hashlib.blake2s()
+        for path in (self.credentials, self.ca, self.certificate, self.key):
+            if path is not None:
+                with suppress(OSError, ValueError):  # `options` reports it
+                    digest.update(read_text_file(path.expanduser(), CREDENTIALS_BYTES_MAX).encode())
+        return digest.digest()
 
     def check(self) -> None:
         """See whether the settings go together.
@@ -65,6 +90,20 @@ class NatsLogin:
             raise BadLogin("a NATS login needs user and password")
         if self.key is not None and self.certificate is None:
             raise BadLogin("a NATS client key needs its certificate")
+        self._check_prefixes()
+
+    def _check_prefixes(self) -> None:
+        if self.domain is not None and self.api_prefix is not None:
+            raise BadLogin("set `domain` or `api-prefix`, not both")
+        if self.domain is not None and "." in self.domain:
+            raise BadLogin(f"`domain` must be a name without dots, not {self.domain!r}")
+        api_prefix = self.api_prefix and self.api_prefix.removesuffix(".")
+        for name, value in (("domain", self.domain), ("api-prefix", api_prefix), ("inbox-prefix", self.inbox_prefix)):
+            try:
+                if value is not None:
+                    check_subject(value)
+            except BadSubject as error:
+                raise BadLogin(f"`{name}` must be usable in a NATS subject: {error}") from None
 
     def options(self) -> dict[str, Any]:
         """Arguments of the library's `connect`.
@@ -81,6 +120,8 @@ class NatsLogin:
             options["nkeys_seed_str"] = self.nkey.strip()
         if self.credentials is not None:
             options["user_credentials"] = _credentials(self.credentials.expanduser())
+        if self.inbox_prefix is not None:
+            options["inbox_prefix"] = self.inbox_prefix
         context = self._tls()
         if context is not None:
             options["tls"] = context

@@ -1,7 +1,7 @@
 """Reads streams whose messages a consumer would use up: work queues, and streams that keep messages for interest alone.
 
 Messages are asked for one by one by their place, which takes nothing from anybody and is slower than a `Cursor`. What
-the stream's own consumers have finished before it is read here is gone.
+the stream's own consumers have finished before it is read here is gone, and is counted; `durable.py` prevents that.
 """
 
 import asyncio
@@ -9,13 +9,21 @@ import base64
 from collections.abc import Sequence
 from typing import Any
 
-from rmb_peer.bridges.core.headers import parse
-from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection
+from rmb_peer.bridges.core.headers import parse_stored
+from rmb_peer.bridges.core.subjects import covers
+from rmb_peer.bridges.nats.client import INVALID_BYTE, Client
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, Stored, StreamGone
 from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
 
 LOOK_EVERY_S = 0.25
 """Pause between looks while there is nothing new: the server says nothing by itself."""
+
+MESSAGES_MAX = 500
+"""Messages of one read; each costs a request."""
+
+PROBES_MAX = 64
+"""Requests of one read that tell removed messages from those on other subjects. Gaps beyond that are not counted."""
 
 _NO_MESSAGE = 10037
 _LIMITS = "limits"
@@ -26,7 +34,8 @@ class Peeker:
 
     Attributes:
         position: everything that matches has been handed out up to and with this sequence.
-        pending: not known; 1 while there may be more.
+        pending: an upper bound of the matching messages that are left.
+        newest_ns: the time of the newest message known to be in this incarnation of the stream.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
@@ -35,36 +44,106 @@ class Peeker:
         self._stream = stream
         self._filters = tuple(filters) or (">",)
         self.position = after
-        self.pending = 0
+        self.pending = self.newest_ns = 0
+        self._client: Client | None = None
+        self._created = ""
+        self._last = self._missed = self._counted_through = self._probes_left = 0
+        self._reads_all_subjects = False
 
     async def open(self) -> None:
-        """There is nothing to make."""
+        """Note the state of the stream. Raises as `Cursor.open`."""
+        state = await self._refresh()
+        self._client = await self._connection.client()
+        if state["messages"]:
+            self._counted_through = state["first_seq"] - 1  # the subscriber counts these as expired
+        elif not self.position:
+            self._counted_through = self._last
 
     async def close(self) -> None:
         """There is nothing to delete."""
+        self._connection.budget.release()
+
+    def take_missed(self) -> int:
+        """Return how many messages were removed before they were read, since the last call.
+
+        The subject of a removed message is unknown, so this includes messages that did not match the filters.
+        """
+        missed, self._missed = self._missed, 0
+        return missed
 
     async def read(self, bytes_max: int, wait_s: float) -> list[Stored]:
-        """See `Cursor.read`."""
+        """See `Cursor.read`. Returns nothing before `wait_s` has passed if messages were missed."""
         clock = asyncio.get_running_loop().time
         until = clock() + wait_s
+        self._connection.budget.release()
+        missed = self._missed
+        while True:
+            state = await self._refresh()
+            messages = await self._read_stored(bytes_max) if self.position < self._last else []
+            self.pending = min(max(0, self._last - self.position), state["messages"])
+            if messages or self._missed > missed or clock() >= until:
+                return messages
+            await asyncio.sleep(LOOK_EVERY_S)
+
+    async def _refresh(self) -> dict[str, Any]:
+        """Return the state of the stream, if it still is the one that was opened."""
+        if self._client is not None and not self._connection.is_current(self._client):
+            raise NatsUnavailable(self._connection.last_error or "the connection to NATS was interrupted")
+        try:
+            info = await self._connection.api(f"STREAM.INFO.{self._stream}")
+        except JetStreamRefused as error:
+            raise StreamGone(f"stream {self._stream}: {error.text}") from None
+        state: dict[str, Any] = info["state"]
+        if self._created not in ("", info["created"]) or state["last_seq"] < self._last:
+            raise StreamGone(f"stream {self._stream} was recreated or restored")
+        self._created, self._last = info["created"], state["last_seq"]
+        self.newest_ns = max(self.newest_ns, nanoseconds(state["last_ts"]))
+        subjects = info["config"].get("subjects") or (">",)
+        self._reads_all_subjects = all(any(covers(one, subject) for one in self._filters) for subject in subjects)
+        return state
+
+    async def _read_stored(self, bytes_max: int) -> list[Stored]:
+        budget = self._connection.budget
+        await budget.reserve(bytes_max + self._connection.max_payload)
         messages: list[Stored] = []
-        left = bytes_max
-        while left > 0:
-            found = await asyncio.gather(*(self._next(one) for one in self._filters))
-            nearest = min((one for one in found if one is not None), default=None, key=lambda one: one.sequence)
-            if nearest is not None:
+        size_bytes, self._probes_left = 0, PROBES_MAX
+        try:
+            while size_bytes < bytes_max and len(messages) < MESSAGES_MAX and self.position < self._last:
+                nearest = await self._nearest()
+                await self._count_missed(self._last + 1 if nearest is None else nearest.sequence)
+                if nearest is None:
+                    self.position = self._last
+                    break
                 messages.append(nearest)
-                self.position = nearest.sequence
-                left -= nearest.size_bytes
-            elif messages or clock() >= until:
-                break
-            else:
-                await asyncio.sleep(LOOK_EVERY_S)
-        self.pending = int(left <= 0)
+                self.position, self.newest_ns = nearest.sequence, max(self.newest_ns, nearest.timestamp_ns)
+                size_bytes += nearest.size_bytes
+        finally:
+            budget.keep(size_bytes)
         return messages
 
-    async def _next(self, subject: str) -> Stored | None:
-        question = {"seq": self.position + 1, "next_by_subj": subject}
+    async def _nearest(self) -> Stored | None:
+        nearest = None
+        for subject in self._filters:
+            found = await self._next(subject, self.position)
+            if found is not None and (nearest is None or found.sequence < nearest.sequence):
+                nearest = found
+        return nearest
+
+    async def _count_missed(self, before: int) -> None:
+        """Count the removed messages between the position and this sequence."""
+        at = max(self.position, self._counted_through)
+        if self._reads_all_subjects:
+            self._missed += max(0, before - at - 1)
+            return
+        while at + 1 < before and self._probes_left:
+            self._probes_left -= 1
+            other = await self._next(">", at)
+            present = before if other is None else min(before, other.sequence)
+            self._missed += present - at - 1
+            at = present
+
+    async def _next(self, subject: str, after: int) -> Stored | None:
+        question = {"seq": after + 1, "next_by_subj": subject}
         try:
             answer: dict[str, Any] = await self._connection.api(f"STREAM.MSG.GET.{self._stream}", question)
         except JetStreamRefused as error:
@@ -75,8 +154,8 @@ class Peeker:
         return Stored(
             message["seq"],
             nanoseconds(message["time"]),
-            message["subject"],
-            parse(base64.b64decode(message.get("hdrs", ""))),
+            message["subject"].replace("\ufffd", INVALID_BYTE),  # how JSON shows bytes that are not UTF-8
+            parse_stored(base64.b64decode(message.get("hdrs", ""))),
             base64.b64decode(message.get("data", "")),
             1,
         )

@@ -1,0 +1,79 @@
+"""Limits the bytes that all readers of one NATS connection hold at a time.
+
+Bytes belong to the task that read them until it reads again, closes its reader or ends. A task that serves a request
+therefore holds them while the response is signed, encrypted and sent.
+"""
+
+import asyncio
+from collections import deque
+from typing import Any
+
+BUDGET_BYTES = 8 * 1024 * 1024
+"""A response exists in several copies on its way out. Also far below the 64 MiB at which a server drops a client."""
+
+HOLD_S_MAX = 5.0
+"""Bytes that were handed out are released after this time, so that a stalled peer cannot block the others."""
+
+
+class Budget:
+    """Grants bytes in the order of the requests. A request above the total is granted alone."""
+
+    def __init__(self, total_bytes: int = BUDGET_BYTES) -> None:
+        self._total_bytes = self._free_bytes = total_bytes
+        self._held: dict[asyncio.Task[Any], int] = {}
+        self._timers: dict[asyncio.Task[Any], asyncio.TimerHandle] = {}
+        self._waiting: deque[tuple[asyncio.Task[Any], int, asyncio.Future[None]]] = deque()
+
+    async def reserve(self, size_bytes: int) -> None:
+        """Release what the current task holds, and wait until it holds this much."""
+        task = _current_task()
+        self._release(task)
+        granted = asyncio.get_running_loop().create_future()
+        self._waiting.append((task, min(size_bytes, self._total_bytes), granted))
+        self._grant()
+        try:
+            await granted
+        except asyncio.CancelledError:
+            self._release(task)
+            raise
+
+    def keep(self, size_bytes: int) -> None:
+        """Reduce the reservation of the current task to what it has read."""
+        task = _current_task()
+        if not size_bytes:
+            self._release(task)
+        elif task in self._held and task not in self._timers:
+            unused_bytes = max(0, self._held[task] - size_bytes)
+            self._held[task] -= unused_bytes
+            self._free_bytes += unused_bytes
+            self._timers[task] = asyncio.get_running_loop().call_later(HOLD_S_MAX, self._release, task)
+            self._grant()
+
+    def release(self) -> None:
+        """Release what the current task holds."""
+        self._release(_current_task())
+
+    def _release(self, task: "asyncio.Task[Any]") -> None:
+        self._free_bytes += self._held.pop(task, 0)
+        task.remove_done_callback(self._release)
+        if timer := self._timers.pop(task, None):
+            timer.cancel()
+        self._grant()
+
+    def _grant(self) -> None:
+        while self._waiting:
+            task, size_bytes, granted = self._waiting[0]
+            if not granted.cancelled():
+                if size_bytes > self._free_bytes:
+                    return
+                self._free_bytes -= size_bytes
+                self._held[task] = size_bytes
+                task.add_done_callback(self._release)
+                granted.set_result(None)
+            self._waiting.popleft()
+
+
+def _current_task() -> "asyncio.Task[Any]":
+    task = asyncio.current_task()
+    assert task is not None
+    return task

@@ -1,0 +1,171 @@
+"""Pull requests to one JetStream consumer: one at a time, limited by count and bytes, and watched for silence."""
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from nats.protocol.command import pub_cmd
+
+from rmb_peer.bridges.nats.client import Client, Denial, Raw
+from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied, NatsUnavailable
+
+HEARTBEAT_S = 2.0
+"""How often the server confirms that a waiting pull is still open."""
+
+SILENCE_S_MAX = 7.0
+"""An open pull without a message, status or heartbeat for this long means that the consumer is gone."""
+
+_NS = 1_000_000_000
+_EXPIRES_NS_MIN = 1_000_000
+
+
+class StreamGone(Exception):
+    """The stream, or the consumer in it, is not there; the text says which."""
+
+
+class Pulls:
+    """Bound to the connection on which it subscribed: after a reconnect the server may hold other data.
+
+    Its methods raise `NatsUnavailable` when that connection is lost, and `StreamGone` when the consumer is.
+
+    Attributes:
+        has_more: the last pull ended because the next message did not fit.
+    """
+
+    def __init__(self, connection: NatsConnection, stream: str, on_message: Callable[[Raw], None]) -> None:
+        """Call `on_message` for each delivery, from within `collect`, `wait` and `fetch`."""
+        self._connection, self._stream, self._on_message = connection, stream, on_message
+        self._client: Client | None = None
+        self._inbox = self._reply = self._subject = ""
+        self._config: dict[str, Any] = {}
+        self._arrived: deque[Raw] = deque()
+        self._changed = asyncio.Event()
+        self._denial: Denial | None = None
+        self._number = self._received = self._messages_left = self._bytes_left = 0
+        self._heard_s = 0.0
+        self.has_more = False
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the last pull may still deliver messages."""
+        return self._messages_left > 0
+
+    async def subscribe(self) -> None:
+        """Subscribe to the inbox for deliveries."""
+
+        async def subscribe(client: Client) -> None:
+            self._client, self._inbox = client, client.new_inbox()
+            client.on_denied.add(self._on_denied)
+            await client.take(f"{self._inbox}.*", self._on_raw)
+
+        self._denial, self._messages_left = None, 0
+        await self._connection.calling(subscribe)
+
+    def use(self, info: dict[str, Any]) -> None:
+        """Pull from the consumer with this info, within the limits that the server has set in it."""
+        self._config = info["config"]
+        self._subject = f"{self._connection.api_prefix}.CONSUMER.MSG.NEXT.{self._stream}.{info['name']}"
+
+    def close(self) -> None:
+        """Unsubscribe."""
+        client, self._client = self._client, None
+        if client is not None:
+            client.on_denied.discard(self._on_denied)
+            client.release(f"{self._inbox}.*")
+        self._arrived.clear()
+        self._changed.set()
+
+    def _on_raw(self, message: Raw) -> None:
+        self._arrived.append(message)
+        self._changed.set()
+
+    def _on_denied(self, denial: Denial) -> None:
+        if denial.subject in (self._subject, f"{self._inbox}.*"):
+            self._denial = denial
+            self._changed.set()
+
+    def _live_client(self) -> Client:
+        if self._denial is not None:
+            raise NatsDenied(str(self._denial))
+        if self._client is None:
+            raise StreamGone(f"stream {self._stream}: the consumer was closed")
+        if not self._connection.is_current(self._client):
+            raise NatsUnavailable(self._connection.last_error or "the connection to NATS was interrupted")
+        return self._client
+
+    async def request(self, count: int, bytes_max: int, wait_s: float) -> None:
+        """Send a pull that the server keeps open for `wait_s`. A `bytes_max` of 0 is no limit."""
+        client = self._live_client()
+        pull: dict[str, Any] = {"batch": self._limited("max_batch", count)}
+        if bytes_max:
+            pull["max_bytes"] = self._limited("max_bytes", bytes_max)
+        if wait_s > 0:
+            pull["expires"] = self._limited("max_expires", max(int(wait_s * _NS), _EXPIRES_NS_MIN))
+            if pull["expires"] > 2 * HEARTBEAT_S * _NS:
+                pull["idle_heartbeat"] = int(HEARTBEAT_S * _NS)
+        else:
+            pull["no_wait"] = True
+        self._number += 1
+        self._reply = f"{self._inbox}.{self._number}"  # tells its status from that of an earlier pull
+        self._messages_left, self._bytes_left = pull["batch"], pull.get("max_bytes", 0)
+        self._received, self.has_more = 0, False
+        self._heard_s = asyncio.get_running_loop().time()
+        command = pub_cmd(self._subject, self._reply, json.dumps(pull).encode())
+        await self._connection.calling(lambda _: client.write(command))
+
+    def _limited(self, name: str, value: int) -> int:
+        return min(value, self._config.get(name) or value)
+
+    async def fetch(self, count: int, bytes_max: int) -> int:
+        """Pull what the server has now; return the number of messages."""
+        await self.request(count, bytes_max, 0)
+        while self.is_open:
+            await self.wait(SILENCE_S_MAX)
+        return self._received
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Process what arrives next for the open pull; return whether anything did in time."""
+        clock = asyncio.get_running_loop().time
+        if not self._arrived:
+            self._live_client()
+            self._changed.clear()
+            try:
+                async with asyncio.timeout(min(timeout_s, self._heard_s + SILENCE_S_MAX - clock())):
+                    await self._connection.calling(lambda _: self._changed.wait())
+            except TimeoutError:
+                if not self._arrived and clock() >= self._heard_s + SILENCE_S_MAX:
+                    raise StreamGone(f"stream {self._stream}: the consumer does not respond") from None
+        has_arrived = bool(self._arrived)
+        self.collect()
+        return has_arrived
+
+    def collect(self) -> None:
+        """Process what has arrived."""
+        self._live_client()
+        if self._arrived:
+            self._heard_s = asyncio.get_running_loop().time()
+        while self._arrived:
+            message = self._arrived.popleft()
+            if not message.reply:
+                self._on_status(message)
+                continue
+            self._received += 1
+            self._messages_left -= 1
+            self._bytes_left -= message.size_bytes
+            if self._bytes_left == 0:  # the server ends such a pull without a status
+                self._messages_left = 0
+            self._on_message(message)
+
+    def _on_status(self, message: Raw) -> None:
+        line = message.headers.partition(b"\r\n")[0].decode(errors="replace")
+        status, _, reason = line.partition(" ")[2].partition(" ")
+        is_too_large = status == "409" and "Exceeds MaxBytes" in reason
+        if is_too_large or status in ("404", "408") or reason == "Batch Completed":
+            if message.subject == self._reply:
+                self._messages_left, self.has_more = 0, is_too_large
+        elif status == "503":
+            raise StreamGone(f"stream {self._stream}: the stream or its consumer was deleted")
+        elif status != "100":
+            raise StreamGone(f"stream {self._stream}: {reason or f'status {status}'}")
