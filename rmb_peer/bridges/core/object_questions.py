@@ -1,11 +1,12 @@
 """Questions and answers of `bridge.objects` and `bridge.bytes` as bytes; see `schemas/bridge.proto`."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
-from rmb_peer.bridges.core.changes import ROOT_BYTES, Change, decode
+from rmb_peer.bridges.core.changes import KEY_BYTES_MAX, ROOT_BYTES, Change, decode
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.questions import ANSWER_BYTES, NUMBER_MAX, WAIT_S_MAX
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
@@ -32,6 +33,84 @@ CHANGE_BYTES_MAX = 64 * 1024
 OBJECT_BYTES_MAX = 2**46
 """More than the 10,000 parts of 5 GiB that S3 allows."""
 
+PROBLEMS_MAX, REASON_MAX = 20, 400
+"""Objects that one response names as unreadable or archived, and the characters of a reason."""
+
+ARCHIVED = "the object is archived at the publisher"
+"""Why a piece is missing, if its object was archived after it was announced."""
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """An object that the publisher cannot read."""
+
+    key: str
+    reason: str
+    is_archived: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """How current the publisher's view of its bucket is; the fields are those of `ObjectsListing`."""
+
+    revision: int = 0
+    age_s: float | None = None
+    is_fresh: bool = False
+    is_complete: bool = False
+    error: str = ""
+    hashing: int = 0
+    unreadable: int = 0
+    archived: int = 0
+    problems: tuple[Problem, ...] = ()
+
+    @property
+    def trouble(self) -> str:
+        """Why a copy may be out of date although it has all changes; empty if there is no such reason."""
+        if self.error:
+            return f"the publisher cannot list its bucket: {self.error}"
+        if not self.unreadable:
+            return ""
+        example = next((f", such as {one.key}: {one.reason}" for one in self.problems if not one.is_archived), "")
+        return f"the publisher cannot read {self.unreadable} of its objects{example}"
+
+    def to_message(self) -> pb.ObjectsListing:
+        """Return the protobuf message."""
+        message = pb.ObjectsListing(
+            revision=self.revision,
+            age_ms=None if self.age_s is None else int(self.age_s * 1000),
+            fresh=self.is_fresh,
+            complete=self.is_complete,
+            error=self.error[:REASON_MAX],
+            hashing=self.hashing,
+            unreadable=self.unreadable,
+            archived=self.archived,
+        )
+        for one in self.problems[:PROBLEMS_MAX]:
+            message.problems.add(key=one.key, reason=one.reason[:REASON_MAX], archived=one.is_archived)
+        return message
+
+    @classmethod
+    def from_message(cls, message: pb.ObjectsListing) -> "Listing":
+        """Read an untrusted message: texts, numbers and the list are cut to their limits."""
+        return cls(
+            message.revision,
+            message.age_ms / 1000 if message.HasField("age_ms") else None,
+            message.fresh,
+            message.complete,
+            _printable(message.error, REASON_MAX),
+            min(message.hashing, NUMBER_MAX),
+            min(message.unreadable, NUMBER_MAX),
+            min(message.archived, NUMBER_MAX),
+            tuple(
+                Problem(_printable(one.key, KEY_BYTES_MAX), _printable(one.reason, REASON_MAX), one.archived)
+                for one in message.problems[:PROBLEMS_MAX]
+            ),
+        )
+
+
+def _printable(text: str, length: int) -> str:
+    return "".join(character if character.isprintable() else "?" for character in text[:length])
+
 
 @dataclass(frozen=True, slots=True)
 class ObjectsQuestion:
@@ -46,6 +125,8 @@ class ObjectsQuestion:
     wait_s: float = 0.0
     until_whole: bool = False
     began_at: int = 0
+    listed_within_s: float = 0.0
+    seen_revision: int = 0
 
     def to_bytes(self) -> bytes:
         """As it is sent."""
@@ -59,6 +140,8 @@ class ObjectsQuestion:
             wait_ms=int(self.wait_s * 1000),
             until_whole=self.until_whole,
             began_at=self.began_at,
+            listed_within_ms=math.ceil(self.listed_within_s * 1000),
+            seen_revision=self.seen_revision,
         ).SerializeToString()
 
     @classmethod
@@ -84,6 +167,8 @@ class ObjectsQuestion:
             min(asked.wait_ms / 1000, WAIT_S_MAX),
             asked.until_whole,
             asked.began_at,
+            asked.listed_within_ms / 1000,
+            asked.seen_revision,
         )
 
 
@@ -97,6 +182,7 @@ class ObjectsReply:
     through: int = 0
     last: int = 0
     is_whole: bool = False
+    listing: Listing | None = None
 
     def to_bytes(self) -> bytes:
         """As it is sent."""
@@ -106,6 +192,7 @@ class ObjectsReply:
             through=self.through,
             last=self.last,
             whole=self.is_whole,
+            listing=None if self.listing is None else self.listing.to_message(),
         )
         for record, signature in self.changes:
             answer.changes.add(record=record, signature=signature)
@@ -129,7 +216,8 @@ class ObjectsReply:
         if (largest := max(said.incarnation_ns, said.through, said.last)) > NUMBER_MAX:
             raise BadRecord(f"expected numbers of at most {NUMBER_MAX} in a response, not {largest}")
         changes = [(one.record, one.signature) for one in said.changes]
-        return cls(said.incarnation_ns, said.after, changes, said.through, said.last, said.whole)
+        listing = Listing.from_message(said.listing) if said.HasField("listing") else None
+        return cls(said.incarnation_ns, said.after, changes, said.through, said.last, said.whole, listing)
 
     def verified(self, question: ObjectsQuestion) -> list[tuple[Change, bytes]]:
         """The changes that their author has signed, each with its signature.

@@ -1,5 +1,9 @@
 """How to reach and log in to S3: every way that its users have."""
 
+import os
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
@@ -26,7 +30,8 @@ class S3Login:
             of the machine (an instance role).
         profile: a section of `~/.aws/credentials`.
         ca: file with the certificates that sign the server's; those of the system by default.
-        addressing: whether buckets are a part of the path or of the host's name; `auto`: path for a named endpoint.
+        addressing: whether buckets are a part of the path or of the host's name; `auto`: as the AWS configuration
+            says, else path for a named endpoint.
     """
 
     endpoint: str | None = None
@@ -61,40 +66,76 @@ class S3Login:
         if self.ca is not None and not self.ca.is_file():
             raise BadS3Login(f"there is no file {self.ca} with certificates for S3")
 
+    def verify(self) -> None:
+        """Check the settings and the AWS configuration that they refer to, without any request.
+
+        Raises:
+            BadS3Login: they cannot be used.
+        """
+        self.check()
+        with _as_bad_login():
+            session = self._session()
+            profile = session.get_scoped_config()
+            if "aws_access_key_id" in profile and "aws_secret_access_key" not in profile and self.access_key is None:
+                raise ValueError("the AWS profile has an access key and no secret key")
+
     def client(self, connections: int) -> Any:
         """A client of the library, for use from many threads.
 
         Raises:
             BadS3Login: a profile or region is missing.
         """
-        import boto3
         from botocore.config import Config
-        from botocore.exceptions import BotoCoreError
+        from botocore.handlers import validate_ascii_metadata
 
-        from rmb_peer.bridges.s3.lean_session import lean_session
-
-        path = self.addressing == "path" or (self.addressing == "auto" and self.endpoint is not None)
         config = Config(
             connect_timeout=_CONNECT_S,
             read_timeout=_READ_S,
             max_pool_connections=connections,
             retries={"mode": "standard", "total_max_attempts": 3},
-            s3={"addressing_style": "path" if path else "virtual"},
+            s3=None if self.addressing == "auto" else {"addressing_style": self.addressing},
             # Contents are checked by their tree of hashes; servers other than AWS refuse the newer checksums.
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
         )
-        try:
-            session = boto3.Session(
+        with _as_bad_login():
+            session = self._session()
+            for operation in ("PutObject", "CopyObject", "CreateMultipartUpload"):  # servers accept UTF-8 metadata
+                session.unregister(f"before-parameter-build.s3.{operation}", validate_ascii_metadata)
+            region = self.region or session.get_config_variable("region")
+            return session.create_client(
+                "s3",
+                region_name=region or (None if self.endpoint is None else "us-east-1"),
+                endpoint_url=self.endpoint,
                 aws_access_key_id=self.access_key,
                 aws_secret_access_key=self.secret_key,
                 aws_session_token=self.session_token,
-                botocore_session=lean_session(),
-                profile_name=self.profile,
-                region_name=self.region or (None if self.endpoint is None else "us-east-1"),
+                config=config,
+                verify=str(self.ca) if self.ca else session.get_config_variable("ca_bundle") or _system_ca(),
             )
-            return session.client(
-                "s3", endpoint_url=self.endpoint, config=config, verify=None if self.ca is None else str(self.ca)
-            )
-        except (BotoCoreError, ValueError) as error:
-            raise BadS3Login(f"S3 cannot be used: {error}") from None
+
+    def _session(self) -> Any:
+        from rmb_peer.bridges.s3.lean_session import lean_session
+
+        session = lean_session()
+        if self.profile is not None:
+            session.set_config_variable("profile", self.profile)
+        return session
+
+
+def _system_ca() -> str | None:
+    """The system's certificate file; None leaves the choice to botocore, which otherwise trusts only its own list."""
+    return None if os.environ.get("REQUESTS_CA_BUNDLE") else ssl.get_default_verify_paths().cafile
+
+
+@contextmanager
+def _as_bad_login() -> Iterator[None]:
+    from botocore.exceptions import BotoCoreError, ProfileNotFound
+
+    try:
+        yield
+    except ProfileNotFound as error:
+        name = error.kwargs["profile"]
+        raise BadS3Login(f"there is no AWS profile {name!r}: add it to ~/.aws/credentials or ~/.aws/config") from None
+    except (BotoCoreError, ValueError) as error:
+        raise BadS3Login(f"S3 cannot be used: {' '.join(str(error).split())}") from None

@@ -5,14 +5,19 @@ found out, too.
 """
 
 import asyncio
-import threading
+import base64
+import copy
+import hashlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from typing import Any, BinaryIO, TypeVar
 
+from rmb_peer.bridges.s3.connection import Connection
+from rmb_peer.bridges.s3.headers import Headers as Headers
+from rmb_peer.bridges.s3.headers import WriteOptions, headers_of, tags_header
 from rmb_peer.bridges.s3.login import S3Login
 
 CONNECTIONS = 24
@@ -20,20 +25,7 @@ CONNECTIONS = 24
 
 LAST_CHARACTER = "\U0010ffff"
 
-Headers = tuple[tuple[str, str], ...]
-"""What a store keeps beside the content: `content-type` and its like, and the owner's `x-amz-meta-…`."""
-
-_KEPT = {
-    "content-type": "ContentType",
-    "content-encoding": "ContentEncoding",
-    "content-language": "ContentLanguage",
-    "content-disposition": "ContentDisposition",
-    "cache-control": "CacheControl",
-}
-_META = "x-amz-meta-"
-DEFAULT_TYPES = ("binary/octet-stream", "application/octet-stream")
-"""What servers say of objects without a type."""
-
+_BAD_LOGIN = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "TokenRefreshRequired")
 _PLACE_MAX = 200  # of a bucket and key in an error
 
 T = TypeVar("T")
@@ -53,6 +45,26 @@ class ObjectChanged(StoreError):
 
 class BucketMissing(StoreError):
     """There is no such bucket."""
+
+
+class ObjectArchived(StoreError):
+    """The object must be restored before it can be read."""
+
+
+class AccessDenied(StoreError):
+    """A policy does not allow the request."""
+
+
+class LoginRejected(StoreError):
+    """The credentials are missing, wrong or expired."""
+
+
+class _Unsupported(StoreError):
+    """The server considers the request invalid, or does not implement it."""
+
+
+class CopyRejected(ObjectChanged):
+    """The server does not copy this source; the content has to be uploaded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,34 +96,75 @@ class S3Store:
 
     def __init__(self, login: S3Login) -> None:
         """Log in when the first request is made."""
-        self.login = login
-        self._client: Any = None
-        self._logging_in = threading.Lock()  # each client takes 15 MB
-        self._threads = ThreadPoolExecutor(CONNECTIONS, "s3")
+        self._connection = Connection(login, CONNECTIONS)
+        self._options = WriteOptions()
+
+    @property
+    def login(self) -> S3Login:
+        """The current login."""
+        return self._connection.login
+
+    @login.setter
+    def login(self, login: S3Login) -> None:
+        self.use_login(login)
+
+    def use_login(self, login: S3Login) -> None:
+        """Use this login from the next request on. Credential files are read again, also if it is the same."""
+        self._connection.use_login(login)
+
+    def writing(self, options: WriteOptions) -> "S3Store":
+        """Return a view that writes with these options. It shares login and connections, and needs no `close`."""
+        view = copy.copy(self)
+        view._options = options
+        return view
 
     async def close(self) -> None:
         """Give threads and connections back."""
-        await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
-        if self._client is not None:
-            self._client.close()
+        await self._connection.close()
 
     async def _call(self, work: Callable[[Any], T], bucket: str, key: str = "") -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, partial(self._run, work, bucket, key))
+        return await asyncio.get_running_loop().run_in_executor(self._connection.threads, self._run, work, bucket, key)
 
     def _run(self, work: Callable[[Any], T], bucket: str, key: str) -> T:
-        from botocore.exceptions import BotoCoreError, ClientError, EndpointConnectionError, HTTPClientError
+        from botocore.exceptions import ClientError, EndpointConnectionError, HTTPClientError, NoCredentialsError
 
-        with self._logging_in:
-            if self._client is None:
-                self._client = self.login.client(CONNECTIONS)
         try:
-            return work(self._client)
+            return work(self._connection.client())
+        except StoreError:
+            raise
         except ClientError as error:
-            raise _in_our_words(error.response, bucket, key) from None
+            failure = _in_our_words(error.response, bucket, key)
+        except NoCredentialsError:
+            failure = LoginRejected("found no credentials for S3: set an access key and a secret key, or a profile")
         except (HTTPClientError, EndpointConnectionError) as error:
-            raise StoreError(f"S3 at {self.login.endpoint or 'AWS'} does not answer: {_short(error)}") from None
-        except (BotoCoreError, ValueError, OSError) as error:
-            raise StoreError(f"S3: {_short(error)}") from None
+            failure = StoreError(f"S3 at {self.login.endpoint or 'AWS'} does not answer: {_short(error)}")
+        except KeyError as error:
+            failure = StoreError(f"the response of the S3 server about {bucket} lacks {error}")
+        except Exception as error:  # noqa: BLE001 - botocore passes on errors of urllib3, ssl and its parsers
+            failure = StoreError(f"S3: {_short(error)}")
+        if isinstance(failure, LoginRejected | AccessDenied):  # a response to HEAD does not tell the two apart
+            self._connection.rejected()
+        raise failure
+
+    def _upload(self, send: Callable[..., Any], data: Any, **arguments: Any) -> Any:
+        """Send a body, with Content-MD5 once its bucket has demanded a checksum, as those with Object Lock do."""
+        from botocore.exceptions import ClientError
+
+        start = data.tell() if hasattr(data, "tell") else None
+        if arguments["Bucket"] not in self._connection.needs_md5:
+            try:
+                return send(Body=data, **arguments)
+            except ClientError as error:
+                if not any(word in str(error).lower() for word in ("md5", "checksum")):
+                    raise
+            self._connection.needs_md5.add(arguments["Bucket"])
+        md5 = hashlib.md5(data if start is None else b"", usedforsecurity=False)
+        if start is not None:
+            data.seek(start)
+            while block := data.read(1024 * 1024):
+                md5.update(block)
+            data.seek(start)
+        return send(Body=data, ContentMD5=base64.b64encode(md5.digest()).decode(), **arguments)
 
     # --- looking ------------------------------------------------------------------------------------------------------
 
@@ -129,27 +182,32 @@ class S3Store:
         where = {"Bucket": bucket, "Prefix": prefix}
         has_jumped = not leave_out
         while True:
-            page = await self._call(partial(_list, where), bucket)
-            listed = {one["Key"]: _version(one) for one in page.get("Contents", ())}
+            listed, is_truncated, token = await self._call(partial(_list, where), bucket)
             found = {key: version for key, version in listed.items() if not leave_out or not key.startswith(leave_out)}
             yield found
-            if not page.get("IsTruncated"):
+            if not is_truncated:
                 return
             if len(found) < len(listed) and not has_jumped:  # go on behind the last of them
                 has_jumped = True
                 where = {"Bucket": bucket, "Prefix": prefix, "StartAfter": leave_out + LAST_CHARACTER}
+            elif token and token != where.get("ContinuationToken"):
+                where["ContinuationToken"] = token
             else:
-                where["ContinuationToken"] = page["NextContinuationToken"]
+                raise StoreError(f"the listing of {bucket} is cut off: the S3 server must support ListObjectsV2")
 
-    async def head(self, bucket: str, key: str) -> tuple[Version, Headers]:
-        """The version that is there, and what is kept beside it.
+    async def head(self, bucket: str, key: str, *, tags: bool = False) -> tuple[Version, Headers]:
+        """The version that is there, and what is kept beside it; with `tags` also those.
 
         Raises:
             ObjectGone: there is none.
             StoreError: it cannot be seen.
         """
-        said = await self._call(lambda s3: s3.head_object(Bucket=bucket, Key=key), bucket, key)
-        return _version(said), _headers(said)
+
+        def head(s3: Any) -> tuple[Version, Headers]:
+            said = s3.head_object(Bucket=bucket, Key=key)
+            return _version(said), headers_of(said) + (_tags(s3, bucket, key, said) if tags else ())
+
+        return await self._call(head, bucket, key)
 
     async def read(self, bucket: str, key: str, etag: str | None, start: int, length: int) -> bytes:
         """A piece of one version; of whichever is there, without an ETag.
@@ -159,12 +217,12 @@ class S3Store:
             StoreError: it cannot be read.
         """
         span = range(start, start + length)
-        return (
-            await self._call(lambda s3: bytes(_body(s3, bucket, key, etag, span).read()), bucket, key) if span else b""
-        )
+        return await self._call(partial(_read, bucket, key, etag, span), bucket, key) if span else b""
 
-    async def read_whole(self, bucket: str, key: str, bytes_max: int) -> tuple[Version, Headers, bytes]:
-        """All of a small object.
+    async def read_whole(
+        self, bucket: str, key: str, bytes_max: int, *, tags: bool = False
+    ) -> tuple[Version, Headers, bytes]:
+        """All of a small object; with `tags` its headers include those.
 
         Raises:
             ObjectGone: there is none.
@@ -174,10 +232,16 @@ class S3Store:
 
         def get(s3: Any) -> tuple[Version, Headers, bytes]:
             said = s3.get_object(Bucket=bucket, Key=key)
-            if said["ContentLength"] > bytes_max:
-                said["Body"].close()
+            body = said["Body"]
+            if "ContentLength" in said:
+                content = bytes(body.read()) if said["ContentLength"] <= bytes_max else None
+            else:
+                content = bytes(body.read(bytes_max + 1))
+            if content is None or len(content) > bytes_max:
+                body.close()
                 raise ObjectChanged(f"{bucket}/{key} has grown")
-            return _version(said), _headers(said), bytes(said["Body"].read())
+            headers = headers_of(said) + (_tags(s3, bucket, key, said) if tags else ())
+            return _version({**said, "Size": len(content)}), headers, content
 
         return await self._call(get, bucket, key)
 
@@ -193,8 +257,11 @@ class S3Store:
         Returns:
             its ETag.
         """
-        kept = _arguments(headers)
-        return _etag(await self._call(lambda s3: s3.put_object(Bucket=bucket, Key=key, Body=data, **kept), bucket, key))
+        kept = self._options.arguments(key, headers)
+        said = await self._call(
+            lambda s3: self._upload(s3.put_object, data, Bucket=bucket, Key=key, **kept), bucket, key
+        )
+        return _etag(said)
 
     async def copy(self, bucket: str, key: str, source: tuple[str, str], etag: str, headers: Headers) -> str:
         """Copy a version within the server; up to 5 GiB.
@@ -202,20 +269,28 @@ class S3Store:
         Returns:
             the ETag of the copy.
         """
-        kept = _arguments(headers)
+        kept = self._options.arguments(key, headers)
+        if self._options.tags:
+            kept["TaggingDirective"] = "REPLACE"
 
         def copy(s3: Any) -> str:
             said = s3.copy_object(
                 Bucket=bucket,
                 Key=key,
                 CopySource={"Bucket": source[0], "Key": source[1]},
-                CopySourceIfMatch=etag,
+                CopySourceIfMatch=_quoted(etag),
                 MetadataDirective="REPLACE",
                 **kept,
             )
             return _etag(said["CopyObjectResult"])
 
-        return await self._call(copy, bucket, key)
+        return await self._copied(copy, bucket, key)
+
+    async def _copied(self, work: Callable[[Any], T], bucket: str, key: str) -> T:
+        try:
+            return await self._call(work, bucket, key)
+        except (ObjectArchived, AccessDenied, _Unsupported) as error:
+            raise CopyRejected(f"cannot copy: {error}") from None
 
     async def delete(self, bucket: str, key: str) -> None:
         """Delete an object; one that is gone already is no error."""
@@ -225,9 +300,10 @@ class S3Store:
 
     async def begin_upload(self, bucket: str, key: str, headers: Headers) -> str:
         """Begin an object that appears when all its parts are there."""
-        kept = _arguments(headers)
-        said = await self._call(lambda s3: s3.create_multipart_upload(Bucket=bucket, Key=key, **kept), bucket, key)
-        return str(said["UploadId"])
+        kept = self._options.arguments(key, headers)
+        return await self._call(
+            lambda s3: str(s3.create_multipart_upload(Bucket=bucket, Key=key, **kept)["UploadId"]), bucket, key
+        )
 
     async def upload_part(self, bucket: str, key: str, upload: str, number: int, data: Any) -> Part:
         """Store a part: bytes, or an open file."""
@@ -236,7 +312,7 @@ class S3Store:
         def put(s3: Any) -> Part:
             if not isinstance(data, bytes | bytearray | memoryview):
                 data.seek(0)
-            said = s3.upload_part(Bucket=bucket, Key=key, UploadId=upload, PartNumber=number, Body=data)
+            said = self._upload(s3.upload_part, data, Bucket=bucket, Key=key, UploadId=upload, PartNumber=number)
             return Part(number, str(said["ETag"]), size)
 
         return await self._call(put, bucket, key)
@@ -257,12 +333,12 @@ class S3Store:
                 UploadId=upload,
                 PartNumber=number,
                 CopySource={"Bucket": source[0], "Key": source[1]},
-                CopySourceIfMatch=etag,
+                CopySourceIfMatch=_quoted(etag),
                 CopySourceRange=f"bytes={span[0]}-{span[-1]}",
             )
             return Part(number, str(said["CopyPartResult"]["ETag"]), len(span))
 
-        return await self._call(copy, bucket, key)
+        return await self._copied(copy, bucket, key)
 
     async def parts(self, bucket: str, key: str, upload: str) -> list[Part]:
         """The parts that the store has.
@@ -287,6 +363,24 @@ class S3Store:
             return [str(one["UploadId"]) for one in said.get("Uploads", ()) if one["Key"] == key]
 
         return await self._call(find, bucket, key)
+
+    async def resumable_parts(self, bucket: str, key: str, upload: str) -> list[Part] | None:
+        """Return the parts of an unfinished upload; None if it has ended, or if the login may not list its parts."""
+        is_listed = False
+        with suppress(AccessDenied):
+            if not (is_listed := upload in await self.uploads(bucket, key)):
+                return None
+        with suppress(ObjectGone, AccessDenied):
+            parts = await self.parts(bucket, key, upload)
+            if parts or is_listed:  # some servers list no parts for an unknown upload instead of rejecting it
+                return parts
+        return None
+
+    async def abort_uploads(self, bucket: str, key: str) -> None:
+        """Abort the unfinished uploads of an object, if the login may list and abort them."""
+        with suppress(AccessDenied):
+            for upload in await self.uploads(bucket, key):
+                await self.abort(bucket, key, upload)
 
     async def complete(self, bucket: str, key: str, upload: str, parts: Sequence[Part]) -> str:
         """Make the object appear.
@@ -360,20 +454,45 @@ class Download:
         raise StoreError("the answer of the S3 server has broken off")
 
 
+def _read(bucket: str, key: str, etag: str | None, span: range, s3: Any) -> bytes:
+    return bytes(_body(s3, bucket, key, etag, span).read())
+
+
 def _body(s3: Any, bucket: str, key: str, etag: str | None, span: range) -> Any:
-    condition = {} if etag is None else {"IfMatch": etag}
+    condition = {} if etag is None else {"IfMatch": _quoted(etag)}
     said = s3.get_object(Bucket=bucket, Key=key, Range=f"bytes={span[0]}-{span[-1]}", **condition)
     if etag not in (None, _etag(said)):
         said["Body"].close()
         raise ObjectChanged(f"{bucket}/{key} has changed")
-    if said["ContentLength"] != len(span):
+    is_span = said.get("ContentRange", "").startswith(f"bytes {span[0]}-{span[-1]}/")
+    if (length := said.get("ContentLength", len(span) if is_span else "all")) != len(span):
         said["Body"].close()
-        raise StoreError(f"the S3 server ignores ranges: it sends {said['ContentLength']} bytes, not {len(span)}")
+        raise StoreError(f"the S3 server ignores ranges: it sends {length} bytes, not {len(span)}")
     return said["Body"]
 
 
-def _list(arguments: Mapping[str, str], s3: Any) -> Any:
-    return s3.list_objects_v2(**arguments)
+def _list(arguments: Mapping[str, str], s3: Any) -> tuple[dict[str, Version], bool, str]:
+    page = s3.list_objects_v2(**arguments)
+    listed = {one["Key"]: _version(one) for one in page.get("Contents", ())}
+    return listed, bool(page.get("IsTruncated")), page.get("NextContinuationToken", "")
+
+
+def _tags(s3: Any, bucket: str, key: str, said: Mapping[str, Any]) -> Headers:
+    """Request tags only for an object that has some. A login that may not read them publishes none."""
+    from botocore.exceptions import ClientError
+
+    if said["ResponseMetadata"]["HTTPHeaders"].get("x-amz-tagging-count", "0") == "0":
+        return ()
+    try:
+        return tags_header(s3.get_object_tagging(Bucket=bucket, Key=key)["TagSet"])
+    except ClientError as error:
+        if error.response.get("Error", {}).get("Code") in ("AccessDenied", "NotImplemented"):
+            return ()
+        raise
+
+
+def _quoted(etag: str) -> str:
+    return f'{etag}"' if etag.startswith('W/"') else f'"{etag}"'
 
 
 def _etag(said: Mapping[str, Any]) -> str:
@@ -386,19 +505,6 @@ def _version(said: Mapping[str, Any]) -> Version:
     return Version(_etag(said), int(said.get("Size", said.get("ContentLength", 0))), seconds * 1_000_000_000)
 
 
-def _headers(said: Mapping[str, Any]) -> Headers:
-    kept = {name: str(said[argument]) for name, argument in _KEPT.items() if said.get(argument)}
-    if kept.get("content-type") in DEFAULT_TYPES:
-        del kept["content-type"]
-    return (*sorted(kept.items()), *sorted((_META + name, value) for name, value in said.get("Metadata", {}).items()))
-
-
-def _arguments(headers: Headers) -> dict[str, Any]:
-    kept: dict[str, Any] = {_KEPT[name]: value for name, value in headers if name in _KEPT}
-    kept["Metadata"] = {name.removeprefix(_META): value for name, value in headers if name.startswith(_META)}
-    return kept
-
-
 def _in_our_words(response: Mapping[str, Any], bucket: str, key: str) -> StoreError:
     said = response.get("Error", {})
     status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
@@ -408,12 +514,15 @@ def _in_our_words(response: Mapping[str, Any], bucket: str, key: str) -> StoreEr
         return BucketMissing(f"there is no bucket {bucket}")
     if status == 404:
         return ObjectGone(f"{place} is gone")
+    if code == "InvalidObjectState":
+        return ObjectArchived(f"{place} is archived: restore it to have it copied")
     if status in (409, 412):
         return ObjectChanged(f"{place} has changed")
-    if status in (401, 403):
-        return StoreError(f"S3 refuses {place} to this login ({code}): {text or 'look at its keys and policies'}")
-    return StoreError(f"S3 says of {place}: {code} {text}".strip())
+    if status in (401, 403) or code in _BAD_LOGIN:
+        kind = LoginRejected if status == 401 or code in _BAD_LOGIN else AccessDenied
+        return kind(f"S3 refuses {place} to this login ({code}): {text or 'look at its keys and policies'}")
+    return (_Unsupported if status in (400, 405, 501) else StoreError)(f"S3 says of {place}: {code} {text}".strip())
 
 
 def _short(error: Exception) -> str:
-    return " ".join(str(error).split())[:300]
+    return " ".join(str(error).split())[:300] or type(error).__name__

@@ -57,7 +57,7 @@ class SignedRecord(_message.Message):
     def __init__(self, record: _Optional[bytes] = ..., signature: _Optional[bytes] = ...) -> None: ...
 
 class ObjectsQuestion(_message.Message):
-    __slots__ = ("network", "author", "bucket", "incarnation_ns", "after", "bytes_max", "wait_ms", "until_whole", "began_at")
+    __slots__ = ("network", "author", "bucket", "incarnation_ns", "after", "bytes_max", "wait_ms", "until_whole", "began_at", "listed_within_ms", "seen_revision")
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     BUCKET_FIELD_NUMBER: _ClassVar[int]
@@ -67,6 +67,8 @@ class ObjectsQuestion(_message.Message):
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_WHOLE_FIELD_NUMBER: _ClassVar[int]
     BEGAN_AT_FIELD_NUMBER: _ClassVar[int]
+    LISTED_WITHIN_MS_FIELD_NUMBER: _ClassVar[int]
+    SEEN_REVISION_FIELD_NUMBER: _ClassVar[int]
     network: str
     author: bytes
     bucket: str
@@ -76,23 +78,58 @@ class ObjectsQuestion(_message.Message):
     wait_ms: int
     until_whole: bool
     began_at: int
-    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., bucket: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., until_whole: _Optional[bool] = ..., began_at: _Optional[int] = ...) -> None: ...
+    listed_within_ms: int
+    seen_revision: int
+    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., bucket: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., until_whole: _Optional[bool] = ..., began_at: _Optional[int] = ..., listed_within_ms: _Optional[int] = ..., seen_revision: _Optional[int] = ...) -> None: ...
 
 class ObjectsAnswer(_message.Message):
-    __slots__ = ("incarnation_ns", "after", "changes", "through", "last", "whole")
+    __slots__ = ("incarnation_ns", "after", "changes", "through", "last", "whole", "listing")
     INCARNATION_NS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     THROUGH_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
     WHOLE_FIELD_NUMBER: _ClassVar[int]
+    LISTING_FIELD_NUMBER: _ClassVar[int]
     incarnation_ns: int
     after: int
     changes: _containers.RepeatedCompositeFieldContainer[SignedRecord]
     through: int
     last: int
     whole: bool
-    def __init__(self, incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., last: _Optional[int] = ..., whole: _Optional[bool] = ...) -> None: ...
+    listing: ObjectsListing
+    def __init__(self, incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., last: _Optional[int] = ..., whole: _Optional[bool] = ..., listing: _Optional[_Union[ObjectsListing, _Mapping]] = ...) -> None: ...
+
+class ObjectsListing(_message.Message):
+    __slots__ = ("revision", "age_ms", "fresh", "complete", "error", "hashing", "unreadable", "archived", "problems")
+    class Problem(_message.Message):
+        __slots__ = ("key", "reason", "archived")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        REASON_FIELD_NUMBER: _ClassVar[int]
+        ARCHIVED_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        reason: str
+        archived: bool
+        def __init__(self, key: _Optional[str] = ..., reason: _Optional[str] = ..., archived: _Optional[bool] = ...) -> None: ...
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    FRESH_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    HASHING_FIELD_NUMBER: _ClassVar[int]
+    UNREADABLE_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVED_FIELD_NUMBER: _ClassVar[int]
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    age_ms: int
+    fresh: bool
+    complete: bool
+    error: str
+    hashing: int
+    unreadable: int
+    archived: int
+    problems: _containers.RepeatedCompositeFieldContainer[ObjectsListing.Problem]
+    def __init__(self, revision: _Optional[int] = ..., age_ms: _Optional[int] = ..., fresh: _Optional[bool] = ..., complete: _Optional[bool] = ..., error: _Optional[str] = ..., hashing: _Optional[int] = ..., unreadable: _Optional[int] = ..., archived: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[ObjectsListing.Problem, _Mapping]]] = ...) -> None: ...
 
 class BytesQuestion(_message.Message):
     __slots__ = ("network", "author", "bucket", "pieces")

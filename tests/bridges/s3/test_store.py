@@ -65,7 +65,7 @@ async def test_listings_leave_the_sidecars_out(server, monkeypatch):
     async with s3_store(server, "pages") as store:
         for key in (*keys, *(f".rhio/{number}/x" for number in range(8))):
             await store.put("pages", key, b"x")
-        client = store._client
+        client = store._connection.client()
         pages = 0
 
         def small_pages(**arguments):

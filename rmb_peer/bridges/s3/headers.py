@@ -1,0 +1,96 @@
+"""Headers, metadata and tags of an object, between botocore's form and the one that travels."""
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from rmb_peer.bridges.core.sidecars import PREFIX
+
+Headers = tuple[tuple[str, str], ...]
+"""What a store keeps beside the content: `content-type` and its like, the owner's `x-amz-meta-…`, and `TAGS`."""
+
+TAGS = "x-amz-tagging"
+"""All tags as a URL query. Subscribers ignore headers that they do not know."""
+
+DEFAULT_TYPES = ("binary/octet-stream", "application/octet-stream")
+"""What servers say of objects without a type."""
+
+ENCRYPTIONS = ("AES256", "aws:kms", "aws:kms:dsse")
+
+_KEPT = {
+    "content-type": "ContentType",
+    "content-encoding": "ContentEncoding",
+    "content-language": "ContentLanguage",
+    "content-disposition": "ContentDisposition",
+    "cache-control": "CacheControl",
+}
+_META = "x-amz-meta-"
+
+
+@dataclass(frozen=True)
+class WriteOptions:
+    """How objects are stored; the bucket's defaults apply otherwise.
+
+    Attributes:
+        storage_class: such as `STANDARD_IA`. Sidecars stay in the default class, so that they can be read.
+        encryption: server-side encryption, one of `ENCRYPTIONS`.
+        kms_key: ID or ARN of the key for KMS encryption.
+        tags: whether the tags of the original are written.
+    """
+
+    storage_class: str | None = None
+    encryption: str | None = None
+    kms_key: str | None = None
+    tags: bool = False
+
+    def check(self) -> None:
+        """Validate the options.
+
+        Raises:
+            ValueError: S3 would reject them.
+        """
+        if self.storage_class is not None and not re.fullmatch(r"[A-Za-z0-9_-]+", self.storage_class):
+            raise ValueError(f"expected a storage class such as STANDARD_IA, not {self.storage_class[:80]!r}")
+        if self.encryption is not None and self.encryption not in ENCRYPTIONS:
+            raise ValueError(f"expected one of {', '.join(ENCRYPTIONS)} as encryption, not {self.encryption[:80]!r}")
+        if self.kms_key is not None and not (self.encryption or "").startswith("aws:kms"):
+            raise ValueError('a KMS key needs the encryption "aws:kms"')
+
+    def arguments(self, key: str, headers: Headers) -> dict[str, Any]:
+        """Return botocore's arguments for writing an object. Only known headers are passed on."""
+        optional = {
+            "StorageClass": None if key.startswith(PREFIX) else self.storage_class,
+            "ServerSideEncryption": self.encryption,
+            "SSEKMSKeyId": self.kms_key,
+            "Tagging": dict(headers).get(TAGS) if self.tags else None,
+        }
+        return {
+            **{_KEPT[name]: value for name, value in headers if name in _KEPT},
+            **{name: value for name, value in optional.items() if value},
+            "Metadata": {name.removeprefix(_META): value for name, value in headers if name.startswith(_META)},
+        }
+
+
+def headers_of(response: Mapping[str, Any]) -> Headers:
+    """Return the headers in a response to GetObject or HeadObject."""
+    kept = {name: str(response[argument]) for name, argument in _KEPT.items() if response.get(argument)}
+    if kept.get("content-type") in DEFAULT_TYPES:
+        del kept["content-type"]
+    metadata = sorted((_META + name, value) for name, value in response.get("Metadata", {}).items())
+    return tuple((name, _as_utf8(value)) for name, value in (*sorted(kept.items()), *metadata))
+
+
+def tags_header(tags: Iterable[Mapping[str, str]]) -> Headers:
+    """Return the header for the `TagSet` of GetObjectTagging, if it has any tags."""
+    query = urlencode(sorted((tag["Key"], tag["Value"]) for tag in tags), quote_via=quote)
+    return ((TAGS, query),) if query else ()
+
+
+def _as_utf8(value: str) -> str:
+    """Python reads headers as Latin-1, and botocore writes them as UTF-8."""
+    try:
+        return value.encode("latin-1").decode()
+    except UnicodeError:
+        return value
