@@ -9,6 +9,7 @@ from pathlib import Path
 
 from nacl.signing import SigningKey
 
+from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
 from rmb_peer.bridges.bucket_settings import WantedBucket
 from rmb_peer.bridges.core.object_questions import BYTES
 from rmb_peer.bridges.objects.following import BucketFollower
@@ -59,11 +60,13 @@ class Side:
             raise RefusedByRelay(error.code, str(error)) from None
 
     @asynccontextmanager
-    async def publishing(self, bucket: str, readers=None, poll_s: float = 0.05) -> AsyncIterator[Publisher]:
+    async def publishing(self, bucket: str, readers=None, poll_s: float = 0.05, **settings) -> AsyncIterator[Publisher]:
         """Publish a bucket; leaving is a crash."""
         database = open_published(self.folder)
         known = PublishedBucket(database, bucket)
-        publisher = Publisher(self.store, known, self.folder / "hashing", poll_s, Pace())
+        publisher = Publisher(
+            self.store, known, self.folder / "hashing", poll_s, Pace(), Publication(bucket, **settings)
+        )
         self.server.offers = {**self.server.offers, bucket: Offer(publisher, readers)}
         async with _running(publisher.run()):
             yield publisher

@@ -19,6 +19,9 @@ META_TYPE = (("content-type", "application/json"),)
 META_BYTES_MAX = 64 * 1024
 """A larger file is no sidecar."""
 
+SEGMENT_BYTES_MAX = 255
+"""Between two slashes of a key, on servers that store objects as files."""
+
 
 def outboard_key(key: str) -> str:
     """Where the tree of hashes of an object is."""
@@ -30,9 +33,15 @@ def meta_key(key: str) -> str:
     return _beside(key, META)
 
 
+def former_key(key: str, ending: str) -> str | None:
+    """Where older bridges put the sidecar of a key with a long last segment; None if that is where it is now."""
+    name = f"{PREFIX}{key}{ending}"
+    return name if len(name.encode()) <= KEY_BYTES_MAX and name != _beside(key, ending) else None
+
+
 def _beside(key: str, ending: str) -> str:
     name = f"{PREFIX}{key}{ending}"
-    if len(name.encode()) <= KEY_BYTES_MAX:
+    if len(name.encode()) <= KEY_BYTES_MAX and len(name.rpartition("/")[2].encode()) <= SEGMENT_BYTES_MAX:
         return name
     return f"{PREFIX}{blake2s(key.encode()).hexdigest()}{ending}"  # a key that leaves no room for more
 

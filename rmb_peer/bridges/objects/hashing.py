@@ -19,7 +19,7 @@ from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, pieces
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
-from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, Version
+from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, Version
 
 UNDER_WAY = 2
 """Pieces that are being read or hashed; each is a batch of the engine, 4 MiB."""
@@ -53,7 +53,7 @@ class Hashing:
         with pairs.open("r+b" if done else "w+b") as file, steps.open("ab" if done else "wb") as log:
             try:
                 root = await self._encode(bucket, key, version, file, log, done)
-            except (ObjectChanged, ObjectGone):  # nobody will go on with this version
+            except (ObjectArchived, ObjectChanged, ObjectGone):  # nobody will go on with this version
                 pairs.unlink()
                 steps.unlink()
                 raise

@@ -5,7 +5,7 @@ Numbers are on the disk before anybody hears of them: a subscriber never asks ag
 
 import json
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -42,7 +42,11 @@ CREATE TRIGGER added AFTER INSERT ON objects WHEN new.root != zeroblob(32) BEGIN
 CREATE TRIGGER removed AFTER DELETE ON objects WHEN old.root != zeroblob(32) BEGIN
     UPDATE buckets SET count = count - 1, bytes = bytes - old.size WHERE id = old.bucket; END;
 """
-MIGRATIONS = (_VERSION_1, _VERSION_2)
+_VERSION_3 = r"""
+UPDATE objects SET etag = 'unknown' WHERE instr(headers, '\u00');
+"""
+"""Earlier versions hold UTF-8 headers decoded as Latin-1; those objects are read again."""
+MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +114,10 @@ class PublishedBucket:
         for number in seen:
             if number <= through:
                 bits[number // 8] |= 1 << number % 8
-        missing: list[str] = []
+        steps = self._living_through(through)
+        return [key for rows in steps for number, key in rows if not bits[number // 8] >> number % 8 & 1]
+
+    def _living_through(self, through: int) -> Iterator[list[tuple[int, str]]]:
         after = 0
         while True:
             with self._database.look() as rows:  # in steps: others wait for the file meanwhile
@@ -120,8 +127,8 @@ class PublishedBucket:
                     (self._id, after, through, GONE),
                 ).fetchall()
             if not found:
-                return missing
-            missing += [key for number, key in found if not bits[number // 8] >> number % 8 & 1]
+                return
+            yield found
             after = found[-1][0]
 
     def living(self, keys: Iterable[str]) -> set[str]:
@@ -154,6 +161,15 @@ class PublishedBucket:
         """These objects were deleted."""
         now_ns = int(self._clock() * 1e9)
         self.note([Noted(key, Version("", 0, now_ns), GONE) for key in keys])
+
+    def withdraw(self, is_published: Callable[[str], bool]) -> int:
+        """Announce the objects that are no longer published as deleted, and return their number."""
+        count = 0
+        for rows in self._living_through(self.last):
+            if keys := [key for _, key in rows if not is_published(key)]:
+                self.note_gone(keys)
+                count += len(keys)
+        return count
 
     def doubt(self, key: str) -> None:
         """Let this object seem changed at the next look."""
@@ -213,10 +229,11 @@ class PublishedBucket:
             ]  # fmt: skip
 
     def find(self, root: bytes) -> Place | None:
-        """An object with this content."""
+        """The newest object with this content, which is the least likely to be archived."""
         with self._database.look() as rows:
             found = rows.execute(
-                "SELECT key, etag, size FROM objects WHERE bucket = ? AND root = ? LIMIT 1", (self._id, root)
+                "SELECT key, etag, size FROM objects WHERE bucket = ? AND root = ? ORDER BY id DESC LIMIT 1",
+                (self._id, root),
             ).fetchone()
         return None if found is None or root == GONE else Place(*found)
 

@@ -6,20 +6,30 @@ quicker.
 
 import asyncio
 import logging
+import math
 import random
+import time
+import zlib
 from array import array
 from collections import Counter, OrderedDict
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from rmb_peer.bao.core import encode_outboard
-from rmb_peer.bridges.core.sidecars import PREFIX, outboard_key
+from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
+from rmb_peer.bridges.core.object_questions import PROBLEMS_MAX, Listing, Problem
+from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import Hashing
+from rmb_peer.bridges.objects.listings import Listings
 from rmb_peer.bridges.objects.notes import Sidecars
 from rmb_peer.bridges.objects.pace import Pace
+from rmb_peer.bridges.objects.problems import Problems
 from rmb_peer.bridges.objects.published import Noted, PublishedBucket
-from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError, Version
+from rmb_peer.bridges.objects.trees import LocalTrees
+from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError, Version
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -30,10 +40,10 @@ WORKERS = 12
 CACHE_BYTES, CACHE_OBJECTS = 4 * 1024 * 1024, 4096
 """Contents of small objects that are kept for those who will ask for them now."""
 
-LISTING_SHARE = 4
-"""A listing that takes long is followed by a pause of so many times its length."""
+PUT_BYTES_MAX = 5 * 1024**3
+"""S3's limit for one upload. The tree of an object above 1.25 TiB is larger, and stays in the data directory."""
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
+RETRY_S_FIRST, RETRY_S_MAX = 0.5, 5.0
 
 _LOG = get_logger("bridge")
 
@@ -43,121 +53,202 @@ class Publisher:
 
     Attributes:
         bucket: what is known of it.
-        last_error: why it cannot be watched; empty while all is well.
         counts: objects hashed, and what went wrong.
         hashing: objects that wait to be hashed, with their sizes.
+        listings: when it was listed.
+        trees: the hash trees that are not in the bucket.
+        selected: set once `bucket` holds nothing that the publication leaves out.
     """
 
-    def __init__(self, store: S3Store, bucket: PublishedBucket, folder: Path, poll_s: float, pace: Pace) -> None:
-        """Watch it with a listing every `poll_s`; keep unfinished work in `folder`."""
+    def __init__(
+        self, store: S3Store, bucket: PublishedBucket, folder: Path, poll_s: float, pace: Pace,
+        publication: Publication | None = None, trees: Path | None = None,
+    ) -> None:  # fmt: skip
+        """Watch it with a listing every `poll_s`; keep unfinished work in `folder`, and hash trees below `trees`."""
         self._store, self.bucket, self._folder, self._poll_s, self._pace = store, bucket, folder, poll_s, pace
-        self.last_error = ""
+        self._publication = publication or Publication(bucket.name)
         self.counts: Counter[str] = Counter()
         self.hashing: dict[str, int] = {}
-        self._unread: set[str] = set()
-        self._is_idle = asyncio.Event()
+        self.listings = Listings(poll_s, self._listing_failed)
+        self.trees = LocalTrees((trees or folder / "trees") / bucket.name)
+        self.selected = asyncio.Event()
+        self._problems = Problems()
+        self._excluded = self._pruned_at = self._told_revision = 0
+        self._has_progress = asyncio.Event()
         self.news = asyncio.Event()
-        """Set, and replaced, when there are new changes."""
+        """Set, and replaced, when there are new changes or `listing` has changed."""
         self._small: asyncio.Queue[tuple[str, Version]] = asyncio.Queue(4 * WORKERS)
         self._large: asyncio.Queue[tuple[str, Version]] = asyncio.Queue()
         self._looked_at: set[str] = set()
+        self._looking: set[str] = set()
         self._look = asyncio.Event()
+        self._storing: set[bytes] = set()  # roots of local trees that are not announced yet
         self._again: set[str] = set()
         self._ready: list[Noted] = []
         self._is_ready = asyncio.Event()
         self._cache: OrderedDict[bytes, bytes] = OrderedDict()
         self._cached_bytes = 0
-        self._sidecars = Sidecars(store, bucket.name, self._failed)
+        self._sidecars = Sidecars(store, bucket.name, self._failed, is_optional=True)
+        self._sidecars.is_read_only = self._publication.read_only
 
     async def run(self) -> None:
         """Watch until cancelled."""
+        if self._publication.prefix or self._publication.exclude:
+            withdrawn = await asyncio.to_thread(self.bucket.withdraw, self._publication.publishes)
+            if withdrawn:
+                self.counts["withdrawn"] += withdrawn
+                text = "objects outside prefix and exclude are announced as deleted"
+                event(_LOG, logging.WARNING, text, bucket=self.bucket.name, objects=withdrawn)
+        self.selected.set()
         async with asyncio.TaskGroup() as tasks:
             for _ in range(WORKERS):
                 tasks.create_task(self._work(self._small))
             sidecars = self._sidecars.run(self.bucket, "", lambda: bool(self.hashing))
-            for work in (self._work(self._large), self._number(), sidecars, self._look_at_named()):
+            for work in (self._work(self._large), self._number(), sidecars, self._look_at_named(), self._settle()):
                 tasks.create_task(work)
             await self._watch()
 
     def look(self, keys: Iterable[str]) -> None:
         """Something has happened to these objects."""
-        self._looked_at.update(key for key in keys if not key.startswith(PREFIX))
+        self._looked_at.update(key for key in keys if not key.startswith(PREFIX) and self._publication.publishes(key))
         self._look.set()
 
     def cached(self, root: bytes) -> bytes | None:
         """The content of a small object that was hashed a moment ago."""
         return self._cache.get(root)
 
+    # --- state --------------------------------------------------------------------------------------------------------
+
+    @property
+    def last_error(self) -> str:
+        """Why the bucket cannot be listed, an object cannot be read or a sidecar cannot be written."""
+        return self.listings.error or self.listing().trouble or self._sidecars.last_error
+
+    @last_error.setter
+    def last_error(self, why: str) -> None:
+        self.listings.error = why
+
+    def listing(self, since_s: float | None = None) -> Listing:
+        """Return the state of the source for a subscriber, which may have requested a listing since `since_s`."""
+        listings, problems = self.listings, self._problems
+        is_complete = self.bucket.is_whole or (math.isfinite(listings.settled_s) and not problems.unreadable)
+        state = is_complete, listings.error, problems.unreadable, problems.archived
+        return Listing(
+            revision=zlib.crc32(ascii(state).encode()) + 1,
+            age_s=listings.age_s,
+            is_fresh=since_s is not None and listings.settled_s >= since_s,
+            is_complete=is_complete,
+            error=listings.error,
+            hashing=len(self.hashing),
+            unreadable=problems.unreadable,
+            archived=problems.archived,
+            problems=problems.examples(),
+        )
+
+    def details(self) -> dict[str, Any]:
+        """Return the part of the status that says what is not published, and why."""
+        listing = self.listing()
+        return {
+            "listed_s_ago": None if listing.age_s is None else round(listing.age_s, 1),
+            "read_only": self._sidecars.is_read_only,
+            "excluded": self._excluded,
+            "unreadable": listing.unreadable,
+            "archived": listing.archived,
+            "problems": [
+                {"key": one.key, "state": "archived" if one.is_archived else "stuck", "reason": one.reason}
+                for one in listing.problems
+            ],
+        }
+
+    def served(self, key: str, error: StoreError | None) -> None:
+        """Record whether an announced object could be read for a subscriber."""
+        if error is not None:
+            self._unreadable(key, None, error, is_announced=True)
+        elif self._problems.discard(key):
+            self._has_progress.set()
+
     # --- finding changes ----------------------------------------------------------------------------------------------
 
     async def _watch(self) -> None:
-        clock = asyncio.get_running_loop().time
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
-            begun_s = clock()
             try:
                 await self._list()
-                self.last_error = ""
-                pauses.reset()
             except StoreError as error:
-                self._failed(str(error))
+                self.listings.fail(str(error))
                 await asyncio.sleep(min(pauses.next_s(), self._poll_s))
                 continue
-            listed_s = clock() - begun_s
-            if not self.bucket.is_whole:
-                await self._until_idle()
-                self.look(self._unread)  # one that is deleted by now is in no listing
-                if not self._unread:
-                    await asyncio.to_thread(self.bucket.note_whole)
-                    self._tell()
-            await asyncio.sleep(max(self._poll_s, LISTING_SHARE * listed_s))
-
-    async def _until_idle(self) -> None:
-        """Wait until everything that was found has its number, or cannot be read."""
-        while self.hashing or self._looked_at:
-            self._is_idle.clear()
-            await self._is_idle.wait()
+            pauses.reset()
+            await self._prune()
+            await self.listings.pause()
 
     async def _list(self) -> None:
-        bucket = self.bucket
+        bucket, listings, publication = self.bucket, self.listings, self._publication
         through = bucket.last
+        listings.begin()
         if through == 0:  # nothing is known: what rhio, or an earlier life of this bridge, has noted is taken over
             await self._sidecars.find()
         seen = array("Q")  # a set would take ten times the memory
-        async for page in self._store.pages(bucket.name, leave_out=PREFIX):
-            self.last_error = ""
+        excluded = 0
+        pages = self._store.pages(bucket.name, publication.prefix, leave_out=PREFIX)
+        while True:
+            with listings.page():
+                listed = await anext(pages, None)
+            if listed is None:
+                break
+            self._has_progress.set()
+            page = {key: version for key, version in listed.items() if publication.publishes(key)}
+            excluded += len(listed) - len(page)
             changed, unchanged = await asyncio.to_thread(bucket.compare, page)
             seen.extend(unchanged)
-            for key in changed:
+            for key in self._problems.due({key: page[key] for key in changed}, time.monotonic()):
                 await self._hash(key, page[key])
         missing = await asyncio.to_thread(bucket.unseen, seen, through)
         for start in range(0, len(missing), WORKERS):
             await asyncio.gather(*map(self._look_at, missing[start : start + WORKERS]))
         await asyncio.to_thread(bucket.forget_gone)
+        self._excluded = excluded
+        self._problems.expire(listings.began_s)
+        listings.end({*self.hashing, *self._looked_at, *self._looking})
+        self._has_progress.set()
+
+    async def _prune(self) -> None:
+        """Delete the local hash trees that no object needs any more."""
+
+        def is_needed(root: bytes) -> bool:
+            return root in self._storing or self.bucket.find(root) is not None
+
+        if self._pruned_at != self.bucket.last:
+            self._pruned_at = self.bucket.last
+            await asyncio.to_thread(self.trees.prune, is_needed)
 
     async def _look_at_named(self) -> None:
         while True:
             await self._look.wait()
             self._look.clear()
-            for key in list(self._looked_at):
-                try:
-                    await self._look_at(key)
-                except StoreError as error:
-                    self._failed(str(error))
-                self._looked_at.discard(key)
-            self._is_idle.set()
+            self._looking, self._looked_at = self._looked_at, set()
+            for key in list(self._looking):
+                await self._look_at(key)
+                self._looking.discard(key)
+                self._check_done(key)
 
     async def _look_at(self, key: str) -> None:
         """See what is there now."""
         try:
             version, _ = await self._store.head(self.bucket.name, key)
         except ObjectGone:
-            self._unread.discard(key)
+            self._problems.discard(key)
             if key not in await asyncio.to_thread(self.bucket.living, [key]):
                 return
             await asyncio.to_thread(self.bucket.note_gone, [key])
             self._tell()
-            await self._sidecars.remove(key)
+            try:
+                await self._sidecars.remove(key)
+            except StoreError as error:
+                self._failed(str(error))
+            return
+        except StoreError as error:
+            self._unreadable(key, None, error)
             return
         changed, _ = self.bucket.compare({key: version})
         if changed:
@@ -181,10 +272,9 @@ class Publisher:
                 self.counts["changed while it was read"] += 1
                 self.look([key])
             except (StoreError, OSError) as error:
-                self._failed(str(error))
-                self._unread.add(key)
+                self._unreadable(key, version, error)
             else:
-                self._unread.discard(key)
+                self._problems.discard(key)
                 self._ready.append(noted)
                 self._is_ready.set()
                 self.counts["hashed"] += 1
@@ -196,32 +286,44 @@ class Publisher:
         if key in self._again:
             self._again.discard(key)
             self.look([key])
-        self._is_idle.set()
+        self._check_done(key)
+
+    def _check_done(self, key: str) -> None:
+        if key not in self.hashing and key not in self._looked_at and key not in self._looking:
+            self.listings.done(key)
+            self._has_progress.set()
 
     async def _noted(self, key: str, version: Version) -> Noted:
         known = await self._sidecars.taken_over(key, version)
         if known is not None:
             self.counts["taken over"] += 1
-            _, headers = await self._store.head(self.bucket.name, key)
+            _, headers = await self._store.head(self.bucket.name, key, tags=True)
             return Noted(key, version, known[0].root, headers)
         if version.size > SMALL_BYTES:
             return await self._large_noted(key, version)
         await self._pace.take(version.size)
-        version, headers, content = await self._store.read_whole(self.bucket.name, key, SMALL_BYTES)
+        read, headers, content = await self._store.read_whole(self.bucket.name, key, SMALL_BYTES, tags=True)
+        if read.etag == version.etag:
+            if read.size != version.size:
+                raise StoreError(f"S3 lists {version.size} bytes and sends {read.size}: turn its decompression off")
+            read = replace(read, modified_ns=version.modified_ns)  # some servers round the time in headers
         root, outboard = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
         if outboard:
-            await self._store.put(self.bucket.name, outboard_key(key), outboard)
+            await self._sidecars.put_tree(key, outboard)  # not needed here: a small tree is computed on request
         self._keep(root, content)
-        return Noted(key, version, root, headers)
+        return Noted(key, read, root, headers)
 
     async def _large_noted(self, key: str, version: Version) -> Noted:
-        _, headers = await self._store.head(self.bucket.name, key)
+        _, headers = await self._store.head(self.bucket.name, key, tags=True)
         root, outboard = await Hashing(self._store, self._folder, self._pace).run(self.bucket.name, key, version)
         try:
             with outboard.open("rb") as file:
-                await self._store.put(self.bucket.name, outboard_key(key), file)
+                is_in_bucket = outboard.stat().st_size <= PUT_BYTES_MAX and await self._sidecars.put_tree(key, file)
+            if not is_in_bucket:
+                self._storing.add(root)
+                await asyncio.to_thread(self.trees.keep, root, outboard)
         finally:
-            outboard.unlink()
+            outboard.unlink(missing_ok=True)
         return Noted(key, version, root, headers)
 
     def _keep(self, root: bytes, content: bytes) -> None:
@@ -243,15 +345,48 @@ class Publisher:
             await asyncio.to_thread(self.bucket.note, ready)
             self._tell()
             for one in ready:
+                self._storing.discard(one.root)
                 self._finished(one.key)
             self._sidecars.wake()
+
+    async def _settle(self) -> None:
+        """Wake held requests when the state of the source changes, or a requested listing is done."""
+        listings = self.listings
+        while True:
+            await self._has_progress.wait()
+            self._has_progress.clear()
+            is_news = False
+            if (settled_s := listings.take_settled()) is not None:
+                is_news = listings.requested_s > listings.settled_s
+                if not self.bucket.is_whole and self._problems.are_all_announced():
+                    await asyncio.to_thread(self.bucket.note_whole)
+                    is_news = True
+                listings.settled_s = settled_s
+            revision = self.listing().revision
+            if is_news or revision != self._told_revision:
+                self._told_revision = revision
+                self._tell()
 
     def _tell(self) -> None:
         self.news.set()
         self.news = asyncio.Event()
 
+    def _unreadable(self, key: str, version: Version | None, error: Exception, *, is_announced: bool = False) -> None:
+        problem = Problem(key, str(error), isinstance(error, ObjectArchived))
+        is_new = self._problems.add(problem, version, time.monotonic(), is_announced=is_announced)
+        if not problem.is_archived:
+            self.counts["failed"] += 1
+        if is_new:
+            count = self._problems.archived if problem.is_archived else self._problems.unreadable
+            level = logging.WARNING if count <= PROBLEMS_MAX else logging.DEBUG
+            event(_LOG, level, "a published object cannot be read", bucket=self.bucket.name, key=key, reason=str(error))
+        self._has_progress.set()
+
+    def _listing_failed(self, why: str) -> None:
+        self._failed(why)
+        self._has_progress.set()
+
     def _failed(self, why: str) -> None:
         self.counts["failed"] += 1
-        if why != self.last_error:
+        if why not in (self.listings.error, self._sidecars.last_error):
             event(_LOG, logging.WARNING, "a published bucket is in trouble", bucket=self.bucket.name, reason=why)
-        self.last_error = why

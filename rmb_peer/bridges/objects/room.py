@@ -82,7 +82,15 @@ class Buckets:
 
     async def _publish(self, publication: Publication) -> None:
         known = PublishedBucket(self._published, publication.bucket)
-        publisher = Publisher(self._store, known, self._folder / "hashing", self.settings.poll_s, self._pace)
+        publisher = Publisher(
+            self._store,
+            known,
+            self._folder / "hashing",
+            self.settings.poll_s,
+            self._pace,
+            publication,
+            self._folder / "trees",
+        )
         publisher.last_error = self._troubles.pop(publication, "")  # until a listing succeeds
         self._publishers[publication] = publisher
         self._offer()

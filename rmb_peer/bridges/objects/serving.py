@@ -5,6 +5,7 @@ other authors that are held here are handed on to the readers of the subscriptio
 """
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -13,8 +14,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 from weakref import WeakValueDictionary
 
+from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.core.changes import encode
 from rmb_peer.bridges.core.object_questions import (
+    ARCHIVED,
     PIECE_BYTES_MAX,
     BytesQuestion,
     ObjectsQuestion,
@@ -22,15 +25,16 @@ from rmb_peer.bridges.core.object_questions import (
     Piece,
     bytes_answer,
 )
-from rmb_peer.bridges.core.parts import GROUP_BYTES
-from rmb_peer.bridges.core.sidecars import outboard_key
+from rmb_peer.bridges.core.sidecars import OUTBOARD, former_key, outboard_key
 from rmb_peer.bridges.core.signatures import sign
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
+from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.pace import Pace
-from rmb_peer.bridges.objects.publishing import Publisher
+from rmb_peer.bridges.objects.published import Place
+from rmb_peer.bridges.objects.publishing import SMALL_BYTES, Publisher
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
-from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
+from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.errors import PeerError
 
 if TYPE_CHECKING:
@@ -42,8 +46,15 @@ READING = 6
 CHANGES = 500
 """Changes that are looked up at once."""
 
-_NO_OUTBOARD = "its tree of hashes is missing"
+STARTING_S = 10.0
+"""How long a request waits for a publication that is starting."""
+
+_CHANGED = "the object has changed"
 _CHANGE_BYTES = 300  # of an ordinary one, with its signature
+
+
+class _NoTree(StoreError):
+    """The hash tree of an object is neither in its bucket nor in the data directory."""
 
 
 @dataclass(frozen=True)
@@ -120,26 +131,32 @@ class ObjectServer:
         count = max(1, min(CHANGES, question.bytes_max // _CHANGE_BYTES))
         if question.author != self.author:
             return await self._handed_on(self._holder(twin, question).notes, question, count)
-        publisher = self._offered(twin, question.network, question.bucket)
+        publisher = await self._offered(twin, question.network, question.bucket)
         bucket = publisher.bucket
+        since_s = time.monotonic() - question.listed_within_s if question.listed_within_s else None
+        if since_s is not None:
+            publisher.listings.request(since_s)
         if not bucket.is_whole and publisher.last_error and bucket.last == 0:
             raise OriginAway(f"the publisher's bucket cannot be read now: {publisher.last_error}")
         after = question.after if question.incarnation_ns == bucket.incarnation_ns else 0
         if max(after, question.began_at) < bucket.forgotten or after > bucket.last:
             after = 0
-        has_news = bucket.last > after or (question.until_whole and bucket.is_whole)
+        listing = publisher.listing(since_s)
+        is_awaited = listing.is_fresh if since_s is not None else question.until_whole and bucket.is_whole
+        has_news = bucket.last > after or is_awaited or question.seen_revision not in (0, listing.revision)
         if question.wait_s and not has_news:
             with suppress(TimeoutError):
                 async with asyncio.timeout(question.wait_s):
                     await publisher.news.wait()
-        last, is_whole = bucket.last, bucket.is_whole
+        listing, is_whole, last = publisher.listing(since_s), bucket.is_whole, bucket.last
         found = await asyncio.to_thread(bucket.changes, self._network, self.author, after, count)
         records = [encode(change) for change in found]
         signatures = list(sign(self._key, records))
         through = found[-1].number if len(found) == count else max(last, found[-1].number if found else 0)
         self.counts["changes sent"] += len(found)
         changes = list(zip(records, signatures, strict=True))
-        return ObjectsReply(bucket.incarnation_ns, after, changes, through, max(last, through), is_whole).to_bytes()
+        last = max(last, through)
+        return ObjectsReply(bucket.incarnation_ns, after, changes, through, last, is_whole, listing).to_bytes()
 
     async def _handed_on(self, notes: SubscribedBucket, question: ObjectsQuestion, count: int) -> bytes:
         if question.incarnation_ns not in (0, notes.incarnation_ns):
@@ -150,7 +167,7 @@ class ObjectServer:
         changes = [(record, signature) for _, record, signature in found]
         return ObjectsReply(notes.incarnation_ns, question.after, changes, through, through).to_bytes()
 
-    def _offered(self, twin: int, network: str, name: str) -> Publisher:
+    async def _offered(self, twin: int, network: str, name: str) -> Publisher:
         if network != self._network:
             raise self._refused(NotPublished(f"this bridge belongs to the network {self._network!r}"))
         offer = self.offers.get(name)
@@ -158,6 +175,11 @@ class ObjectServer:
             raise self._refused(NotPublished(f"no bucket {name!r} is published here"))
         if offer.readers is not None and twin not in offer.readers:
             raise self._refused(NotReadable(f"twin {twin} may not read the bucket {name}: ask the publisher to add it"))
+        if not offer.publisher.selected.is_set():
+            try:
+                await asyncio.wait_for(offer.publisher.selected.wait(), STARTING_S)
+            except TimeoutError:
+                raise OriginAway("the publisher is still applying its prefix and exclude settings") from None
         return offer.publisher
 
     def _refused(self, error: PeerError) -> PeerError:
@@ -181,7 +203,7 @@ class ObjectServer:
                 break
             pieces.append(piece)
         if question.author == self.author:
-            read = partial(self._own, self._offered(twin, question.network, question.bucket))
+            read = partial(self._own, await self._offered(twin, question.network, question.bucket))
         else:
             read = partial(self._held, self._holder(twin, question))
         # One twin queues at most `READING` requests ahead of the others.
@@ -193,19 +215,36 @@ class ObjectServer:
         return bytes_answer(found)
 
     async def _own(self, publisher: Publisher, piece: Piece) -> bytes | str:
-        kept = None if piece.is_outboard else publisher.cached(piece.root)
+        kept = publisher.cached(piece.root)
         if kept is not None:
-            return kept[piece.start : piece.start + piece.length]
+            return await _piece_of(kept, piece)
         async with self._finding:
             place = await asyncio.to_thread(publisher.bucket.find, piece.root)
         if place is None:
-            return "the object has changed"
-        found = await self._read(publisher.bucket.name, place.key, place.etag, place.size, piece)
-        if isinstance(found, str):
-            if found == _NO_OUTBOARD and place.size > GROUP_BYTES:
+            return _CHANGED
+        try:
+            found = await self._read_own(publisher, place, piece)
+        except (StoreError, OSError) as error:
+            if isinstance(error, _NoTree):
                 await asyncio.to_thread(publisher.bucket.doubt, place.key)
-            publisher.look([place.key])
+            if isinstance(error, ObjectArchived | AccessDenied):
+                publisher.served(place.key, error)
+            else:
+                publisher.look([place.key])
+            return _why_missing(error)
+        if not piece.is_outboard:
+            publisher.served(place.key, None)
         return found
+
+    async def _read_own(self, publisher: Publisher, place: Place, piece: Piece) -> bytes:
+        bucket = publisher.bucket.name
+        if piece.is_outboard:
+            if place.size <= SMALL_BYTES:
+                return await _piece_of(await self._store.read(bucket, place.key, place.etag, 0, place.size), piece)
+            local = await asyncio.to_thread(publisher.trees.read, piece.root, piece.start, piece.length)
+            if local is not None:
+                return local
+        return await self._read(bucket, place.key, place.etag, place.size, piece)
 
     def _holder(self, twin: int, question: BytesQuestion | ObjectsQuestion) -> Holder:
         named = [one for one in self.holders if (one.author, one.remote_bucket) == (question.author, question.bucket)]
@@ -220,14 +259,34 @@ class ObjectServer:
             place = await asyncio.to_thread(holder.place, piece.root)
         if place is None:
             return "the object is not here yet"
-        return await self._read(*place, piece)
-
-    async def _read(self, bucket: str, key: str, etag: str, size: int, piece: Piece) -> bytes | str:
         try:
-            if piece.is_outboard:
-                return await self._store.read(bucket, outboard_key(key), None, piece.start, piece.length)
-            return await self._ahead.read(bucket, key, etag, piece.start, piece.length, size)
-        except (ObjectChanged, ObjectGone):
-            return _NO_OUTBOARD if piece.is_outboard else "the object has changed"
+            return await self._read(*place, piece)
+        except ObjectArchived:
+            return "the copy of the object is archived here"
         except StoreError as error:
-            return f"the object cannot be read now: {error}"
+            return _why_missing(error)
+
+    async def _read(self, bucket: str, key: str, etag: str, size: int, piece: Piece) -> bytes:
+        if not piece.is_outboard:
+            return await self._ahead.read(bucket, key, etag, piece.start, piece.length, size)
+        with suppress(ObjectChanged, ObjectGone, ObjectArchived, AccessDenied):
+            return await self._store.read(bucket, outboard_key(key), None, piece.start, piece.length)
+        if former := former_key(key, OUTBOARD):
+            with suppress(StoreError):  # not every server accepts the name
+                return await self._store.read(bucket, former, None, piece.start, piece.length)
+        raise _NoTree
+
+
+async def _piece_of(content: bytes, piece: Piece) -> bytes:
+    """Cut a piece from a small content, or from its hash tree."""
+    if piece.is_outboard:
+        _, content = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
+    return content[piece.start : piece.start + piece.length]
+
+
+def _why_missing(error: Exception) -> str:
+    if isinstance(error, _NoTree):
+        return "its tree of hashes is missing"
+    if isinstance(error, ObjectArchived):
+        return ARCHIVED
+    return _CHANGED if isinstance(error, ObjectChanged | ObjectGone) else f"the object cannot be read now: {error}"

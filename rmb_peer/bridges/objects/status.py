@@ -22,6 +22,7 @@ def of_publisher(publisher: Publisher, readers: Readers) -> Status:
         "bytes": size,
         "hashing": len(publisher.hashing),
         "hashing_bytes": sum(publisher.hashing.values()),
+        **publisher.details(),
         "last_error": publisher.last_error,
         "counts": dict(publisher.counts),
     }
@@ -36,6 +37,12 @@ def of_stopped(publication: PublishedBucket, why: str) -> Status:
         "bytes": 0,
         "hashing": 0,
         "hashing_bytes": 0,
+        "listed_s_ago": None,
+        "read_only": publication.read_only,
+        "excluded": 0,
+        "unreadable": 0,
+        "archived": 0,
+        "problems": [],
         "last_error": why,
         "counts": {},
     }

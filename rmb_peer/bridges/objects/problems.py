@@ -1,0 +1,97 @@
+"""Objects of a published bucket that cannot be read.
+
+An archive may hold millions of them, so they are kept in a temporary SQLite database, which spills to disk.
+"""
+
+import sqlite3
+import weakref
+from collections import Counter
+from collections.abc import Mapping
+
+from rmb_peer.bridges.core.object_questions import PROBLEMS_MAX, Problem
+from rmb_peer.bridges.s3.store import Version
+
+ARCHIVED_RETRY_S = 6 * 3600.0
+"""A listing does not show that an object was restored. A restored object stays readable for at least a day."""
+
+DENIED_S = 15.0
+"""How long a denied read of an announced object is reported, unless a subscriber's retry is denied again."""
+
+
+class Problems:
+    """Those of one bucket. Not for use from threads."""
+
+    def __init__(self) -> None:
+        """Begin with none."""
+        self._rows = sqlite3.connect("", isolation_level=None, check_same_thread=False)
+        weakref.finalize(self, self._rows.close)
+        self._rows.executescript(
+            "PRAGMA journal_mode = OFF;"
+            "CREATE TABLE problems (key TEXT PRIMARY KEY, is_archived, is_announced, reason, version, until_s, seen_s);"
+            "CREATE INDEX by_kind ON problems (is_archived, key);"
+        )
+        self._counts: Counter[bool] = Counter()
+
+    @property
+    def unreadable(self) -> int:
+        """How many cannot be read for another reason than being archived."""
+        return self._counts[False]
+
+    @property
+    def archived(self) -> int:
+        """How many are archived."""
+        return self._counts[True]
+
+    def add(self, problem: Problem, version: Version | None, now_s: float, *, is_announced: bool = False) -> bool:
+        """Record a failed read, and return whether the object had no problem before."""
+        is_new = not self.discard(problem.key)
+        until_s = now_s + (ARCHIVED_RETRY_S if problem.is_archived else DENIED_S)
+        self._rows.execute(
+            "INSERT INTO problems VALUES (?, ?, ?, ?, ?, ?, ?)",
+            (problem.key, problem.is_archived, is_announced, problem.reason, repr(version), until_s, now_s),
+        )
+        self._counts[problem.is_archived] += 1
+        return is_new
+
+    def discard(self, key: str) -> bool:
+        """Forget an object that was read or deleted, and return whether it had a problem."""
+        return bool(self._counts.total()) and self._delete("key = ?", key)
+
+    def due(self, changed: Mapping[str, Version], now_s: float) -> list[str]:
+        """Return which new or changed objects of a listing are to be read: all but those known to be archived."""
+        if not self._counts.total():
+            return list(changed)
+        due = []
+        for key, version in changed.items():
+            self._rows.execute("UPDATE problems SET seen_s = ? WHERE key = ?", (now_s, key))
+            if not self._rows.execute(
+                "SELECT 1 FROM problems WHERE key = ? AND is_archived AND version = ? AND until_s > ?",
+                (key, repr(version), now_s),
+            ).fetchone():
+                due.append(key)
+        return due
+
+    def expire(self, listing_began_s: float) -> None:
+        """Forget what a complete listing has not confirmed."""
+        self._delete("CASE WHEN is_announced THEN until_s ELSE seen_s END < ?", listing_began_s)
+
+    def are_all_announced(self) -> bool:
+        """Return whether subscribers know all of these objects."""
+        return not self._rows.execute("SELECT 1 FROM problems WHERE NOT is_announced LIMIT 1").fetchone()
+
+    def examples(self) -> tuple[Problem, ...]:
+        """Return the first few, unreadable ones first."""
+        if not self._counts.total():
+            return ()
+        rows = self._rows.execute(
+            "SELECT key, reason, is_archived FROM problems ORDER BY is_archived, key LIMIT ?", (PROBLEMS_MAX,)
+        )
+        return tuple(Problem(key, reason, bool(is_archived)) for key, reason, is_archived in rows)
+
+    def _delete(self, condition: str, value: str | float) -> bool:
+        rows = self._rows.execute(f"SELECT is_archived FROM problems WHERE {condition}", (value,))  # noqa: S608
+        deleted = Counter(bool(is_archived) for (is_archived,) in rows)
+        if deleted:
+            self._rows.execute(f"DELETE FROM problems WHERE {condition}", (value,))  # noqa: S608
+            self._counts -= deleted
+        return bool(deleted)
