@@ -32,6 +32,9 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.25, 3.0
 PING_EVERY_S, PINGS_OUT_MAX = 5, 2
 """A server that is silent for 15 s is given up."""
 
+NO_MESSAGE = 10037
+"""JetStream's error code for a message that does not exist."""
+
 _LOG = get_logger("bridge")
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.subjects import covers
 from rmb_peer.bridges.nats.client import INVALID_BYTE, Client
-from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, Stored, StreamGone
 from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
 
@@ -25,7 +25,6 @@ MESSAGES_MAX = 500
 PROBES_MAX = 64
 """Requests of one read that tell removed messages from those on other subjects. Gaps beyond that are not counted."""
 
-_NO_MESSAGE = 10037
 _LIMITS = "limits"
 
 
@@ -147,7 +146,7 @@ class Peeker:
         try:
             answer: dict[str, Any] = await self._connection.api(f"STREAM.MSG.GET.{self._stream}", question)
         except JetStreamRefused as error:
-            if error.code == _NO_MESSAGE:
+            if error.code == NO_MESSAGE:
                 return None
             raise StreamGone(f"stream {self._stream}: {error.text}") from None
         message = answer["message"]

@@ -1,0 +1,58 @@
+"""Decides when every reader of a publication has confirmed that it stored a message."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.subjects import matches
+
+SUBSCRIPTIONS_MAX = 64
+"""Subscriptions of one reader that are tracked."""
+
+EXPIRE_S = 120.0
+"""A subscription without a request for this long no longer counts, so a removed one does not hold messages."""
+
+
+class Confirmation(NamedTuple):
+    """A subscription has stored what matches it through `sequence`.
+
+    Attributes:
+        newest_ns: later messages are not meant, whatever their sequence: the stream may have been recreated.
+        heard_s: when it was received.
+    """
+
+    sequence: int
+    newest_ns: int
+    heard_s: float
+
+
+class Confirmations:
+    """The latest confirmation of each subscription of each reader."""
+
+    def __init__(self, readers: Iterable[int]) -> None:
+        self._readers: dict[int, dict[tuple[str, ...], Confirmation]] = {reader: {} for reader in readers}
+
+    def add(self, reader: int, filters: tuple[str, ...], confirmation: Confirmation) -> None:
+        """Record a confirmation; those of other twins are ignored."""
+        known = self._readers.get(reader)
+        if known is not None and (filters in known or len(known) < SUBSCRIPTIONS_MAX):
+            known[filters] = confirmation
+
+    def expire(self, now_s: float) -> None:
+        """Forget subscriptions that have gone silent."""
+        for reader, known in self._readers.items():
+            self._readers[reader] = {filters: one for filters, one in known.items() if now_s - one.heard_s < EXPIRE_S}
+
+    def is_stored(self, subject: str, sequence: int, timestamp_ns: int) -> bool:
+        """Return whether each reader subscribes to this message, and all those subscriptions have confirmed it."""
+        for reader in self._readers:
+            matching = self._matching(reader, subject)
+            if not matching or any(one.sequence < sequence or one.newest_ns < timestamp_ns for one in matching):
+                return False
+        return bool(self._readers)
+
+    def not_subscribed(self, subject: str) -> int | None:
+        """Return a reader that is online but has no subscription to this subject, if there is one."""
+        return next((one for one, known in self._readers.items() if known and not self._matching(one, subject)), None)
+
+    def _matching(self, reader: int, subject: str) -> list[Confirmation]:
+        return [one for filters, one in self._readers[reader].items() if any(matches(f, subject) for f in filters)]

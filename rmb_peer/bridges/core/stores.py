@@ -1,0 +1,83 @@
+"""Which control headers of KV buckets and object stores the target obeys, and which chunks an object refers to.
+
+The author is untrusted. A rollup is obeyed only for the message's own subject, and only in the subjects of stores.
+"""
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from rmb_peer.bridges.core.headers import Headers, value_of
+
+ROLLUP, TTL, MARKER = b"Nats-Rollup", b"Nats-TTL", b"Nats-Marker-Reason"
+
+_OBJECT_INFO = re.compile(r"\$O\.[\w-]+\.M\.[\w=-]+", re.ASCII)
+_NUID = re.compile(r"[\w-]{1,64}", re.ASCII)
+_REASON = re.compile(rb"[A-Za-z]{1,32}")
+_DURATION_PART = re.compile(rb"(\d{1,10}(?:\.\d{1,9})?)(h|ms|m|s)")
+_UNIT_S = {b"h": 3600, b"m": 60, b"s": 1, b"ms": 0.001}
+_TTL_S_MAX = 100 * 365 * 86400
+
+
+class ObjectInfo(NamedTuple):
+    """The part of an object's metadata that concerns its chunks."""
+
+    nuid: str
+    is_deleted: bool
+
+
+def is_object_info(subject: str) -> bool:
+    """Return whether this subject holds the metadata of an object."""
+    return subject.startswith("$O.") and _OBJECT_INFO.fullmatch(subject) is not None
+
+
+def allows_rollup(config: Mapping[str, Any]) -> bool:
+    """Return whether a rollup in this stream works, and affects only the subject that it was published to."""
+    return bool(config.get("allow_rollup_hdrs")) and not config.get("subject_transform")
+
+
+def control_headers(subject: str, headers: Headers, config: Mapping[str, Any]) -> Headers:
+    """Return the control headers to publish with a message, given the configuration of the target stream.
+
+    They belong before all other headers: some servers look only at the first occurrence of a name's text.
+    """
+    is_key = subject.startswith("$KV.")
+    if not headers or not (is_key or is_object_info(subject)):
+        return ()
+    control = []
+    if value_of(headers, ROLLUP) == b"sub" and allows_rollup(config):
+        control.append((ROLLUP, b"sub"))
+    if is_key and config.get("allow_msg_ttl") and (ttl_s := _ttl_s(value_of(headers, TTL) or b"")):
+        control.append((TTL, b"%ds" % ttl_s))
+    if is_key and _REASON.fullmatch(reason := value_of(headers, MARKER) or b""):
+        control.append((MARKER, reason))
+    return tuple(control)
+
+
+def _ttl_s(value: bytes) -> int:
+    """Return whole seconds, as the server counts them; 0 for what it would reject, and for `never`."""
+    if len(value) > 64:
+        return 0
+    if value.isdigit():
+        value += b"s"
+    if _DURATION_PART.sub(b"", value):
+        return 0
+    seconds = sum(float(number) * _UNIT_S[unit] for number, unit in _DURATION_PART.findall(value))
+    return min(int(seconds), _TTL_S_MAX)
+
+
+def object_info(payload: bytes) -> ObjectInfo | None:
+    """Parse the metadata of an object; `None` unless it names its chunks by one literal token."""
+    try:
+        info = json.loads(payload)
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(info, dict) or not isinstance(nuid := info.get("nuid"), str) or not _NUID.fullmatch(nuid):
+        return None
+    return ObjectInfo(nuid, info.get("deleted") is True)
+
+
+def bucket_prefix(info_subject: str) -> str:
+    """Return `$O.<bucket>` for a subject that `is_object_info` accepts."""
+    return info_subject.rsplit(".", 2)[0]

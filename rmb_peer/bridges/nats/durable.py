@@ -1,0 +1,166 @@
+"""A durable consumer that keeps messages in a work queue or interest stream until the subscribers have stored them.
+
+It only holds messages: it receives their headers and acknowledges them. Subscribers are served by a `Peeker`, which can
+read from any position, so a lost response or a restart needs no redelivery.
+"""
+
+import asyncio
+import hashlib
+import logging
+import random
+from collections.abc import Iterable
+
+from nats.protocol.command import pub_cmd
+
+from rmb_peer.bridges.core.confirmations import Confirmation, Confirmations
+from rmb_peer.bridges.nats.client import Denial, Raw
+from rmb_peer.bridges.nats.connection import (
+    RETRY_S_FIRST,
+    RETRY_S_MAX,
+    JetStreamRefused,
+    NatsConnection,
+    NatsUnavailable,
+)
+from rmb_peer.bridges.nats.cursor import Cursor, Place, place_of
+from rmb_peer.bridges.nats.peeking import Peeker
+from rmb_peer.bridges.nats.pulls import Pulls, StreamGone
+from rmb_peer.bridges.nats.stream import stream_facts
+from rmb_peer.bridges.restarts import unexpected
+from rmb_peer.direct.core.peers import peer_name
+from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.logs import event, get_logger
+
+ACK_EVERY_S = 0.2
+"""Longest delay between a confirmation and its acknowledgement."""
+
+ACK_WAIT_S = 10
+"""After a restart of the bridge, unacknowledged messages are delivered again within this time."""
+
+_PULL_MESSAGES, _PULL_BYTES, _PULL_S = 1000, 256 * 1024, 15.0
+_LOG = get_logger("bridge")
+
+
+class Durable:
+    """The durable consumer of one publication.
+
+    Attributes:
+        name: of the consumer.
+        last_error: why messages are not held or not acknowledged; empty otherwise.
+    """
+
+    def __init__(
+        self, connection: NatsConnection, author: bytes, stream: str, subject: str, readers: Iterable[int]
+    ) -> None:
+        """Hold the messages on `subject` until all `readers` have confirmed them."""
+        self._connection, self._stream, self._subject = connection, stream, subject
+        self.name = f"rmb-bridge-{hashlib.blake2s(author + subject.encode(), digest_size=6).hexdigest()}"
+        self.last_error = "the durable consumer is not created yet"
+        self._confirmations = Confirmations(readers)
+        self._held: dict[int, tuple[str, str, Place]] = {}
+        self._undelivered = 0
+        self._has_news = False
+
+    @property
+    def waiting(self) -> int:
+        """The number of messages that wait for a confirmation, as of the last delivery."""
+        return len(self._held) + self._undelivered
+
+    def confirm(self, twin: int, filters: tuple[str, ...], sequence: int, cursor: Cursor | Peeker) -> None:
+        """Note that a twin has stored what matches `filters` through `sequence`; `cursor` is the one that serves it."""
+        if isinstance(cursor, Peeker):
+            now_s = asyncio.get_running_loop().time()
+            self._confirmations.add(
+                twin, filters, Confirmation(min(sequence, cursor.position), cursor.newest_ns, now_s)
+            )
+            self._has_news = True
+
+    async def run(self) -> None:
+        """Keep the consumer and acknowledge what is confirmed, until cancelled. The consumer stays on the server."""
+        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        while True:
+            pulls = Pulls(self._connection, self._stream, self._hold)
+            try:
+                await self._connection.client()
+                await self._create(pulls)
+                await self._serve(pulls)
+            except (NatsUnavailable, JetStreamRefused, StreamGone) as error:
+                self._report(str(error))
+            except Exception as error:  # noqa: BLE001 - must not end other publications
+                self._report(unexpected(error))
+            finally:
+                pulls.close()
+            await asyncio.sleep(pauses.next_s())
+
+    async def _create(self, pulls: Pulls) -> None:
+        if (await stream_facts(self._connection, self._stream)).retention == "limits":
+            raise StreamGone(f"stream {self._stream} has limits retention, where no consumer holds messages back")
+        config = {
+            "durable_name": self.name,
+            "description": "Holds messages until the subscribers of an rmb-peer bridge have stored them",
+            "filter_subject": self._subject,
+            "deliver_policy": "all",
+            "ack_policy": "explicit",
+            "ack_wait": ACK_WAIT_S * 1_000_000_000,
+            "headers_only": True,
+        }
+        request = {"stream_name": self._stream, "config": config}
+        info = await self._connection.api(f"CONSUMER.CREATE.{self._stream}.{self.name}", request)
+        self._held, self._undelivered = {}, info["num_pending"] + info["num_ack_pending"]
+        await pulls.subscribe()
+        pulls.use(info)
+
+    async def _serve(self, pulls: Pulls) -> None:
+        client = await self._connection.client()
+        denials: list[Denial] = []
+
+        def on_denied(denial: Denial) -> None:
+            if denial.subject.startswith("$JS.ACK.") and f".{self.name}." in denial.subject:
+                denials.append(denial._replace(subject="$JS.ACK.>"))
+
+        client.on_denied.add(on_denied)
+        try:
+            self._has_news, ack_error = True, ""
+            while True:
+                if not pulls.is_open:
+                    await pulls.request(_PULL_MESSAGES, _PULL_BYTES, _PULL_S)
+                await pulls.wait(ACK_EVERY_S)
+                if self._has_news:
+                    self._has_news = False
+                    if acks := self._take_confirmed():
+                        denials.clear()
+                        await self._connection.calling(lambda _: client.write(acks))
+                        await self._connection.calling(lambda _: client.flush())  # a denial arrives before this ends
+                        ack_error = str(denials[0]) if denials else ""
+                    self._report(ack_error or self._why_stuck())
+        finally:
+            client.on_denied.discard(on_denied)
+
+    def _hold(self, message: Raw) -> None:
+        place = place_of(message.reply)
+        self._held[place.sequence] = (message.subject, message.reply, place)
+        self._undelivered, self._has_news = place.pending, True
+
+    def _take_confirmed(self) -> bytes:
+        """Return the commands that acknowledge the confirmed messages. A lost one is repeated after the redelivery."""
+        self._confirmations.expire(asyncio.get_running_loop().time())
+        confirmed = [
+            sequence
+            for sequence, (subject, _, place) in self._held.items()
+            if self._confirmations.is_stored(subject, sequence, place.timestamp_ns)
+        ]
+        return b"".join(pub_cmd(self._held.pop(sequence)[1], "", b"") for sequence in confirmed)
+
+    def _why_stuck(self) -> str:
+        for subject in {subject for subject, _, _ in self._held.values()}:
+            if (reader := self._confirmations.not_subscribed(subject)) is not None:
+                return (
+                    f"messages on {subject!r} wait for {peer_name(reader)}, which does not subscribe to them: "
+                    "narrow the publication or widen the subscription"
+                )
+        return ""
+
+    def _report(self, reason: str) -> None:
+        error = f"durable consumer {self.name}: {reason}" if reason else ""
+        if error and error != self.last_error:
+            event(_LOG, logging.WARNING, "durable consumer failed", stream=self._stream, reason=error)
+        self.last_error = error

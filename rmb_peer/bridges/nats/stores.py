@@ -1,0 +1,66 @@
+"""Frees the chunks of replaced and deleted objects. At the origin a client purges them, and a purge is no message."""
+
+import base64
+from collections.abc import Mapping
+from typing import Any
+
+from rmb_peer.bridges.core.headers import parse_stored
+from rmb_peer.bridges.core.records import Record, from_stored
+from rmb_peer.bridges.core.stores import allows_rollup, bucket_prefix, object_info
+from rmb_peer.bridges.core.subjects import matches
+from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection
+from rmb_peer.bridges.nats.cursor import Cursor
+
+_SCAN_BYTES = 1024 * 1024
+
+
+async def free_replaced(
+    connection: NatsConnection, stream: str, config: Mapping[str, Any], filter_: str, subject: str, record: Record
+) -> None:
+    """Purge the chunks that this object metadata supersedes, if they are within the subscription's `filter_`.
+
+    Call it when all earlier records are stored and before this one is published, which deletes the previous metadata.
+    In that order a crash leaves no chunks behind, and repeating the call does no harm.
+
+    Raises:
+        NatsUnavailable, JetStreamRefused, StreamGone: the target cannot be read or purged.
+    """
+    new = object_info(record.payload)
+    if new is None or not allows_rollup(config) or config.get("deny_purge"):
+        return
+    try:
+        message = (await connection.api(f"STREAM.MSG.GET.{stream}", {"last_by_subj": subject}))["message"]
+    except JetStreamRefused as error:
+        if error.code == NO_MESSAGE:
+            return
+        raise
+    payload = base64.b64decode(message.get("data", ""))
+    old = object_info(payload)
+    stored = from_stored(subject, parse_stored(base64.b64decode(message.get("hdrs", ""))), payload)
+    if old is None or stored is None or (old.nuid == new.nuid and not new.is_deleted):
+        return
+    previous = stored[0]
+    if previous.author != record.author or _is_repeat(record, previous):
+        return
+    prefix = bucket_prefix(subject)
+    chunks = f"{prefix}.C.{old.nuid}"
+    if matches(filter_, chunks) and not await _is_renamed(connection, stream, prefix, old.nuid, message["seq"]):
+        await connection.api(f"STREAM.PURGE.{stream}", {"filter": chunks})
+
+
+def _is_repeat(record: Record, previous: Record) -> bool:
+    return record.timestamp_ns <= previous.timestamp_ns and record.sequence <= previous.sequence
+
+
+async def _is_renamed(connection: NatsConnection, stream: str, prefix: str, nuid: str, after: int) -> bool:
+    """Return whether later metadata uses the same chunks under another name."""
+    cursor = Cursor(connection, stream, (f"{prefix}.M.>",), after)
+    needle = nuid.encode()
+    try:
+        await cursor.open()
+        while messages := await cursor.read(_SCAN_BYTES, 0):
+            if any(needle in one.payload and object_info(one.payload) == (nuid, False) for one in messages):
+                return True
+    finally:
+        await cursor.close()
+    return False

@@ -1,0 +1,95 @@
+"""A durable consumer on a real server holds messages until every reader has confirmed them."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from rmb_peer.bridges.core.confirmations import EXPIRE_S, Confirmation, Confirmations
+from rmb_peer.bridges.nats.durable import Durable
+from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.runtime.tasks import end_tasks
+from tests.bridges.nats.test_cursor import read_all
+from tests.bridges.nats.test_limits import opened
+from tests.support.nats import PATIENCE_S, connected, make_stream, nats_server
+from tests.support.scripted_streams import until
+
+ALL = ("s.>",)
+
+
+@pytest.fixture
+async def connection(tmp_path):
+    async with nats_server(tmp_path) as server, connected(NatsLogin((server.url,))) as made:
+        yield made
+
+
+@asynccontextmanager
+async def running(connection, readers=(7,)):
+    durable = Durable(connection, bytes(32), "S", "s.>", readers)
+    task, before = asyncio.create_task(durable.run()), durable.last_error
+    try:
+        await until(lambda: durable.last_error != before)
+        yield durable
+    finally:
+        await end_tasks([task])
+
+
+async def until_left(connection, count):
+    async with asyncio.timeout(PATIENCE_S):
+        while (left := (await connection.api("STREAM.INFO.S"))["state"]["messages"]) > count:
+            await asyncio.sleep(0.01)  # polls a real server
+    assert left == count
+
+
+@pytest.mark.parametrize("retention", ["workqueue", "interest"])
+async def test_messages_stay_until_the_slowest_reader_has_confirmed_them(connection, retention):
+    await make_stream(connection, "S", "s.>", retention=retention, consumer_limits={"max_ack_pending": 2})
+    async with running(connection, (7, 8)) as durable:
+        for _ in range(5):
+            await connection.request("s.a", bytes(500_000))
+        cursor = await opened(connection, "S", ALL)
+        assert len(await read_all(cursor)) == 5
+        for twin, sequence in ((7, 5), (9, 5), (8, 3)):
+            durable.confirm(twin, ALL, sequence, cursor)
+        await until_left(connection, 2)
+        await until(lambda: durable.waiting == 2)
+        durable.confirm(8, ALL, 5, cursor)
+        await until_left(connection, 0)
+        assert durable.last_error == ""
+
+
+async def test_a_subject_that_a_reader_does_not_subscribe_to_stays_and_is_reported(connection):
+    await make_stream(connection, "S", "s.>", retention="workqueue")
+    async with running(connection) as durable:
+        for subject in ("s.b", "s.a"):
+            await connection.request(subject, b"")
+        cursor = await opened(connection, "S", ("s.a",))
+        await read_all(cursor)
+        durable.confirm(7, ("s.a",), 2, cursor)
+        await until(lambda: "'s.b' wait for twin 7" in durable.last_error)
+        await until_left(connection, 1)
+
+
+@pytest.mark.parametrize(("retention", "words"), [("limits", "limits retention"), ("workqueue", "not unique")])
+async def test_a_stream_that_cannot_hold_messages_is_reported(connection, retention, words):
+    await make_stream(connection, "S", "s.>", retention=retention)
+    worker = {"durable_name": "worker", "ack_policy": "explicit", "filter_subject": "s.a"}
+    await connection.api("CONSUMER.CREATE.S.worker", {"stream_name": "S", "config": worker})
+    async with running(connection) as durable:
+        assert words in durable.last_error
+
+
+def test_a_confirmation_does_not_apply_to_a_recreated_stream():
+    confirmations = Confirmations([7])
+    confirmations.add(7, ALL, Confirmation(100, newest_ns=50, heard_s=0))
+    assert confirmations.is_stored("s.a", 1, 50)
+    assert not confirmations.is_stored("s.a", 1, 51)
+
+
+def test_overlapping_subscriptions_all_confirm_until_one_goes_silent():
+    confirmations = Confirmations([7])
+    confirmations.add(7, ("s.a",), Confirmation(1, 50, heard_s=0))
+    confirmations.add(7, ALL, Confirmation(9, 50, heard_s=1))
+    assert (confirmations.is_stored("s.a", 2, 1), confirmations.is_stored("s.b", 3, 1)) == (False, True)
+    confirmations.expire(EXPIRE_S)
+    assert confirmations.is_stored("s.a", 2, 1)
