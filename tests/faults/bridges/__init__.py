@@ -1,0 +1,1 @@
+"""A seeded fault campaign for bridges: `python -m tests.faults.bridges`."""

@@ -1,0 +1,205 @@
+"""The faults. Each one begins, lasts for the time of its turn, and removes its cause again."""
+
+import shutil
+import signal
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from random import Random
+
+from tests.faults.bridges.bridge import Bridge
+from tests.faults.bridges.flows import BucketFlow, Flow, StreamFlow
+from tests.faults.bridges.processes import Process, retry
+
+BURST = 300
+"""More messages than a bridge sends ahead of the target's acknowledgements."""
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """One occurrence of a fault.
+
+    Attributes:
+        wait: sleeps, but not beyond the end of the campaign.
+        operate: runs an `rmb-peer bridge` command at the subscriber.
+        flow: the stream or bucket that is hit; `None` for faults that hit all of them.
+    """
+
+    random: Random
+    seconds: float
+    wait: Callable[[float], object]
+    operate: Callable[..., None]
+    origin: Bridge
+    target: Bridge
+    relay: Process
+    flow: StreamFlow | BucketFlow | None
+
+    def hold(self) -> None:
+        self.wait(self.seconds)
+
+    def burst(self, count: int) -> None:
+        for _ in range(count):
+            self.flow.write(b"burst")
+
+
+def _kill(turn: Turn, process: Process) -> None:
+    with process.offline():
+        turn.hold()
+
+
+def _pause_publisher(turn: Turn) -> None:
+    turn.origin.process.send_signal(signal.SIGSTOP)
+    turn.hold()
+    turn.origin.process.send_signal(signal.SIGCONT)
+
+
+def _change_nats_user(turn: Turn, side: Bridge, **settings: object) -> None:
+    retry(lambda: side.nats.change_bridge_user(**settings))
+    turn.hold()
+    retry(side.nats.change_bridge_user)
+
+
+def _recreate(turn: Turn, side: Bridge) -> None:
+    flow: Flow = turn.flow
+    with flow.writing if side is turn.origin else ExitStack():  # SeaweedFS creates a bucket for an admin's upload
+        flow.delete(side)
+        if turn.random.random() < 0.5:
+            turn.hold()
+        flow.create(side)
+
+
+def _restore_stream(turn: Turn) -> None:
+    """Go back to a copy of the stream's files. Half of the time it outgrows its old end before the bridge looks."""
+    flow, server = turn.flow, turn.origin.nats
+    files = server.stream_directory(flow.name)
+    backup = server.process.log.with_name(f"backup-{flow.name}")
+    with server.process.offline(signal.SIGTERM):
+        shutil.copytree(files, backup)
+    retry(lambda: server.api(f"STREAM.INFO.{flow.name}"))
+    written = flow.written
+    turn.burst(20)
+    turn.wait(min(turn.seconds, 10) + 5)
+    outgrows = turn.random.random() < 0.5
+    with turn.origin.process.offline() if outgrows else ExitStack():
+        with flow.lock, server.process.offline(signal.SIGTERM):
+            shutil.rmtree(files)
+            backup.rename(files)
+            flow.contents[turn.origin] = []
+        retry(lambda: server.api(f"STREAM.INFO.{flow.name}"))
+        turn.burst(flow.written - written + 5 if outgrows else 5)
+
+
+def _fill_stream(turn: Turn) -> None:
+    state = retry(lambda: turn.target.nats.api(f"STREAM.INFO.{turn.flow.name}"))["state"]
+    # The margin is for messages in flight: a limit below the stream's size would remove its oldest ones.
+    is_idle = turn.flow.is_settled
+    with turn.flow.writing:
+        backlog = 0 if is_idle else len(turn.flow.checker.missing)
+        turn.flow.update(turn.target, discard="new", max_msgs=state["messages"] + backlog + 20)
+    turn.burst(40)
+    turn.hold()
+    turn.flow.update(turn.target)
+
+
+def _limit_message_size(turn: Turn, *, skips: bool = False) -> None:
+    """The target rejects one message and would accept those behind it."""
+    turn.flow.update(turn.target, max_msg_size=30_000)
+    turn.flow.write(bytes(40_000))
+    turn.burst(20 if skips else BURST)
+    turn.hold()
+    if skips and turn.flow.status.error:
+        turn.operate("skip", "--subject", turn.flow.filter)
+    turn.flow.update(turn.target)
+
+
+def _remove_subject(turn: Turn) -> None:
+    turn.flow.update(turn.target, subjects=turn.flow.subjects[:1])
+    turn.burst(turn.random.choice((10, BURST)))
+    turn.hold()
+    turn.flow.update(turn.target)
+
+
+def _add_responder(turn: Turn) -> None:
+    response = turn.random.choice((b"ok", b"", b"{}", b'{"error": "busy"}', b'{"stream": "OTHER", "seq": 1}'))
+    with turn.target.nats.responder(turn.flow.filter, response):
+        if turn.random.random() < 0.5:
+            turn.hold()
+        else:
+            _remove_subject(turn)  # now only the responder replies
+
+
+def _restore_bucket(turn: Turn) -> None:
+    flow, server = turn.flow, turn.origin.s3
+
+    def keys() -> list[str]:
+        return [key for key in retry(lambda: server.etags(flow.name)) if not key.startswith(".rhio/")]
+
+    with flow.writing:
+        backup = {key: retry(partial(server.get, flow.name, key)) for key in keys()}
+    turn.wait(min(turn.seconds, 10) + 5)
+    with flow.writing:
+        for key in set(keys()) - backup.keys():
+            retry(partial(server.delete, flow.name, key))
+        for key, content in backup.items():
+            retry(partial(server.put, flow.name, key, content))
+
+
+def _fill_bucket(turn: Turn) -> None:
+    turn.target.s3.set_writable(turn.flow.name, False)
+    turn.hold()
+    turn.target.s3.set_writable(turn.flow.name, True)
+
+
+def _revoke_s3_key(turn: Turn, side: Bridge) -> None:
+    side.s3.set_secret("revoked-secret")
+    turn.hold()
+    side.s3.set_secret(side.s3_secret)
+
+
+def _rotate_s3_key(turn: Turn) -> None:
+    side, secret = turn.random.choice((turn.origin, turn.target)), turn.random.randbytes(8).hex()
+    side.s3.set_secret(secret)
+    turn.hold()
+    side.configure(secret)
+
+
+Fault = Callable[[Turn], None]
+
+SHARED: dict[str, Fault] = {
+    "kill-publisher": lambda turn: _kill(turn, turn.origin.process),
+    "kill-subscriber": lambda turn: _kill(turn, turn.target.process),
+    "kill-relay": lambda turn: _kill(turn, turn.relay),
+    "kill-origin-nats": lambda turn: _kill(turn, turn.origin.nats.process),
+    "kill-target-nats": lambda turn: _kill(turn, turn.target.nats.process),
+    "pause-publisher": _pause_publisher,
+    "revoke-origin-nats": lambda turn: _change_nats_user(turn, turn.origin, password="revoked"),
+    "revoke-target-nats": lambda turn: _change_nats_user(turn, turn.target, password="revoked"),
+    "deny-origin-nats": lambda turn: _change_nats_user(turn, turn.origin, permissions={"publish": {"deny": ">"}}),
+    "deny-target-nats": lambda turn: _change_nats_user(turn, turn.target, permissions={"publish": "$JS.API.>"}),
+}
+STREAM: dict[str, Fault] = {
+    "restore-origin-stream": _restore_stream,
+    "recreate-origin-stream": lambda turn: _recreate(turn, turn.origin),
+    "recreate-target-stream": lambda turn: _recreate(turn, turn.target),
+    "fill-target-stream": _fill_stream,
+    "limit-message-size": _limit_message_size,
+    "skip-rejected-message": partial(_limit_message_size, skips=True),
+    "remove-subject": _remove_subject,
+    "add-responder": _add_responder,
+}
+BUCKET: dict[str, Fault] = {
+    "kill-origin-s3": lambda turn: _kill(turn, turn.origin.s3.process),
+    "kill-target-s3": lambda turn: _kill(turn, turn.target.s3.process),
+    "restore-origin-bucket": _restore_bucket,
+    "recreate-origin-bucket": lambda turn: _recreate(turn, turn.origin),
+    "recreate-target-bucket": lambda turn: _recreate(turn, turn.target),
+    "fill-target-bucket": _fill_bucket,
+    "revoke-origin-s3": lambda turn: _revoke_s3_key(turn, turn.origin),
+    "revoke-target-s3": lambda turn: _revoke_s3_key(turn, turn.target),
+    "rotate-s3-key": _rotate_s3_key,
+}
+ODD_TRAFFIC = "odd-traffic"
+"""Odd subjects, headers, keys and metadata; this fault lasts for the whole campaign."""
+
+NAMES = (*SHARED, *STREAM, *BUCKET, ODD_TRAFFIC)

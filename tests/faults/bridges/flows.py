@@ -1,0 +1,144 @@
+"""A stream or a bucket on its way from origin to target: writes to the origin, and samples both for the checker."""
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from random import Random
+
+from tests.faults.bridges import traffic
+from tests.faults.bridges.bridge import Bridge
+from tests.faults.bridges.checker import BucketChecker, Status, StreamChecker
+from tests.faults.bridges.nats_server import message_of
+from tests.faults.bridges.processes import Unavailable, retry
+from tests.faults.bridges.s3_server import NotFound
+
+
+class Flow:
+    """What streams and buckets have in common.
+
+    Attributes:
+        lock: held while contents are sampled, and while a fault replaces them.
+        writing: held while the origin is written to.
+        contents: of each side, as last read; they stay while a server is offline.
+        is_current: whether the last sample could read both sides.
+    """
+
+    write_every_s: float
+    remedies: dict[str, tuple[str, ...]]
+    """The command that an operator runs when the status names it."""
+
+    def __init__(self, name: str, origin: Bridge, target: Bridge, seed: int, is_odd: bool) -> None:
+        self.name, self.origin, self.target = name, origin, target
+        self.lock, self.writing = threading.RLock(), threading.RLock()
+        self.status = Status("not sampled yet")
+        self.is_current = False
+        self.written = 0
+        self._random = Random(f"{seed} traffic {name}")
+        self._is_odd = is_odd
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the target was complete and healthy in the last sample."""
+        return self.is_current and not self.checker.missing and not self.status.error
+
+    def sample(self, clock: Callable[[], float], *, use_cache: bool = True) -> None:
+        with self.lock:
+            now_s, status, is_current = clock(), self._status(), True
+            for side in (self.origin, self.target):
+                try:
+                    self.contents[side] = self._read(side, use_cache)
+                except Unavailable:
+                    is_current = False
+            self.checker.sample(now_s, status, self.contents[self.origin], self.contents[self.target])
+            self.status, self.is_current = status, is_current
+
+
+class StreamFlow(Flow):
+    """A stream with the subjects `NAME.a.>` and `NAME.b.>`."""
+
+    write_every_s = 0.7
+
+    def __init__(self, name: str, origin: Bridge, target: Bridge, seed: int, is_odd: bool, dedupe_s: int) -> None:
+        super().__init__(name, origin, target, seed, is_odd)
+        self.checker = StreamChecker(name)
+        self.contents = {origin: [], target: []}
+        self.filter = f"{name.lower()}.>"
+        self.subjects = [f"{name.lower()}.{token}.>" for token in "ab"]
+        self.publication = ("publish.subjects", {"subject": self.filter, "stream": name, "readers": [target.twin]})
+        self.subscription = ("subscribe.subjects", {"twin": origin.twin, "subject": self.filter, "stream": name})
+        self.remedies = {"bridge rewind": ("rewind", "--subject", self.filter, "--to", "all")}
+        self._configuration = {"name": name, "subjects": self.subjects, "duplicate_window": dedupe_s * 10**9}
+
+    def create(self, side: Bridge) -> None:
+        retry(lambda: side.nats.api(f"STREAM.CREATE.{self.name}", self._configuration))
+
+    def update(self, side: Bridge, **changes: object) -> None:
+        """Give the stream these settings instead of the usual ones."""
+        retry(lambda: side.nats.api(f"STREAM.UPDATE.{self.name}", self._configuration | changes))
+
+    def delete(self, side: Bridge) -> None:
+        def attempt() -> None:
+            with self.lock:
+                self.contents[side] = []
+                side.nats.delete_stream(self.name)
+
+        retry(attempt)
+
+    def write(self, payload: bytes | None = None) -> None:
+        """Publish the next message, once. Only the origin's contents tell whether it was stored."""
+        with self.writing, suppress(Unavailable):
+            serial = len(self.checker.published) + 1
+            is_odd = self._is_odd and payload is None
+            subject, block, generated = traffic.message(self._random, self.name, serial, is_odd=is_odd)
+            payload = generated if payload is None else payload
+            self.checker.published[serial] = message_of(0, subject, block, payload)
+            self.origin.nats.request(subject, payload, block)
+            self.written += 1
+
+    def _status(self) -> Status:
+        return self.target.stream_status(self.name)
+
+    def _read(self, side: Bridge, use_cache: bool):
+        return side.nats.read(self.name, self.contents[side] if use_cache else [])
+
+
+class BucketFlow(Flow):
+    """A bucket whose objects are created, overwritten and deleted."""
+
+    write_every_s = 2.0
+
+    def __init__(self, name: str, origin: Bridge, target: Bridge, seed: int, is_odd: bool) -> None:
+        super().__init__(name, origin, target, seed, is_odd)
+        self.checker = BucketChecker(name)
+        self.contents = {origin: {}, target: {}}
+        self.publication = ("publish.buckets", {"bucket": name, "readers": [target.twin]})
+        self.subscription = ("subscribe.buckets", {"twin": origin.twin, "bucket": name})
+        self.remedies = {"bridge confirm": ("confirm",), "bridge check --repair": ("check", "--repair")}
+
+    def create(self, side: Bridge) -> None:
+        retry(lambda: side.s3.create_bucket(self.name))
+
+    def delete(self, side: Bridge) -> None:
+        retry(lambda: side.s3.delete_bucket(self.name))
+
+    def write(self) -> None:
+        with self.writing, suppress(Unavailable):
+            key = traffic.key(self._random, is_odd=self._is_odd)
+            if self._random.random() < 0.15:
+                self.origin.s3.delete(self.name, key)
+            else:
+                content = traffic.content(self._random, is_odd=self._is_odd)
+                self.checker.published.add((key, content.digest))
+                self.origin.s3.put(self.name, key, content)
+            self.written += 1
+
+    def _status(self) -> Status:
+        return self.target.bucket_status(self.name)
+
+    def _read(self, side: Bridge, use_cache: bool):
+        try:
+            return side.s3.read(self.name, use_cache=use_cache)
+        except NotFound:
+            if side is self.origin:
+                raise  # a missing source bucket is an outage, not a request to delete the copy
+            return {}
