@@ -115,7 +115,8 @@ class Checker:
             self._healthy_since_s = now_s
         if now_s - self._healthy_since_s > TOLERANCE_S:
             late = [item for item, since_s in self.missing.items() if now_s - since_s > BEHIND_S_MAX + TOLERANCE_S]
-            self._report("healthy while behind", now_s, late, f"missing for more than {BEHIND_S_MAX:g} s")
+            if not any(("healthy while behind", item) in self._reported for item in late):  # once for each incident
+                self._report("healthy while behind", now_s, late, f"missing for more than {BEHIND_S_MAX:g} s")
 
     def _report(self, kind: str, now_s: float, items: Collection[Hashable], text: str) -> None:
         """Record a violation for the items that do not have one of this kind yet."""
