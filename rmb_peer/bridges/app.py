@@ -23,7 +23,8 @@ from rmb_peer.bridges.keys import author_key
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.objects.room import Buckets
 from rmb_peer.bridges.positions import Positions, open_positions
-from rmb_peer.bridges.settings import BridgeSettings, check_rules
+from rmb_peer.bridges.preflight import check_settings
+from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.streams import Streams
 from rmb_peer.endpoint.answers import ErrorAnswer, UnknownCommand
 from rmb_peer.monitoring.http import Page, json_page, serve_pages
@@ -42,6 +43,11 @@ STATUS = "status"
 """Where the status is kept among the positions, for `rmb-peer bridge status`."""
 
 _LOG = get_logger("bridge")
+
+
+def _events_denied(reason: str) -> None:
+    if reason:
+        event(_LOG, logging.WARNING, "cannot subscribe to S3 events; changes are found by listing only", reason=reason)
 
 
 class Bridge:
@@ -63,9 +69,7 @@ class Bridge:
         self._health_is_liveness = health_is_liveness
         self._key = author_key(identity)
         self.author = bytes(self._key.verify_key)
-        check_rules(settings.publish, settings.subscribe, self.author)
-        if settings.buckets is not None:
-            settings.buckets.check(self.author)
+        check_settings(settings, self.author)
         self._admission = Admission(lambda: self.settings)
         self._positions_error = ""
         self._stop = asyncio.Event()
@@ -90,16 +94,9 @@ class Bridge:
         Raises:
             BadSetting: a subscription names our own key.
         """
-        check_rules(settings.publish, settings.subscribe, self.author)
-        if settings.buckets is not None:
-            settings.buckets.check(self.author)
-        taken = settings.without_entries()
-        if taken != self.settings.without_entries():
-            event(
-                _LOG,
-                logging.WARNING,
-                "only entries, rules and logins are reloaded: restart for the other changes",
-            )
+        check_settings(settings, self.author)
+        if settings.without_entries() != self.settings.without_entries():
+            event(_LOG, logging.WARNING, "only entries, rules and logins are reloaded: restart for the other changes")
         self.settings = self.settings.with_entries_of(settings)
         self._changed.set()
 
@@ -205,6 +202,7 @@ class Bridge:
         has_nats = False
         while True:
             self._changed.clear()
+            self._nats.use_login(self.settings.nats)
             if self.settings.needs_nats and not has_nats:
                 has_nats = True
                 tasks.create_task(self._nats.run())
@@ -235,7 +233,9 @@ class Bridge:
             )
             if settings.events is not None:
                 assert self._nats is not None
-                tasks.create_task(self._nats.listen(settings.events, lambda raw: buckets.happened(raw.payload)))
+                tasks.create_task(
+                    self._nats.listen(settings.events, lambda raw: buckets.happened(raw.payload), _events_denied)
+                )
         await self._buckets.apply(settings, tasks)
 
     # --- status -------------------------------------------------------------------------------------------------------

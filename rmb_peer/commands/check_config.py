@@ -104,6 +104,6 @@ def check_bridge(path: Path) -> None:
     values = read_toml(path)
     if "bridge" in values:
         from rmb_peer.bridges import toml_settings
-        from rmb_peer.bridges.preflight import check_logins
+        from rmb_peer.bridges.preflight import check_configuration
 
-        check_logins(toml_settings.read(values))
+        check_configuration(toml_settings.read(values))

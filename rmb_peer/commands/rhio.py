@@ -126,11 +126,11 @@ def _check(settings: "BridgeSettings", identity: "Identity") -> None:
     Raises:
         BadSetting: the settings cannot be used.
     """
-    from rmb_peer.bridges.app import Bridge
-    from rmb_peer.bridges.preflight import check_logins
+    from rmb_peer.bridges.keys import author_key
+    from rmb_peer.bridges.preflight import check_configuration
 
-    check_logins(settings)
-    author = Bridge(settings, identity).author
+    author = bytes(author_key(identity).verify_key)
+    check_configuration(settings, author)
     buckets = settings.buckets
     print(f"public key: {author.hex()}")
     print(f"network: {settings.network}, through {', '.join(settings.relays) or 'direct links'}")

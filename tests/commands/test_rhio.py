@@ -38,3 +38,10 @@ async def test_a_file_of_rhios_operator_is_valid(run, tmp_path):
 async def test_the_check_names_the_setting(run, text, cause):
     ended = await run(RELAY + text, "--check-config")
     assert (ended.code, cause in ended.err) == (2, True), ended.err
+
+
+async def test_an_unknown_aws_profile_is_named(run, monkeypatch):
+    monkeypatch.setenv("AWS_PROFILE", "typo")
+    text = f"{RELAY}s3:\n  endpoint: http://s3.invalid\npublish:\n  s3_buckets: [reports]\n"
+    ended = await run(text, "--check-config")
+    assert (ended.code, "typo" in ended.err) == (2, True), ended.err
