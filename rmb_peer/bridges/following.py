@@ -6,47 +6,54 @@ questions begin anew from there. While the author is offline, holders are read; 
 """
 
 import asyncio
-import hashlib
 import logging
 import os
 import random
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing, suppress
-from dataclasses import dataclass, replace
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from itertools import zip_longest
 from typing import Any
 
+from rmb_peer.bridges.copying import StreamCopy
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.positions import Position, Step, recovered, step
-from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.core.positions import Position, Step, step
 from rmb_peer.bridges.core.questions import MESSAGES, NUMBER_MAX, Question, Reply
-from rmb_peer.bridges.core.records import Record, why_unstorable
-from rmb_peer.bridges.core.subjects import is_stream_name, matches, why_reserved
+from rmb_peer.bridges.core.start import ALL, Start
+from rmb_peer.bridges.core.subjects import is_stream_name
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
-from rmb_peer.bridges.nats.target import NotStored, Place, Target
+from rmb_peer.bridges.nats.target import NotStored, Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.signing_work import in_thread_unless_few
+from rmb_peer.bridges.sources import REMOVED
+from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.errors import BadRequest, RmbError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 UNDER_WAY = 2
 """Questions that the author has at a time."""
 
-WAIT_S = 30.0
+WAIT_S = 15.0
 """How long an author holds a question while there is nothing new."""
 
 PATIENCE_S = 20.0
 """How much longer than that an answer may take, crossing and signing included."""
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 30.0
+SILENCE_S = 25.0
+"""An author that has not responded for so long is reported."""
+
+CHECK_TARGET_EVERY_S = 5.0
+"""How often the target streams are checked while nothing is stored."""
+
+RETRY_S_FIRST, RETRY_S_MAX = 0.25, 5.0
 """Pauses after a failure."""
 
 LOOK_FOR_STREAMS_EVERY_S = 60.0
@@ -61,7 +68,7 @@ IDLE_S = 0.05
 STREAMS_MAX = 256
 """Streams of one subscription."""
 
-BUFFER_BYTES_MAX = 128 * 1024 * 1024
+BUFFER_BYTES_MAX = 64 * 1024 * 1024
 """Responses of one subscription that wait to be stored. Further ones are dropped and requested again."""
 
 _PEER_ERRORS = (RmbError, TimeoutError)
@@ -75,46 +82,13 @@ Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
 _LOG = get_logger("bridge")
 
 
-@dataclass(frozen=True)
-class Subscription:
-    """Subjects of another author that are wanted here.
-
-    Attributes:
-        author: its key.
-        twins: who is asked: the author's own twin first, then others that have stored its records.
-        subject: filter with NATS wildcards.
-        readers: twins to which the records are handed on; nothing means everybody who reaches us.
-        left_to_others: filters of other subscriptions to this author, which store what matches both.
-    """
-
-    author: bytes
-    twins: tuple[int, ...]
-    subject: str
-    readers: frozenset[int] | None = frozenset()
-    left_to_others: tuple[str, ...] = ()
-
-    def position_name(self, stream: str) -> str:
-        """Under which the position in a stream is kept. Other subjects have another one: they begin anew."""
-        text = " ".join((stream, self.subject, *sorted(self.left_to_others)))  # none of them holds a blank
-        return f"{self.author.hex()}:{hashlib.blake2s(text.encode(), digest_size=8).hexdigest()}"
-
-    def takes(self, subject: str) -> bool:
-        """Whether a message is stored by this subscription."""
-        return matches(self.subject, subject) and not any(
-            matches(one, subject) and why_reserved(one, subject) is None for one in self.left_to_others
-        )
-
-
 class Follower:
     """Brings the messages of one subscription here. Every error is shown in `last_error` and retried.
 
     Attributes:
         counts: messages stored and answers refused, by reason.
-        streams: the position in each stream of the author.
-        pending: messages that wait at the author, for each stream.
-        last_error: why nothing comes; empty while all is well.
-        last_message_s: when the last message was stored, Unix seconds; 0 before the first.
-        last_written_s: when that message had been written at its author.
+        copies: the state of each stream of the author.
+        pending: messages that are not stored yet, for each stream.
     """
 
     def __init__(
@@ -134,28 +108,102 @@ class Follower:
         self._positions = positions
         self._wall_clock = wall_clock
         self.counts: Counter[str] = Counter()
-        self.streams: dict[str, Position] = {}
+        self.copies: dict[str, StreamCopy] = {}
         self.pending: dict[str, int] = {}
-        self.last_error = "not asked yet"
-        self.last_message_s = self.last_written_s = 0.0
-        self._progress: dict[str, Progress] = {}
-        self._errors: dict[str, str] = {}
+        self._errors = {_LISTING: "not asked yet"}
+        self._target_error = ""
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._changing = asyncio.Lock()
         self._buffered_bytes = 0
 
+    @property
+    def streams(self) -> dict[str, Position]:
+        """The position in each stream of the author."""
+        return {stream: copy.progress.reached for stream, copy in self.copies.items()}
+
+    @property
+    def last_error(self) -> str:
+        """Why nothing comes; empty while all is well."""
+        losses = (copy.loss for copy in self.copies.values() if copy.progress.lost)
+        return next(reversed(self._errors.values()), self._target_error) or next(losses, "")
+
+    @property
+    def last_message_s(self) -> float:
+        """When the last message was stored, Unix seconds; 0 before the first."""
+        return max((copy.last_message_s for copy in self.copies.values()), default=0.0)
+
+    @property
+    def last_written_s(self) -> float:
+        """When that message had been written at its author."""
+        return max(((one.last_message_s, one.last_written_s) for one in self.copies.values()), default=(0.0, 0.0))[1]
+
     def skipped(self) -> dict[str, Any]:
-        """Return the records that can never be stored, for the status: their total, and the latest of each stream."""
+        """Return the skipped records, for the status: their total, and the latest of each stream."""
         return {
-            "total": sum(progress.skipped_total for progress in self._progress.values()),
+            "total": sum(copy.progress.skipped_total for copy in self.copies.values()),
             "latest": [
                 {"stream": stream, "sequence": sequence, "reason": reason}
-                for stream, progress in self._progress.items()
-                for sequence, reason in progress.skipped
+                for stream, copy in self.copies.items()
+                for sequence, reason in copy.progress.skipped
             ],
         }
 
+    def blocked(self) -> list[dict[str, Any]]:
+        """Return the records that the target does not store, for the status."""
+        return [
+            {"stream": stream, "sequence": copy.blocked[0].sequence, "reason": copy.blocked[1]}
+            for stream, copy in self.copies.items()
+            if copy.blocked is not None
+        ]
+
+    async def rewind(self, stream: str, start: Start) -> None:
+        """Copy one of `copies` from this start on.
+
+        Raises:
+            BadRequest: the target is unreachable.
+        """
+        async with self._paused(stream) as copy:
+            try:
+                await copy.load()
+                await copy.rewind(start)
+            except _TARGET_ERRORS as error:
+                raise BadRequest(f"cannot rewind while the target is unavailable: {error}") from None
+
+    async def skip(self, stream: str, sequence: int | None) -> int | None:
+        """Skip the message that blocks one of `copies`, and return its sequence; else accept a loss at the target.
+
+        Raises:
+            BadRequest: none blocks, or another one than `sequence`.
+        """
+        async with self._paused(stream) as copy:
+            if copy.blocked is None and copy.progress.lost and sequence is None:
+                copy.progress.lost = ""
+                await copy.save()
+                return None
+            if copy.blocked is None:
+                raise BadRequest(f"no message blocks stream {stream}: use `bridge rewind --to` to move the position")
+            record, reason = copy.blocked
+            if sequence not in (None, record.sequence):
+                raise BadRequest(f"message {record.sequence} blocks stream {stream}, not message {sequence}")
+            copy.skip(record, f"skipped by the operator: {reason}")
+            await copy.save()
+            return record.sequence
+
+    @asynccontextmanager
+    async def _paused(self, stream: str) -> AsyncIterator[StreamCopy]:
+        async with self._changing:
+            if stream not in self._tasks:
+                raise BadRequest(f"the publisher no longer offers stream {stream}")
+            await end_tasks([self._tasks[stream]])
+            try:
+                yield self.copies[stream]
+            finally:
+                if stream in self._tasks:  # the subscription may have ended
+                    self._tasks[stream] = asyncio.create_task(self._follow(stream))
+
     async def run(self) -> None:
         """Follow all streams of the author until cancelled."""
-        tasks: dict[str, asyncio.Task[None]] = {}
+        watching = asyncio.create_task(self._watch_target())
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         author, *holders = self.subscription.twins
         try:
@@ -167,16 +215,28 @@ class Follower:
                     lists = await asyncio.gather(*map(self._list_streams, holders), return_exceptions=True)
                     # Interleaved, so that one holder cannot use up the limit.
                     rows = zip_longest(*(one for one in lists if not isinstance(one, BaseException)))
-                    self._start(tasks, [name for row in rows for name in row if name is not None])
+                    self._start([name for row in rows for name in row if name is not None])
                     await asyncio.sleep(pauses.next_s())
                     continue
                 pauses.reset()
-                await self._stop(tasks, tasks.keys() - set(names))
-                self._report(_LISTING, self._start(tasks, names))
+                await self._stop(self._tasks.keys() - set(names))
+                self._report(_LISTING, self._start(names))
                 await asyncio.sleep(LOOK_FOR_STREAMS_EVERY_S)
         finally:
-            await end_tasks(tasks.values())
+            tasks, self._tasks = self._tasks, {}
+            await end_tasks([watching, *tasks.values()])
             self._target.close()
+
+    async def _watch_target(self) -> None:
+        """Report a missing target stream, also while there is nothing to store."""
+        subject = self.subscription.target_filter
+        while True:
+            try:
+                names = await streams_with(self._target.connection, (subject,))
+                self._target_error = "" if names else f"no stream takes the subjects {subject}: create one"
+            except Exception as error:  # noqa: BLE001 - must not end the subscription
+                self._target_error = _reason(error)
+            await asyncio.sleep(RETRY_S_FIRST * 4 if self._target_error else CHECK_TARGET_EVERY_S)
 
     async def _list_streams(self, twin: int) -> Sequence[str]:
         """Return the streams that a twin names; at most one more than the limit."""
@@ -188,26 +248,30 @@ class Follower:
                 raise BadRecord(f"{peer_name(twin)} lists {name[:40]!r}, which is not a valid stream name")
         return names
 
-    def _start(self, tasks: dict[str, "asyncio.Task[None]"], names: Sequence[str]) -> str:
+    def _start(self, names: Sequence[str]) -> str:
         """Follow these streams, too; return an error text if some are over the limit."""
-        known, error = tasks.keys() | self.streams.keys(), ""
+        error = ""
         for name in names:
-            if name not in known and len(known) >= STREAMS_MAX:
+            if name not in self.copies and len(self.copies) >= STREAMS_MAX:
                 error = f"more than {STREAMS_MAX} streams match, and the rest is not read: use narrower subjects"
-            elif name not in tasks:
-                known.add(name)
-                tasks[name] = asyncio.create_task(self._follow(name))
+            elif name not in self._tasks:
+                copy = StreamCopy(self.subscription, name, self._target, self._positions, self.counts, self._wall_clock)
+                self.copies.setdefault(name, copy)
+                self._errors = {name: "not asked yet"} | self._errors
+                self._tasks[name] = asyncio.create_task(self._follow(name))
         return error
 
-    async def _stop(self, tasks: dict[str, "asyncio.Task[None]"], names: set[str]) -> None:
+    async def _stop(self, names: set[str]) -> None:
         """Stop following streams that the author does not publish. Those with saved state still count to the limit."""
-        await end_tasks([tasks[name] for name in names])
-        for name in names:
-            del tasks[name]
-            self.pending.pop(name, None)
-            self._errors.pop(name, None)
-            if self._progress.get(name) == Progress():
-                del self.streams[name], self._progress[name]
+        async with self._changing:
+            await end_tasks([self._tasks[name] for name in names])
+            for name in names:
+                del self._tasks[name]
+                self.pending.pop(name, None)
+                self._errors.pop(name, None)
+                self.copies[name].blocked = None
+                if not self.copies[name].progress.is_used:
+                    del self.copies[name]
 
     # --- one stream ---------------------------------------------------------------------------------------------------
 
@@ -215,11 +279,11 @@ class Follower:
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
-                progress = await self._load(stream)
+                await self.copies[stream].load()
                 try:
-                    await self._read_author(stream, progress, pauses)
+                    await self._read_author(stream, pauses)
                 except _PEER_ERRORS as error:
-                    if len(self.subscription.twins) == 1:
+                    if len(self.subscription.twins) == 1 or self.copies[stream].progress.start != ALL:
                         raise
                     self._failed(stream, error)
                     await self._bridge_outage(stream)
@@ -227,17 +291,30 @@ class Follower:
                 self._failed(stream, error)
             await asyncio.sleep(pauses.next_s())
 
-    async def _read_author(self, stream: str, progress: Progress, pauses: Backoff) -> None:
-        """Store what the author sends, until a response is lost."""
+    async def _read_author(self, stream: str, pauses: Backoff) -> None:
+        """Store what the author sends, until a response is lost or the position has to change."""
+        copy, clock = self.copies[stream], asyncio.get_running_loop().time
+        progress, checked_s = copy.progress, clock()
         async with aclosing(self._steps(self.subscription.twins[0], stream, progress.position)) as steps:
-            async for made, signatures in steps:
-                progress.enter(made.start.incarnation_ns)
+            async for made, signatures, pending in steps:
                 first = made.start.sequence + made.missed + 1
-                if made.missed and (expired := first - 1 - progress.position.sequence) > 0:
+                progress.enter(made.start.incarnation_ns)
+                if made.missed and first <= NUMBER_MAX and (expired := first - 1 - progress.position.sequence) > 0:
                     self.counts["expired before they were read"] += expired - progress.ahead.count_below(first)
-                await self._store(stream, progress, made, signatures, from_author=True)
+                    progress.advance(replace(made.start, sequence=first - 1))  # a retry must not count them again
+                self.pending[stream] = pending + len(made.records)
+                try:
+                    await copy.store(made, signatures, from_author=True)
+                except NotStored:
+                    self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
+                    raise
+                self.pending[stream] = pending
                 self._report(stream, "")
                 pauses.reset()
+                if clock() - checked_s >= CHECK_TARGET_EVERY_S:
+                    checked_s = clock()
+                    if await copy.is_target_changed():
+                        return
 
     async def _bridge_outage(self, stream: str) -> None:
         """Read holders until the author responds again."""
@@ -253,7 +330,7 @@ class Follower:
 
     async def _probe_author(self, stream: str) -> None:
         """Return when the author responds to a request for this stream."""
-        question = replace(self._question(stream, self.streams[stream]), wait_s=0, bytes_max=1)
+        question = replace(self._question(stream, self.copies[stream].progress.position), wait_s=0, bytes_max=1)
         pauses = Backoff(RETRY_S_FIRST, PROBE_S_MAX, random.random)
         while True:
             await asyncio.sleep(pauses.next_s())
@@ -263,19 +340,20 @@ class Follower:
 
     async def _read_holders(self, stream: str) -> None:
         """Read the holders in turn, each for as long as it has new records. What one claims affects only its cursor."""
-        progress = await self._load(stream)
-        cursors = dict.fromkeys(self.subscription.twins[1:], progress.position)
+        copy = self.copies[stream]
+        await copy.load()
+        progress = copy.progress
+        cursors = dict.fromkeys(self.subscription.twins[1:], progress.reached)
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             for holder in cursors:
                 if progress.overflowed:
-                    progress = await self._load(stream)
+                    await copy.load()
                 try:
-                    async with aclosing(self._steps(holder, stream, max(cursors[holder], progress.position))) as steps:
-                        async for made, signatures in steps:
-                            if made.records:  # their signatures prove the incarnation
-                                progress.enter(made.start.incarnation_ns)
-                                await self._store(stream, progress, made, signatures, from_author=False)
+                    async with aclosing(self._steps(holder, stream, max(cursors[holder], progress.reached))) as steps:
+                        async for made, signatures, pending in steps:
+                            await copy.store(made, signatures, from_author=False)
+                            self.pending[stream] = pending
                             cursors[holder] = made.end
                             pauses.reset()
                             if not made.records and len(cursors) > 1:
@@ -285,53 +363,9 @@ class Follower:
                     event(_LOG, logging.INFO, "cannot read a holder", holder=peer_name(holder), reason=_reason(error))
             await asyncio.sleep(pauses.next_s())
 
-    async def _store(
-        self, stream: str, progress: Progress, made: Step, signatures: Mapping[int, bytes], *, from_author: bool
-    ) -> None:
-        """Store the new records of a response and save the progress. Only the author's response can close gaps."""
-        try:
-            wanted = [
-                (record, signatures[record.sequence])
-                for record in made.records
-                if not progress.is_done(record.sequence) and self._admit(progress, record, signatures[record.sequence])
-            ]
-            async with aclosing(self._target.store(wanted)) as stored:
-                async for confirmed in stored:
-                    if from_author:
-                        progress.advance(confirmed[-1][0].sequence)
-                    else:
-                        for record, _ in confirmed:
-                            progress.add(record.sequence)
-                    progress.wrote(place for _, place in confirmed)
-                    self.counts["stored"] += len(confirmed)
-                    self.last_message_s = self._wall_clock()
-                    self.last_written_s = confirmed[-1][0].timestamp_ns / 1e9
-            if from_author:
-                progress.advance(made.end.sequence)
-        finally:
-            self.streams[stream] = progress.position
-            if progress != Progress():
-                await self._positions.save(self.subscription.position_name(stream), progress.to_text())
-
-    def _admit(self, progress: Progress, record: Record, signature: bytes) -> bool:
-        """Return whether to publish a record. One that can never be stored is counted and named."""
-        reason = why_unstorable(record, signature)
-        if reason is None:
-            if not self.subscription.takes(record.subject):
-                return False
-            reason = why_reserved(self.subscription.subject, record.subject)
-            if reason is None:
-                return True
-        reason = short(reason)
-        progress.skip(record.sequence, reason)
-        self.counts["skipped"] += 1
-        if self.counts["skipped"].bit_count() == 1:  # the 1st, 2nd, 4th, ...: an author must not flood the log
-            where = {"author": record.author.hex(), "stream": record.stream, "sequence": record.sequence}
-            event(_LOG, logging.WARNING, "message skipped", **where, reason=reason, count=self.counts["skipped"])
-        return False
-
     def _question(self, stream: str, position: Position) -> Question:
         """Return the first request of a new flow."""
+        copy = self.copies[stream]
         return Question(
             self._network,
             self.subscription.author,
@@ -341,34 +375,62 @@ class Follower:
             position.sequence,
             wait_s=WAIT_S,
             flow=os.urandom(8),
+            after_time_ns=position.time_ns,
+            start_sequence=copy.progress.start.sequence,
+            start_time_ns=copy.progress.start.time_ns,
+            confirmed=copy.confirmed,
         )
 
     async def _steps(
         self, twin: int, stream: str, cursor: Position
-    ) -> AsyncGenerator[tuple[Step, Mapping[int, bytes]], None]:
-        """Yield the verified responses of one flow in order, with pipelined requests; ends when one is out of order."""
+    ) -> AsyncGenerator[tuple[Step, Mapping[int, bytes], int], None]:
+        """Yield the verified responses of one flow in order, with their signatures and the backlog after them.
+
+        Requests are pipelined. The flow ends when a response is out of order, or the author moves the position.
+        """
+        copy, is_author = self.copies[stream], twin == self.subscription.twins[0]
         question = self._question(stream, cursor)
         reserved_bytes = 0
 
-        async def request(question: Question) -> bytes:
+        async def request(question: Question, *, is_idle: bool = False) -> bytes:
             nonlocal reserved_bytes
-            data = await self._ask(twin, MESSAGES, question.to_bytes(), WAIT_S + PATIENCE_S)
-            if self._buffered_bytes + len(data) > BUFFER_BYTES_MAX:
+            timeout_s = (WAIT_S + PATIENCE_S) * (1 if is_idle else 1.5)  # a backlog may fill a slow link
+            data = await self._ask(twin, MESSAGES, question.to_bytes(), timeout_s)
+            if self._buffered_bytes and self._buffered_bytes + len(data) > BUFFER_BYTES_MAX:
                 raise BadRecord(f"responses arrive faster than they are stored: over {BUFFER_BYTES_MAX} bytes wait")
             self._buffered_bytes += len(data)
             reserved_bytes += len(data)
             return data
 
         # After an error the author responds at once, so that the status of an idle stream recovers.
-        is_retry = stream in self._errors and twin == self.subscription.twins[0]
-        first = replace(question, wait_s=0) if is_retry else question
+        first = replace(question, wait_s=0) if is_author and stream in self._errors else question
         requests = [asyncio.create_task(request(one)) for one in (first, *[question] * (UNDER_WAY - 1))]
+        is_first = True
         try:
             while True:
+                if is_author and not (await asyncio.wait(requests[:1], timeout=SILENCE_S))[0]:
+                    self._report(stream, f"{peer_name(twin)} has not responded for {SILENCE_S:.0f} s")
                 size_bytes = len(await requests[0])
                 reply = Reply.from_bytes(requests.pop(0).result())
-                question = replace(question, incarnation_ns=reply.incarnation_ns, after=reply.through)
-                requests.append(asyncio.create_task(request(question)))
+                if max(reply.incarnation_ns, reply.through) > NUMBER_MAX:
+                    raise BadRecord(f"{peer_name(twin)} sent a sequence or incarnation above {NUMBER_MAX}")
+                if is_author and reply.moved:
+                    if is_first:  # later requests were sent before the position was known
+                        await copy.move(Position(reply.incarnation_ns, reply.through, reply.through_time_ns))
+                    return
+                if copy.progress.start != ALL:
+                    raise BadRecord(f"{peer_name(twin)} runs a release that can only start at `all`: upgrade it")
+                if is_author and reply.through_time_ns and reply.after != cursor.sequence:
+                    return  # the author has checked an earlier position than ours
+                is_first = False
+                question = replace(
+                    question,
+                    incarnation_ns=reply.incarnation_ns,
+                    after=reply.through,
+                    after_time_ns=reply.through_time_ns,
+                    confirmed=copy.confirmed,
+                )
+                requests.append(asyncio.create_task(request(question, is_idle=not reply.records)))
                 records = [record for record, _ in reply.records]
                 answer, signatures = await in_thread_unless_few(partial(reply.verified, question), records)
                 if answer.incarnation_ns < cursor.incarnation_ns:
@@ -376,10 +438,12 @@ class Follower:
                 made = step(cursor, answer)
                 if made is None:
                     return
-                if max(made.end.incarnation_ns, made.end.sequence) > NUMBER_MAX:
+                if made.end.sequence > NUMBER_MAX:
                     raise BadRecord(f"{peer_name(twin)} sent a sequence or incarnation above {NUMBER_MAX}")
-                yield made, signatures
-                cursor, self.pending[stream], is_idle = made.end, answer.pending, not made.records
+                yield made, signatures, answer.pending
+                if is_author and reply.removed:
+                    self.counts[REMOVED] += reply.removed
+                cursor, is_idle = made.end, not made.records
                 del reply, records, answer, signatures, made
                 self._buffered_bytes -= size_bytes
                 reserved_bytes -= size_bytes
@@ -392,22 +456,6 @@ class Follower:
                 await asyncio.gather(*requests, return_exceptions=True)
             finally:
                 self._buffered_bytes -= reserved_bytes
-
-    async def _load(self, stream: str) -> Progress:
-        """Return the saved progress, plus the records that reached the target after it was saved."""
-        progress = Progress.from_text(await self._positions.load(self.subscription.position_name(stream)))
-        found = []
-        for local in await streams_with(self._target.connection, (self.subscription.subject,)):
-            since = Place(local, progress.local.get(local, 0))
-            async with aclosing(self._target.stored_since(since, self.subscription.author, stream)) as records:
-                found += [(record.incarnation_ns, record.sequence) async for record in records]
-        # They may have come from a holder, so they say nothing about the gaps between them.
-        position, stored = recovered(progress.position, found, is_kept=False)
-        progress.enter(position.incarnation_ns)
-        for sequence in sorted(stored):
-            progress.ahead.add(sequence)
-        self._progress[stream], self.streams[stream] = progress, progress.position
-        return progress
 
     def _failed(self, stream: str, error: Exception) -> None:
         self.counts["failed"] += 1
@@ -422,7 +470,6 @@ class Follower:
         self._errors.pop(stream, None)
         if why:
             self._errors[stream] = why
-        self.last_error = next(reversed(self._errors.values()), "")
 
 
 def _reason(error: Exception) -> str:

@@ -6,24 +6,27 @@ comes.
 """
 
 import asyncio
+import time
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.questions import Question, Reply
-from rmb_peer.bridges.core.records import Record, came_from_elsewhere, encode, from_stored
-from rmb_peer.bridges.core.signatures import sign
+from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.core.subjects import intersection, overlap, without_covered
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
 from rmb_peer.bridges.following import Follower
-from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
-from rmb_peer.bridges.nats.cursor import Cursor, Stored, StreamGone
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
+from rmb_peer.bridges.nats.durable import Durable
+from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.peeking import Peeker, reader
-from rmb_peer.bridges.nats.stream import StreamFacts, stream_facts, streams_with
+from rmb_peer.bridges.nats.stream import stream_facts, streams_with
 from rmb_peer.bridges.signing_work import in_thread_unless_few
+from rmb_peer.bridges.sources import REMOVED, HeldStream, OwnStream, Source
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.errors import PeerError
 
@@ -34,6 +37,12 @@ FLOWS_MAX = 256
 """Flows that keep a cursor. Beyond that, the twin with the most flows loses its least recently used one, and gets a
 new cursor with its next request."""
 
+ALIKE_FLOWS_MAX, UNUSED_S_MAX = 4, 90.0
+"""A new flow closes those that retries have left behind: the same reader's older ones, and all that are unused."""
+
+ERROR_S_MAX = 10.0
+"""How long a read error is shown. A reader that still gets it retries sooner."""
+
 
 @dataclass(frozen=True)
 class Publication:
@@ -43,98 +52,20 @@ class Publication:
         subject: filter with NATS wildcards.
         stream: the local stream that holds them.
         readers: who may; nobody by default.
+        durable: a durable consumer holds the messages until all readers have stored them.
     """
 
     subject: str
     stream: str
     readers: Readers = frozenset()
+    durable: bool = False
 
 
-class Source(Protocol):
-    """Makes records of the messages that a cursor reads."""
+class _Moved(Exception):
+    """The reader has to continue at another position."""
 
-    name: str
-    incarnation_ns: int
-    first: int
-
-    def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
-        """The records among these messages, as bytes with signatures."""
-        ...
-
-    def through(self, cursor: Cursor | Peeker) -> int:
-        """No further matching record up to and with this sequence of the author's stream."""
-        ...
-
-
-class OwnStream:
-    """A stream of ours: its messages are signed when they are asked for."""
-
-    def __init__(self, network: str, key: "SigningKey", facts: StreamFacts) -> None:
-        """Sign with this key."""
-        self.name, self.incarnation_ns, self.first = facts.name, facts.incarnation_ns, facts.first
-        self._network, self._key, self._author = network, key, bytes(key.verify_key)
-
-    def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
-        """See `Source`. What another bridge has stored here is not sent back to where it came from."""
-        records = [
-            encode(
-                Record(
-                    self._network,
-                    self._author,
-                    self.name,
-                    self.incarnation_ns,
-                    message.sequence,
-                    message.timestamp_ns,
-                    message.subject,
-                    message.headers,
-                    message.payload,
-                )
-            )
-            for message in messages
-            if not came_from_elsewhere(message.headers)
-        ]
-        return list(zip(records, sign(self._key, records), strict=True))
-
-    def through(self, cursor: Cursor | Peeker) -> int:
-        """See `Source`."""
-        return cursor.position
-
-
-class HeldStream:
-    """Records of another author that are stored here, with that author's signatures."""
-
-    first = 0  # what expired at the author may be here, and the other way round
-
-    def __init__(self, author: bytes, name: str, after: int, position: Callable[[], Position]) -> None:
-        """Hand on what is behind `after`; `position` says up to where all of it is here."""
-        self.name = name
-        self._author = author
-        self._position = position
-        self._known = position()
-        self.incarnation_ns = self._known.incarnation_ns
-        self._last = after
-
-    def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
-        """See `Source`."""
-        found = []
-        for message in messages:
-            held = from_stored(message.subject, message.headers, message.payload)
-            if held is None:
-                continue
-            record, signature = held
-            if (record.author, record.stream, record.incarnation_ns) != (self._author, self.name, self.incarnation_ns):
-                continue
-            if record.sequence > self._last:
-                found.append((encode(record), signature))
-                self._last = record.sequence
-        if not messages:  # all that was here when the position was read has been handed on
-            self._last = max(self._last, self._known.sequence)
-        self._known = self._position()
-        return found
-
-    def through(self, cursor: Cursor | Peeker) -> int:
-        """See `Source`."""
-        return self._last
+    def __init__(self, position: Position) -> None:
+        self.position = position
 
 
 @dataclass
@@ -145,6 +76,7 @@ class _Flow:
     cursor: Cursor | Peeker | None = None
     source: Source | None = None
     through: int = 0
+    used_s: float = field(default_factory=time.monotonic)
     busy: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def close(self) -> None:
@@ -158,6 +90,7 @@ class MessageServer:
 
     Attributes:
         counts: messages sent, and questions refused.
+        durables: the consumers of the durable publications.
         last_errors: what is wrong with a stream, by its name.
     """
 
@@ -179,6 +112,13 @@ class MessageServer:
         self._flows: OrderedDict[tuple[int, str, bytes, bytes], _Flow] = OrderedDict()
         self.counts: Counter[str] = Counter()
         self.last_errors: dict[str, str] = {}
+        self.durables: dict[Publication, Durable] = {}
+        self._failed_s: dict[str, float] = {}
+
+    def recent_error(self, stream: str) -> str:
+        """Return why the last request for a stream failed, unless its reader has left."""
+        is_recent = time.monotonic() - self._failed_s.get(stream, 0.0) < ERROR_S_MAX
+        return self.last_errors.get(stream, "") if is_recent else ""
 
     async def answer(self, twin: int, data: bytes) -> bytes:
         """Answer a question of a twin.
@@ -200,8 +140,13 @@ class MessageServer:
             raise
         try:
             reply = await self._read(twin, question, allowed[question.stream])
-        except (NatsUnavailable, StreamGone) as error:
-            self.last_errors[question.stream] = str(error)
+        except _Moved as moved:
+            at = moved.position
+            reply = Reply(
+                question.stream, at.incarnation_ns, through=at.sequence, through_time_ns=at.time_ns, moved=True
+            )
+        except (NatsUnavailable, StreamGone, JetStreamRefused) as error:
+            self.last_errors[question.stream], self._failed_s[question.stream] = str(error), time.monotonic()
             raise OriginAway(f"the publisher's stream cannot be read now: {error}") from None
         self.last_errors.pop(question.stream, None)
         self.counts["messages sent"] += len(reply.records)
@@ -229,7 +174,7 @@ class MessageServer:
         if author == self.author:
             yield from ((one.stream, one.subject, one.readers) for one in self.publications)
         for follower in self._following(author):
-            for stream in follower.streams:
+            for stream in follower.copies:
                 yield stream, follower.subscription.subject, follower.subscription.readers
 
     def _following(self, author: bytes) -> list[Follower]:
@@ -244,11 +189,14 @@ class MessageServer:
             flow = await self._new_flow(key, filters)
         else:
             self._flows.move_to_end(key)
+            flow.used_s = time.monotonic()
+            self._confirm(twin, question, flow)
         async with flow.busy:  # questions of one flow are answered one after the other
             try:
                 cursor, source = await self._opened(flow, question)
                 if self._flows.get(key) is not flow:
                     raise StreamGone("evicted")
+                self._confirm(twin, question, flow)
                 after = flow.through
                 records: list[tuple[bytes, bytes]] = []
                 while not records:  # messages that are no records of this author make no answer
@@ -258,6 +206,10 @@ class MessageServer:
                     if not messages:
                         break
                 flow.through = source.through(cursor)
+                if removed := cursor.take_missed() if question.author == self.author else 0:
+                    self.counts[REMOVED] += removed
+                self.counts += source.dropped
+                source.dropped.clear()
             except (NatsUnavailable, StreamGone):
                 await flow.close()  # the next request opens a new cursor
                 if self._flows.get(key) is not flow:  # not a fault of the stream
@@ -274,7 +226,17 @@ class MessageServer:
                 through=flow.through,
                 first=source.first,
                 pending=cursor.pending,
+                through_time_ns=source.time_ns,
+                removed=removed,
             )
+
+    def _confirm(self, twin: int, question: Question, flow: _Flow) -> None:
+        """Tell the durable consumers of an open flow's stream what its reader has stored."""
+        if flow.cursor is None or flow.source is None or question.author != self.author:
+            return
+        for publication, durable in self.durables.items():
+            if publication.stream == question.stream and question.incarnation_ns == flow.source.incarnation_ns:
+                durable.confirm(twin, flow.filters, question.confirmed, flow.cursor)
 
     async def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> _Flow:
         evicted = self._flows.pop(key, None)
@@ -284,21 +246,41 @@ class MessageServer:
             evicted = self._flows.pop(next(one for one in self._flows if one[0] == largest))
         if evicted is not None:
             await evicted.close()
+        alike = [one for one, other in self._flows.items() if one[:3] == key[:3] and other.filters == filters]
+        unused = [one for one, other in self._flows.items() if flow.used_s - other.used_s > UNUSED_S_MAX]
+        for abandoned in [self._flows.pop(one) for one in {*alike[:-ALIKE_FLOWS_MAX], *unused}]:
+            await abandoned.close()
         return flow
 
     async def _opened(self, flow: _Flow, question: Question) -> tuple[Cursor | Peeker, Source]:
         if flow.cursor is None or flow.source is None:
-            if question.author == self.author:
-                facts = await stream_facts(self._connection, question.stream)
-                same = question.incarnation_ns in (0, facts.incarnation_ns)
-                flow.through = question.after if same else 0
-                flow.source = OwnStream(self._network, self._key, facts)
-                cursor = reader(self._connection, facts, flow.filters, flow.through)
-            else:
-                flow.source, cursor = await self._held(flow, question)
-            await cursor.open()
+            flow.source, cursor = await (self._own if question.author == self.author else self._held)(flow, question)
+            try:
+                await cursor.open()
+            except BaseException:
+                await cursor.close()
+                raise
             flow.cursor = cursor
         return flow.cursor, flow.source
+
+    async def _own(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
+        """Open a stream of ours where its contents say that the reader is."""
+        facts = await stream_facts(self._connection, question.stream)
+        history = History(self._connection, facts)
+        if (start := Start(question.start_sequence, question.start_time_ns)) != ALL:
+            raise _Moved(await history.before(start))
+        asked = Position(question.incarnation_ns or facts.incarnation_ns, question.after, question.after_time_ns or 0)
+        position = await history.resume(asked)
+        if position != asked and question.after_time_ns is not None:
+            raise _Moved(position)
+        if position != asked and position.incarnation_ns == asked.incarnation_ns:
+            raise OriginAway(f"stream {facts.name} went back to sequence {facts.last}: upgrade the subscriber's bridge")
+        flow.through = position.sequence
+        source = OwnStream(self._network, self._key, facts, position, await self._transforms(facts.name))
+        return source, reader(self._connection, facts, flow.filters, flow.through)
+
+    async def _transforms(self, stream: str) -> bool:
+        return "subject_transform" in (await self._connection.api(f"STREAM.INFO.{stream}"))["config"]
 
     async def _held(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
         """Records of another author, read from the beginning of the stream here that has them."""
@@ -306,21 +288,30 @@ class MessageServer:
         followers = [
             one
             for one in self._following(question.author)
-            if stream in one.streams and any(overlap(one.subscription.subject, asked) for asked in flow.filters)
+            if stream in one.copies and any(overlap(one.subscription.subject, asked) for asked in flow.filters)
         ]
 
         def position() -> Position:
             """Up to where everything is here: as far as the slowest of the subscriptions that share these subjects."""
-            return min((one.streams[stream] for one in followers), key=lambda at: (at.incarnation_ns, at.sequence))
+            return min(
+                (one.copies[stream].progress.reached for one in followers if stream in one.copies), default=Position()
+            )
 
         same = question.incarnation_ns in (0, position().incarnation_ns)
         flow.through = question.after if same else 0
-        source = HeldStream(question.author, stream, flow.through, position)
-        locals_ = await streams_with(self._connection, flow.filters)
+        time_ns = (question.after_time_ns or 0) if same else 0
+        source = HeldStream(question.author, stream, flow.through, position, flow.filters, time_ns)
+        filters = without_covered(
+            one.subscription.target_of(both)
+            for one in followers
+            for asked in flow.filters
+            if (both := intersection(one.subscription.subject, asked))
+        )
+        locals_ = await streams_with(self._connection, filters)
         if len(locals_) != 1:
-            raise StreamGone(f"the subjects {' '.join(flow.filters)} are in {len(locals_)} streams here, not in one")
+            raise StreamGone(f"the subjects {' '.join(filters)} are in {len(locals_)} streams here, not in one")
         facts = await stream_facts(self._connection, locals_[0])
-        return source, reader(self._connection, facts, flow.filters, 0)
+        return source, reader(self._connection, facts, () if await self._transforms(facts.name) else filters, 0)
 
     async def close(self) -> None:
         """Give all cursors back."""

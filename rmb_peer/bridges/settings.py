@@ -16,6 +16,7 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.rules import VERSION, Rules
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.serving import Publication
+from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.setting_values import listen_address
 
@@ -36,6 +37,7 @@ class Wanted:
         twin: its twin, where the configuration names that.
         also: twins that may have stored the author's records, and are asked when the author is away.
         readers: twins to which the records are handed on.
+        options: start, subject mapping and limits.
     """
 
     subject: str
@@ -44,6 +46,7 @@ class Wanted:
     twin: int | None = None
     also: tuple[int, ...] = ()
     readers: Readers = frozenset()
+    options: CopyOptions = field(default_factory=CopyOptions)
 
     @property
     def source(self) -> str:

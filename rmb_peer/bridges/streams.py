@@ -10,13 +10,16 @@ from rmb_peer.bridges.authors import Authors
 from rmb_peer.bridges.carrier import Carrier
 from rmb_peer.bridges.core.questions import MESSAGES
 from rmb_peer.bridges.core.subjects import overlap
-from rmb_peer.bridges.following import Follower, Subscription
+from rmb_peer.bridges.following import Follower
 from rmb_peer.bridges.nats.connection import NatsConnection
+from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.positions import Positions
+from rmb_peer.bridges.publications import PublicationChecks
 from rmb_peer.bridges.restarts import keep_running
-from rmb_peer.bridges.serving import MessageServer
+from rmb_peer.bridges.serving import MessageServer, Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.bridges.subscription import Subscription, parse_start
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.tasks import end_tasks
 
@@ -65,6 +68,8 @@ class Streams:
         self._nats, self._carrier, self._authors, self._positions = nats, carrier, authors, positions
         self._server = MessageServer(settings.network, key, nats, settings.publish)
         self._following: dict[_Entry, _Following] = {}
+        self._checks = PublicationChecks(nats)
+        self._publishing: list[asyncio.Task[None]] = []
 
     @property
     def counts(self) -> dict[str, int]:
@@ -87,6 +92,14 @@ class Streams:
             following = self._following[new] = _Following(new)
             following.task = tasks.create_task(self._follow(following))
         self._serve()
+        await end_tasks(self._publishing)
+        self._server.durables = {
+            one: Durable(self._nats, self._server.author, one.stream, one.subject, one.readers or ())
+            for one in settings.publish
+            if one.durable
+        }
+        work = [self._checks.run(settings.publish), *(one.run() for one in self._server.durables.values())]
+        self._publishing = [tasks.create_task(one) for one in work]
 
     async def answer(self, peer: int, command: str, payload: bytes) -> bytes:
         """Respond to a peer's request for one of `commands`."""
@@ -94,11 +107,46 @@ class Streams:
 
     async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
         """Execute an operator command; see `control.Handler`."""
-        raise BadRequest(f"unknown command {request['command']!r}")
+        command = request["command"]
+        if command not in ("rewind", "skip"):
+            raise BadRequest(f"unknown command {command!r}")
+        follower, stream = self._selected(request)
+        if command == "skip":
+            sequence = await follower.skip(stream, request.get("sequence"))
+            what = "the messages that the target has lost" if sequence is None else f"message {sequence}"
+            return {"message": f"stream {stream}: skipped {what}", "stream": stream, "sequence": sequence}
+        try:
+            start = parse_start(str(request.get("to") or ""))
+        except ValueError as error:
+            raise BadRequest(f"--to: {error}") from None
+        await follower.rewind(stream, start)
+        return {"message": f"stream {stream} is now copied from: {request['to']}", "stream": stream}
+
+    def _selected(self, request: dict[str, Any]) -> tuple[Follower, str]:
+        """Return the one source stream that the flags of a command select."""
+        source = str(request.get("source") or "").lower().removeprefix("0x").removeprefix("twin ")
+        found = [
+            (one.entry.wanted, follower, stream)
+            for one in self._following.values()
+            if (follower := one.follower) is not None
+            and request.get("subject") in (None, follower.subscription.subject)
+            and source in ("", str(follower.subscription.twins[0]), follower.subscription.author.hex())
+            for stream in follower.copies
+            if request.get("stream") in (None, stream)
+        ]
+        if request["command"] == "skip":
+            found = [one for one in found if one[1].copies[one[2]].needs_operator] or found
+        if not found:
+            raise BadRequest("no subscription reads such a stream: compare the flags with `bridge status`")
+        if len(found) > 1:
+            names = "; ".join(f"{wanted.subject} of {wanted.source}, stream {name}" for wanted, _, name in found[:10])
+            raise BadRequest(f"select one stream with --subject, --source or --stream: {names}")
+        return found[0][1:]
 
     async def close(self) -> None:
         """Stop all subscriptions and release the consumers."""
         await end_tasks(one.task for one in self._following.values() if one.task is not None)
+        await end_tasks(self._publishing)
         await self._server.close()
 
     def _serve(self) -> None:
@@ -113,7 +161,9 @@ class Streams:
             self._serve()
 
         async def run(author: bytes, peers: tuple[int, ...]) -> None:
-            subscription = Subscription(author, (*peers, *wanted.also), wanted.subject, wanted.readers, left_to_others)
+            subscription = Subscription(
+                author, (*peers, *wanted.also), wanted.subject, wanted.readers, left_to_others, wanted.options
+            )
             following.follower = Follower(
                 self._settings.network, subscription, self._carrier.ask, Target(self._nats), self._positions, time.time
             )
@@ -125,17 +175,21 @@ class Streams:
     def status(self, now_s: float) -> dict[str, list[dict[str, Any]]]:
         """Return each publication and subscription with its position, lag and last error."""
         return {
-            "published": [
-                {
-                    "subject": one.subject,
-                    "stream": one.stream,
-                    "readers": "everybody" if one.readers is None else sorted(one.readers),
-                    "last_error": self._server.last_errors.get(one.stream, self._nats.last_error),
-                }
-                for one in self._settings.publish
-            ],
+            "published": [self._status_of_publication(one) for one in self._settings.publish],
             "subscribed": [self._status_of(one, now_s) for one in self._following.values()],
         }
+
+    def _status_of_publication(self, one: Publication) -> dict[str, Any]:
+        status: dict[str, Any] = {
+            "subject": one.subject,
+            "stream": one.stream,
+            "readers": "everybody" if one.readers is None else sorted(one.readers),
+            "last_error": self._checks.error_of(one) or self._server.recent_error(one.stream),
+        }
+        if (durable := self._server.durables.get(one)) is not None:
+            status["durable"] = {"consumer": durable.name, "waiting": durable.waiting}
+            status["last_error"] = status["last_error"] or durable.last_error
+        return status
 
     def _status_of(self, following: _Following, now_s: float) -> dict[str, Any]:
         follower, wanted = following.follower, following.entry.wanted
@@ -153,6 +207,7 @@ class Streams:
             "last_error": following.last_error if follower is None else follower.last_error,
             "counts": {} if follower is None else dict(follower.counts),
             "skipped": {"total": 0, "latest": []} if follower is None else follower.skipped(),
+            "blocked": [] if follower is None else follower.blocked(),
         }
 
     def _direct_link(self, follower: Follower | None) -> dict[str, Any] | None:

@@ -19,11 +19,15 @@ gateway: `relay`, `relay-ticket-file`, `registry`, `redis`, `data` at the top of
 """
 
 from collections.abc import Mapping
+from datetime import date
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from rmb_peer.bridges import bucket_settings
-from rmb_peer.bridges.core.subjects import check_filter
+from rmb_peer.bridges.core.positions import WINDOW
+from rmb_peer.bridges.core.start import ALL
+from rmb_peer.bridges.core.subjects import check_filter, check_mapping
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import Fields
 from rmb_peer.bridges.nats_settings import read_login
@@ -39,6 +43,7 @@ from rmb_peer.bridges.settings import (
     check_rules,
     check_stream,
 )
+from rmb_peer.bridges.subscription import CopyOptions, parse_start
 from rmb_peer.runtime.relay_values import relay_url
 
 EVERYBODY = "*"
@@ -85,7 +90,10 @@ def _direct(bridge: Fields) -> DirectLinks | None:
 
 
 def _publication(entry: Fields) -> Publication:
-    made = Publication(entry.checked("subject", check_filter), entry.checked("stream", check_stream), _readers(entry))
+    subject, stream = entry.checked("subject", check_filter), entry.checked("stream", check_stream)
+    made = Publication(subject, stream, _readers(entry), entry.switch("durable", False))
+    if made.durable and not made.readers:
+        raise entry.wrong("durable", "messages wait for each reader, so `readers` must be a list of twins")
     entry.refuse_unknown()
     return made
 
@@ -100,9 +108,22 @@ def _wanted(entry: Fields) -> Wanted:
         entry.number("twin", 0, least=1, most=2**32 - 1) if "twin" in entry else None,
         _twins(entry, "also-ask"),
         _readers(entry),
+        _options(entry),
     )
     entry.refuse_unknown()
     return made
+
+
+def _options(entry: Fields) -> CopyOptions:
+    if any(isinstance(value, date) for value in entry.several("start")):
+        raise entry.wrong("start", 'put the time in quotes, as in "2026-03-01T08:00:00Z"')
+    mapping = partial(check_mapping, entry.needed("subject"))
+    return CopyOptions(
+        entry.checked("start", parse_start) if entry.text("start", None) else ALL,
+        entry.checked("target-subject", mapping) if entry.text("target-subject", None) else None,
+        entry.one_of("oversized", ("block", "skip"), "block") == "skip",
+        entry.number("max-in-flight", WINDOW, least=1, most=WINDOW),
+    )
 
 
 def _readers(entry: Fields) -> Readers:

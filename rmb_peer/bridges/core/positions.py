@@ -7,14 +7,13 @@ late or from a stream that was made again: none of that moves it backwards, leav
 
 import heapq
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Self
 
 from rmb_peer.bridges.core.records import Record
 
 WINDOW = 256
-"""Records on their way to the target's server at once. One that fails is stored after those behind it, at most so
-many."""
+"""Most records that await the acknowledgement of the target at once."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -24,10 +23,12 @@ class Position:
     Attributes:
         incarnation_ns: when the stream was made; 0 before the first answer.
         sequence: everything that matches is stored up to and with this one.
+        time_ns: the timestamp of that message, which tells whether the stream is still the same; 0 if unknown.
     """
 
     incarnation_ns: int = 0
     sequence: int = 0
+    time_ns: int = field(default=0, compare=False)
 
     def to_text(self) -> str:
         """As it is kept in a store."""
@@ -60,6 +61,7 @@ class Answer:
     through: int
     first: int = 0
     pending: int = 0
+    through_time_ns: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +101,10 @@ def step(position: Position, answer: Answer) -> Step | None:
         if record.sequence > last:
             records.append(record)
             last = record.sequence
-    end = replace(start, sequence=max(last, answer.through))
+    time_ns = records[-1].timestamp_ns if records else start.time_ns
+    if answer.through >= last:
+        time_ns = answer.through_time_ns or time_ns
+    end = Position(start.incarnation_ns, max(last, answer.through), time_ns)
     missed = max(0, answer.first - start.sequence - 1) if answer.first else 0
     return Step(start, tuple(records), end, missed)
 

@@ -2,21 +2,26 @@
 
 Only the author can say that nothing is missing up to a sequence. A holder's records carry the author's signature, but
 the gaps between them do not. They are therefore remembered by sequence, and the author is later read from the position.
+A restored stream uses sequences again, so a remembered one counts only for records up to the newest remembered time.
 """
 
 import json
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Self
 
 from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.records import Record
+from rmb_peer.bridges.core.start import ALL, Start
 
 RANGES_MAX = 10_000
 """Ranges of sequences that are saved. Records beyond that are looked up in the target stream instead."""
 
 SKIPPED_MAX = 20
 """Skipped records that are named for each stream, the latest ones. All of them are counted."""
+
+_TIME_MAX = 2**64 - 1
 
 
 @dataclass
@@ -47,13 +52,22 @@ class Sequences:
         ranges = zip(self.bounds[::2], self.bounds[1::2], strict=True)
         return sum(min(end, limit) - start for start, end in ranges if start < limit)
 
-    def pop_through(self, sequence: int) -> int:
-        """Remove all up to `sequence` and those that follow it without a gap; return the end of that run."""
+    def end_of_run(self, sequence: int) -> int:
+        """Return the last of those that follow `sequence` without a gap, or `sequence` itself."""
         at = bisect_right(self.bounds, sequence + 1)
-        if at % 2:
-            sequence, at = self.bounds[at] - 1, at + 1
-        del self.bounds[:at]
-        return sequence
+        return self.bounds[at] - 1 if at % 2 else sequence
+
+    def remove_through(self, sequence: int) -> None:
+        """Remove all up to and including `sequence`."""
+        at = bisect_right(self.bounds, sequence + 1)
+        self.bounds[:at] = [sequence + 1] if at % 2 else []
+
+    def remove_from(self, sequence: int) -> bool:
+        """Remove `sequence` and all higher ones; return whether there were any."""
+        at = bisect_right(self.bounds, sequence - 1)
+        had_any = bool(self.bounds) and self.bounds[-1] > sequence
+        self.bounds[at:] = [sequence] if at % 2 else []
+        return had_any
 
 
 @dataclass
@@ -61,10 +75,17 @@ class Progress:
     """The state of one stream.
 
     Attributes:
-        position: every matching record up to here is stored or was skipped.
-        ahead: sequences after the position that are stored or were skipped.
+        position: the author has confirmed that every matching record up to here is stored or was skipped.
+        ahead: sequences of further records that are stored or were skipped.
+        ahead_incarnation_ns, ahead_ns: the incarnation and timestamp of the newest of them.
         local: for each target stream, the sequence up to which our records in it are covered by this state.
-        skipped: sequence and reason of the latest records that can never be stored.
+        written: for each target stream, the sequence of our last record in it.
+        created: for each target stream, its creation time when it was last checked.
+        generation: how often sequences were used again; part of the message ids.
+        start: a start that the author has yet to turn into a position.
+        floor_ns: messages up to this time were before the start.
+        lost: a target stream that has lost messages, until the operator has decided what to do.
+        skipped: sequence and reason of the latest skipped records.
         skipped_total: how many there were in all.
         overflowed: `ahead` lacks stored records, so the state must be loaded again before another source is read.
     """
@@ -74,67 +95,164 @@ class Progress:
     local: dict[str, int] = field(default_factory=dict)
     skipped: list[tuple[int, str]] = field(default_factory=list)
     skipped_total: int = 0
+    ahead_incarnation_ns: int = 0
+    ahead_ns: int = 0
+    written: dict[str, int] = field(default_factory=dict)
+    created: dict[str, int] = field(default_factory=dict)
+    generation: int = 0
+    start: Start = ALL
+    floor_ns: int = 0
+    lost: str = ""
     overflowed: bool = False
 
     def to_text(self) -> str:
         """Serialize it. Earlier releases read `position` and `local` and ignore the rest."""
         return json.dumps(
             {
-                "position": self.position.to_text(),
+                "position": self.reached.to_text(),
                 "local": self.local,
                 "ahead": self.ahead.bounds[: 2 * RANGES_MAX],
                 "skipped": self.skipped,
                 "skipped_total": self.skipped_total,
+                "confirmed": (self.position.incarnation_ns, self.position.sequence, self.position.time_ns),
+                "newest": (self.ahead_incarnation_ns, self.ahead_ns),
+                "written": self.written,
+                "created": self.created,
+                "generation": self.generation,
+                "start": self.start,
+                "floor_ns": self.floor_ns,
+                "lost": self.lost,
             }
         )
 
     @classmethod
     def from_text(cls, text: str | None) -> Self:
-        """Parse what `to_text` wrote; `None` is the start of the stream."""
+        """Parse what `to_text` or an earlier release wrote; `None` is the start of the stream."""
         if text is None:
             return cls()
         saved = json.loads(text)
+        position = Position(*saved["confirmed"]) if "confirmed" in saved else Position.from_text(saved["position"])
+        incarnation_ns, ahead_ns = saved.get("newest", (position.incarnation_ns, _TIME_MAX))
         return cls(
-            Position.from_text(saved["position"]),
+            position,
             Sequences(saved.get("ahead", [])),
             saved["local"],
             [(sequence, reason) for sequence, reason in saved.get("skipped", ())],
             saved.get("skipped_total", 0),
+            incarnation_ns,
+            ahead_ns,
+            saved.get("written", dict(saved["local"])),
+            saved.get("created", {}),
+            saved.get("generation", 0),
+            Start(*saved.get("start", ())),
+            saved.get("floor_ns", 0),
+            saved.get("lost", ""),
         )
 
-    def is_done(self, sequence: int) -> bool:
-        """Return whether this record is stored or was skipped."""
-        return sequence <= self.position.sequence or sequence in self.ahead
+    @property
+    def is_used(self) -> bool:
+        """Whether there is anything to save."""
+        return bool(self.position != Position() or self.ahead.bounds or self.generation or self.written)
+
+    @property
+    def reached(self) -> Position:
+        """The position, extended by the records that follow it without a gap."""
+        position = self.position
+        if self.ahead.bounds and self.ahead_incarnation_ns > position.incarnation_ns:
+            position = Position(self.ahead_incarnation_ns)
+        end = self.ahead.end_of_run(position.sequence)
+        return position if end == position.sequence else Position(position.incarnation_ns, end, self.ahead_ns)
+
+    def has(self, record: Record) -> bool:
+        """Return whether this record is one of those in `ahead`."""
+        return record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns
+
+    def new_of_author(self, records: Sequence[Record]) -> Sequence[Record]:
+        """Return which of the author's next records are not done, and forget what a restore has replaced."""
+        if not self.ahead.bounds:
+            return records
+        new = [record for record in records if not self.has(record)]
+        for record in new:
+            if record.timestamp_ns > self.ahead_ns:
+                self.generation += self.ahead.remove_from(record.sequence)
+                break
+        return new
+
+    def new_of_holder(self, records: Sequence[Record]) -> list[Record]:
+        """Return which of a holder's records to store. Those that may conflict with others are left to the author."""
+        if records and self.ahead.bounds and records[0].incarnation_ns != self.ahead_incarnation_ns:
+            return []
+        oldest_ns = self.position.time_ns + bool(self.generation)
+        return [
+            record
+            for record in records
+            if record.sequence not in self.ahead and not self._is_passed(record) and record.timestamp_ns >= oldest_ns
+        ]
+
+    def _is_passed(self, record: Record) -> bool:
+        position = self.position
+        if record.sequence > position.sequence:
+            return False
+        if position.time_ns and record.incarnation_ns != position.incarnation_ns:
+            return record.timestamp_ns <= position.time_ns
+        return record.incarnation_ns <= position.incarnation_ns
 
     def enter(self, incarnation_ns: int) -> None:
-        """Start from the beginning if the author has recreated the stream."""
+        """Start from the beginning of a newer stream, if the author has not said where to continue in it."""
         if incarnation_ns > self.position.incarnation_ns:
-            self.position, self.ahead = Position(incarnation_ns, 0), Sequences()
+            if self.position.incarnation_ns and self.ahead_incarnation_ns != incarnation_ns:
+                self.ahead = Sequences()
+            self.position = Position(incarnation_ns, 0)
 
-    def advance(self, sequence: int) -> None:
-        """Move the position to a sequence up to which nothing is missing."""
-        end = self.ahead.pop_through(max(sequence, self.position.sequence))
-        self.position = Position(self.position.incarnation_ns, end)
+    def move(self, position: Position) -> None:
+        """Continue at a position that the author has found."""
+        self.generation += position.sequence < self.position.sequence
+        if self.start != ALL:
+            self.start, self.floor_ns = ALL, position.time_ns
+        self.position = position
 
-    def add(self, sequence: int) -> None:
+    def restart(self, start: Start, *, is_repeat: bool) -> None:
+        """Forget what is done. With `is_repeat`, the target must not take the records for duplicates."""
+        self.position, self.ahead, self.start = Position(), Sequences(), start
+        self.generation += is_repeat
+        if is_repeat:
+            self.floor_ns, self.lost = 0, ""
+
+    def advance(self, position: Position) -> None:
+        """Move to a position up to which the author has confirmed that nothing is missing."""
+        if position >= self.position:
+            self.position = position
+            self.ahead.remove_through(position.sequence)
+
+    def add(self, record: Record) -> None:
         """Remember one record as done, without any claim about those before it."""
-        if sequence == self.position.sequence + 1:
-            self.advance(sequence)
-        elif self._is_full:
+        if self._is_full:
             self.overflowed = True
         else:
-            self.ahead.add(sequence)
+            self._remember(record)
 
-    def skip(self, sequence: int, reason: str) -> None:
-        """Remember a record that can never be stored."""
-        self.add(sequence)
-        self.skipped = [*self.skipped, (sequence, reason)][-SKIPPED_MAX:]
+    def found(self, record: Record) -> None:
+        """Remember a record that the target holds; call this in the order of the target stream."""
+        if not self._is_passed(record):
+            if record.timestamp_ns > self.ahead_ns:
+                self.ahead.remove_from(record.sequence)
+            self._remember(record)
+
+    def _remember(self, record: Record) -> None:
+        if not self.ahead.bounds or record.timestamp_ns >= self.ahead_ns:
+            self.ahead_incarnation_ns, self.ahead_ns = record.incarnation_ns, record.timestamp_ns
+        self.ahead.add(record.sequence)
+
+    def skip(self, record: Record, reason: str) -> None:
+        """Remember a record that will not be stored."""
+        self.add(record)
+        self.skipped = [*self.skipped, (record.sequence, reason)][-SKIPPED_MAX:]
         self.skipped_total += 1
 
     def wrote(self, places: Iterable[tuple[str, int]]) -> None:
         """Note where records were stored, unless the next load has to find them in the target stream."""
         if not self.overflowed and not self._is_full:
-            self.local.update(places)
+            self.local.update((name, max(sequence, self.local.get(name, 0))) for name, sequence in places)
 
     @property
     def _is_full(self) -> bool:

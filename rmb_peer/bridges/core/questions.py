@@ -41,6 +41,10 @@ class Question:
     bytes_max: int = ANSWER_BYTES
     wait_s: float = 0.0
     flow: bytes = b""
+    after_time_ns: int | None = None
+    start_sequence: int = 0
+    start_time_ns: int = 0
+    confirmed: int = 0
 
     def to_bytes(self) -> bytes:
         """As it is sent."""
@@ -54,6 +58,10 @@ class Question:
             bytes_max=self.bytes_max,
             wait_ms=int(self.wait_s * 1000),
             flow=self.flow,
+            after_time_ns=self.after_time_ns,
+            start_sequence=self.start_sequence,
+            start_time_ns=self.start_time_ns,
+            confirmed=self.confirmed,
         ).SerializeToString()
 
     @classmethod
@@ -84,6 +92,10 @@ class Question:
             max(1, min(asked.bytes_max or ANSWER_BYTES, ANSWER_BYTES)),
             min(asked.wait_ms / 1000, WAIT_S_MAX),
             asked.flow[:32],
+            asked.after_time_ns if asked.HasField("after_time_ns") else None,
+            asked.start_sequence,
+            asked.start_time_ns,
+            min(asked.confirmed, asked.after),
         )
 
 
@@ -99,6 +111,9 @@ class Reply:
     first: int = 0
     pending: int = 0
     streams: Sequence[str] = field(default=())
+    through_time_ns: int = 0
+    moved: bool = False
+    removed: int = 0
 
     def to_bytes(self) -> bytes:
         """As it is sent."""
@@ -110,6 +125,9 @@ class Reply:
             first=self.first,
             pending=self.pending,
             streams=self.streams,
+            through_time_ns=self.through_time_ns,
+            moved=self.moved,
+            removed=self.removed,
         )
         for record, signature in self.records:
             answer.records.add(record=record, signature=signature)
@@ -135,6 +153,9 @@ class Reply:
             said.first,
             said.pending,
             list(said.streams),
+            said.through_time_ns,
+            said.moved,
+            said.removed,
         )
 
     def verified(self, question: Question) -> tuple[Answer, dict[int, bytes]]:
@@ -153,5 +174,7 @@ class Reply:
             verifier.check(data, signature)
             records.append(record)
             signatures[record.sequence] = signature
-        answer = Answer(self.incarnation_ns, self.after, records, self.through, self.first, self.pending)
+        answer = Answer(
+            self.incarnation_ns, self.after, records, self.through, self.first, self.pending, self.through_time_ns
+        )
         return answer, signatures

@@ -29,6 +29,7 @@ from rmb_peer.bridges.core.headers import (
     serialize,
     value_of,
 )
+from rmb_peer.bridges.core.signatures import Verifier
 from rmb_peer.bridges.core.subjects import BadSubject, check_subject
 from rmb_peer.protocol.leb128 import unsigned
 
@@ -42,6 +43,8 @@ SIGNATURE = b"X-Rhio-Signature"
 NETWORK = b"X-Rhio-Network"
 ORIGIN = b"X-Rhio-Origin"
 """`sequence incarnation time stream`: what else is needed to build the record again."""
+SUBJECT = b"X-Rhio-Subject"
+"""The author's subject, if the message is stored under another one."""
 MESSAGE_ID = b"Nats-Msg-Id"
 
 
@@ -110,24 +113,30 @@ def decode(data: bytes) -> Record:
     )
 
 
-def headers_at_target(record: Record, signature: bytes) -> Headers:
-    """The headers with which a record is published at the target: its own, and what `from_stored` needs."""
+def headers_at_target(record: Record, signature: bytes, generation: int = 0, *, is_mapped: bool = False) -> Headers:
+    """The headers with which a record is published at the target: its own, and what `from_stored` needs.
+
+    A `generation` keeps the message id unique when sequences are used again after a restore or a rewind.
+    """
+    message_id = f"{record.message_id}:{generation}" if generation else record.message_id
     origin = f"{record.sequence} {record.incarnation_ns} {record.timestamp_ns} {record.stream}"
     return (
         (PUBLIC_KEY, record.author.hex().encode()),
         (SIGNATURE, signature.hex().encode()),
         (NETWORK, record.network.encode()),
         (ORIGIN, origin.encode()),
-        (MESSAGE_ID, record.message_id.encode()),
+        (MESSAGE_ID, message_id.encode()),
+        *([(SUBJECT, record.subject.encode())] if is_mapped else ()),
         *for_target(record.headers),
     )
 
 
-def why_unstorable(record: Record, signature: bytes) -> str | None:
+def why_unstorable(record: Record, signature: bytes, target_subject: str | None = None) -> str | None:
     """Return why no NATS server can safely store this record, or `None` if one can."""
     try:
         check_subject(record.subject)
-        size_bytes = len(serialize(headers_at_target(record, signature))) if record.headers else 0
+        is_mapped = check_subject(target_subject or record.subject) != record.subject
+        size_bytes = len(serialize(headers_at_target(record, signature, is_mapped=is_mapped))) if record.headers else 0
     except BadSubject as error:
         return f"invalid subject: {error}"
     except BadHeaders:
@@ -138,8 +147,17 @@ def why_unstorable(record: Record, signature: bytes) -> str | None:
 
 
 def came_from_elsewhere(headers: Headers) -> bool:
-    """Whether a bridge has published a message: it is never sent out as our own (spec bridge 3)."""
+    """Return whether a message has the headers of a bridge; a program may have copied them (spec bridge 3)."""
     return any(name in (PUBLIC_KEY, SIGNATURE) for name, _ in headers)
+
+
+def is_signed(record: Record, signature: bytes, verifier: Verifier) -> bool:
+    """Return whether a result of `from_stored` is what its author has signed."""
+    try:
+        verifier.check(encode(record), signature)
+    except (BadRecord, struct.error, UnicodeError):
+        return False
+    return True
 
 
 def from_stored(subject: str, headers: Headers, payload: bytes) -> tuple[Record, bytes] | None:
@@ -159,7 +177,7 @@ def from_stored(subject: str, headers: Headers, payload: bytes) -> tuple[Record,
             incarnation_ns=int(incarnation_ns),
             sequence=int(sequence),
             timestamp_ns=int(timestamp_ns),
-            subject=subject,
+            subject=(value_of(headers, SUBJECT) or b"").decode() or subject,
             headers=of_origin(headers),
             payload=payload,
         )

@@ -90,6 +90,29 @@ def why_reserved(filter_: str, subject: str) -> str | None:
     return None
 
 
+def check_mapping(filter_: str, target: str) -> str:
+    """Return a filter to which the subjects of `filter_` can be mapped.
+
+    Raises:
+        BadSubject: its wildcards differ from those of `filter_`, or it is a system subject.
+    """
+    wildcards, others = ([one for one in text.split(".") if one in (ONE, REST)] for text in (filter_, target))
+    if reason := why_reserved(target, check_filter(target)):
+        raise BadSubject(f"{reason}: choose another one")
+    if wildcards != others:
+        raise BadSubject(f"expected the wildcards of {filter_} in the same order, as in partner.{filter_}")
+    return target
+
+
+@lru_cache(maxsize=4096)
+def mapped(filter_: str, target: str, subject: str) -> str:
+    """Return `target` with its wildcards replaced by what those of `filter_` match in `subject`."""
+    wanted = filter_.split(".")
+    tokens = subject.split(".", len(wanted) - 1)
+    values = (token for want, token in zip(wanted, tokens, strict=True) if want in (ONE, REST))
+    return ".".join([next(values) if token in (ONE, REST) else token for token in target.split(".")])
+
+
 def is_stream_name(text: str) -> bool:
     """Return whether a NATS server can have a stream of this name."""
     return 0 < len(text.encode()) <= STREAM_NAME_BYTES_MAX and set(text).isdisjoint(" \t\r\n\f.*>/\\")

@@ -111,10 +111,10 @@ class Client(TlsEnforcingClient):
             self._takers[subscription._id] = taker
         return subscription
 
-    def release(self, subject: str) -> None:
+    def release(self, subject: str, taker: Callable[[Raw], None] | None = None) -> None:
         """Undo `take`, also one that was cancelled. It does not wait, so a cancellation cannot interrupt it."""
         for subscription in self._subs.values():
-            if subscription.subject == subject:
+            if subscription.subject == subject and taker in (None, self._takers.get(subscription._id, taker)):
                 task = asyncio.create_task(self._unsubscribe(subscription))
                 self._releasing.add(task)
                 task.add_done_callback(self._releasing.discard)

@@ -56,19 +56,6 @@ async def streams_with(connection: NatsConnection, filters: Sequence[str]) -> li
     return sorted(names)
 
 
-async def subjects_of(connection: NatsConnection, name: str) -> list[str]:
-    """Return the subject filters of a stream; none if it does not exist.
-
-    Raises:
-        NatsUnavailable: the server is unreachable.
-    """
-    try:
-        response = await connection.api(f"STREAM.INFO.{name}")
-    except JetStreamRefused:
-        return []
-    return list(response["config"].get("subjects") or ())
-
-
 def nanoseconds(text: str) -> int:
     """A time as the server writes it (RFC 3339 with up to nine digits of a second), in nanoseconds since 1970.
 

@@ -1,13 +1,16 @@
 """Writes records into the local JetStream in their order, and says what is stored.
 
 A record is published only if a local stream captures its subject, and only that stream's acknowledgement counts.
-Many records are on their way at once; the position of a subscription
-moves with the confirmations, one after the other. A record that the server has had before is stored: its message id
-says so within the server's window for duplicates, and `stored_since` looks beyond that.
+Many records are in flight at once, but none follows one that the stream may reject: it would overtake it. A record that
+the server already has counts as stored: its message id says so within the duplicate window, and `stored_since` looks
+beyond that.
+
+`Nats-Expected-Last-Msg-Id` is not used for the order: any other writer breaks such a chain, plain subscribers receive
+each rejected message twice, and a program that copies the stored header gets its own message rejected.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, NamedTuple
@@ -15,20 +18,43 @@ from typing import Any, NamedTuple
 import orjson
 from nats.protocol.command import hpub_cmd
 
-from rmb_peer.bridges.core.headers import serialize
+from rmb_peer.bridges.core.headers import BLOCK_BYTES_MAX, serialize
+from rmb_peer.bridges.core.limits import Limits
 from rmb_peer.bridges.core.positions import WINDOW
-from rmb_peer.bridges.core.records import Record, from_stored, headers_at_target
+from rmb_peer.bridges.core.records import Record, from_stored, headers_at_target, is_signed
+from rmb_peer.bridges.core.signatures import Verifier
+from rmb_peer.bridges.core.stores import control_headers, is_object_info
 from rmb_peer.bridges.core.subjects import matches
-from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NatsConnection, Raw
+from rmb_peer.bridges.nats.client import Denial
+from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, JetStreamRefused, NatsConnection, Raw
 from rmb_peer.bridges.nats.peeking import reader
-from rmb_peer.bridges.nats.stream import stream_facts, streams_with, subjects_of
+from rmb_peer.bridges.nats.stores import free_replaced
+from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts, streams_with
 
-ROUTES_TTL_S = 5.0
-"""How long the subjects of the local streams are cached."""
+ROUTES_TTL_S, BATCH_ROUTES_TTL_S = 1.0, 0.05
+"""How long the configuration of the local streams is cached for a single record, and for several."""
+
+PROVEN_MAX = 1024
+"""Subjects whose first message is sent alone, in case the NATS user may not publish to them."""
+
+_ADVISORIES = "$JS.EVENT.ADVISORY.STREAM.*.*"
+"""Ends the caching at once when a stream is updated or deleted. Without this permission the time limits apply."""
+
+_OVERSIZED = (10054, 10097)
+"""JetStream's error codes for a message and for headers that are too large."""
 
 
 class NotStored(Exception):
-    """The server did not store a record; trying again may help. The text says what to do, where that is known."""
+    """The server did not store a record; trying again may help. The text says what to do, where that is known.
+
+    Attributes:
+        record: which one, if the error concerns one.
+        is_oversized: it is larger than the target accepts.
+    """
+
+    def __init__(self, text: str, record: Record | None = None, *, is_oversized: bool = False) -> None:
+        super().__init__(text)
+        self.record, self.is_oversized = record, is_oversized
 
 
 class Place(NamedTuple):
@@ -38,19 +64,71 @@ class Place(NamedTuple):
     sequence: int
 
 
+class Placement(NamedTuple):
+    """How the records of one call of `Target.store` are published.
+
+    Attributes:
+        filter_: the subjects that may be written.
+        subject_of: maps the author's subject to the one here.
+        generation: see `headers_at_target`.
+        window: most records in flight.
+        check_stream: is called with the name and creation time of each stream before it is written, and may raise.
+    """
+
+    filter_: str = ">"
+    subject_of: Callable[[str], str] = str
+    generation: int = 0
+    window: int = WINDOW
+    check_stream: Callable[[str, int], None] = lambda name, created_ns: None
+
+
+_UNCHANGED = Placement()
+
+
+class _Stream(NamedTuple):
+    """A local stream."""
+
+    name: str
+    created_ns: int
+    config: dict[str, Any]
+    limits: Limits
+
+
+class _Message(NamedTuple):
+    """A record as it is published. If it `may_fail`, nothing follows it before its acknowledgement."""
+
+    record: Record
+    subject: str
+    block: bytes
+    stream: str
+    may_fail: bool
+
+
 @dataclass
 class _Batch:
     """The messages of one call of `Target.store`.
 
     Attributes:
-        messages: each record with its header block and the stream that captures it.
         results: by index in `messages`, where it was stored or why not.
+        sent: how many of `messages` are published.
+        streams: the stream that captures each subject.
+        changed_stream: one of them that was updated or deleted since; nothing more is sent then.
     """
 
     number: int
-    messages: list[tuple[Record, bytes, str]] = field(default_factory=list)
-    results: dict[int, Place | str] = field(default_factory=dict)
+    streams: dict[str, _Stream] = field(default_factory=dict)
+    changed_stream: str = ""
+    sent: int = 0
+    messages: list[_Message] = field(default_factory=list)
+    results: dict[int, Place | NotStored] = field(default_factory=dict)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def sendable(self, sent: int, done: int, window: int) -> range:
+        """Return the indexes to publish next."""
+        if sent - done > window // 2 or (sent > done and self.messages[sent - 1].may_fail):
+            return range(sent, sent)
+        limit = min(done + window, len(self.messages))
+        return range(sent, next((at + 1 for at in range(sent, limit) if self.messages[at].may_fail), limit))
 
 
 class Target:
@@ -64,84 +142,149 @@ class Target:
         self._subscribing = asyncio.Lock()
         self._numbers = count()
         self._batches: dict[str, _Batch] = {}
-        self._routes: dict[str, str] = {}
-        self._routes_expire_s = 0.0
+        self._routes: dict[str, _Stream] = {}
+        self._routes_read_s = 0.0
+        self._proven: set[str] = set()
 
     async def store(
-        self, records: Sequence[tuple[Record, bytes]]
+        self,
+        records: Sequence[tuple[Record, bytes]],
+        placement: Placement = _UNCHANGED,
     ) -> AsyncGenerator[Sequence[tuple[Record, Place]], None]:
         """Store records with their signatures; yields them in order, some at a time, when they are confirmed.
+
+        After an unforeseen rejection, the last yield has those that were in flight and stored nevertheless.
 
         Raises:
             NotStored: the server refused one; those before it are stored.
             NatsUnavailable: the server is away.
         """
         batch = _Batch(next(self._numbers))
-        failure = await self._prepare(batch, records)
         self._batches[str(batch.number)] = batch
         sent = done = 0
         try:
+            failure = await self._prepare(batch, records, placement)
             while done < len(batch.messages):
-                if sent < len(batch.messages) and sent - done <= WINDOW // 2:
-                    indexes = range(sent, min(done + WINDOW, len(batch.messages)))
+                if batch.changed_stream and sent < len(batch.messages):
+                    del batch.messages[sent:]
+                    failure = NotStored(f"the target stream {batch.changed_stream} was changed")
+                    continue
+                if indexes := batch.sendable(sent, done, placement.window):
+                    record, subject, _, stream, _ = batch.messages[sent]
+                    if is_object_info(subject):
+                        config = batch.streams[subject].config
+                        await free_replaced(self.connection, stream, config, placement.filter_, subject, record)
                     await self._publish(batch, indexes)
                     sent = indexes.stop
                 confirmed = []
                 while isinstance(result := batch.results.get(done), Place):
-                    confirmed.append((batch.messages[done][0], result))
+                    confirmed.append((batch.messages[done].record, result))
                     done += 1
                 if confirmed:
                     yield confirmed
-                elif result is None:
-                    await self._wait(batch, batch.messages[done][0])
-                if isinstance(result, str):
-                    raise NotStored(result)
-        except NotStored:
-            self._routes = {}
+                elif result is None and not await self._wait(batch):
+                    result = _rejected(batch.messages[done], "no confirmation")
+                    batch.results[done] = result
+                if isinstance(result, NotStored):
+                    if overtaking := await self._drain(batch, range(done + 1, sent)):
+                        yield overtaking
+                    raise result
+            if failure is not None:
+                raise failure
+        except BaseException:
+            self._routes, self._proven = {}, set()
             raise
         finally:
             del self._batches[str(batch.number)]
-        if failure is not None:
-            raise NotStored(failure)
 
-    async def _prepare(self, batch: _Batch, records: Sequence[tuple[Record, bytes]]) -> str | None:
+    async def _drain(self, batch: _Batch, indexes: range) -> list[tuple[Record, Place]]:
+        """Return which of the messages in flight are stored. A stream responds in order, so the last one tells."""
+        while indexes and indexes[-1] not in batch.results and await self._wait(batch):
+            pass
+        results = ((batch.messages[index].record, batch.results.get(index)) for index in indexes)
+        return [(record, result) for record, result in results if isinstance(result, Place)]
+
+    async def _prepare(
+        self,
+        batch: _Batch,
+        records: Sequence[tuple[Record, bytes]],
+        placement: Placement,
+    ) -> NotStored | None:
         """Add records to the batch up to the first that must not be published now; return why it must not."""
-        now_s = asyncio.get_running_loop().time()
-        if now_s >= self._routes_expire_s:
-            self._routes, self._routes_expire_s = {}, now_s + ROUTES_TTL_S
+        await self._expire_routes(len(records))
+        batch_bytes, streams = 0, batch.streams
         for record, signature in records:
-            stream = self._cached_stream(record.subject) or await self._look_up_stream(record.subject)
+            subject = placement.subject_of(record.subject)
+            stream, is_new = streams.get(subject), False
             if stream is None:
-                return _no_stream(record)
-            block = serialize(headers_at_target(record, signature))
+                stream = self._cached_stream(subject) or await self._look_up_stream(subject)
+                if stream is None:
+                    return _no_stream(record, subject)
+                placement.check_stream(stream.name, stream.created_ns)
+                streams[subject] = stream
+                if is_new := subject not in self._proven and len(self._proven) < PROVEN_MAX:
+                    self._proven.add(subject)
+            is_mapped = subject != record.subject or "subject_transform" in stream.config
+            headers = headers_at_target(record, signature, placement.generation, is_mapped=is_mapped)
+            block = serialize(control_headers(subject, record.headers, stream.config) + headers)
             size_bytes = len(block) + len(record.payload)
-            if size_bytes > self.connection.max_payload:
-                return (
-                    f"message {record.sequence} on {record.subject} has {size_bytes} bytes with its headers, and this "
-                    f"server takes {self.connection.max_payload}: raise its max_payload"
-                )
-            batch.messages.append((record, block, stream))
+            batch_bytes += size_bytes
+            may_fail = is_new or len(block) > BLOCK_BYTES_MAX
+            may_fail = may_fail or stream.limits.may_reject(size_bytes, len(batch.messages) + 1, batch_bytes)
+            message = _Message(record, subject, block, stream.name, may_fail)
+            if failure := self._foreseen(message, size_bytes, stream.limits):
+                return failure
+            if batch.messages and is_object_info(subject):  # `free_replaced` needs all earlier records
+                batch.messages[-1] = batch.messages[-1]._replace(may_fail=True)
+            batch.messages.append(message)
         return None
 
-    def _cached_stream(self, subject: str) -> str | None:
+    def _foreseen(self, message: _Message, size_bytes: int, limits: Limits) -> NotStored | None:
+        """Return a certain rejection. Publishing would show the message to plain subscribers at every retry."""
+        if size_bytes > self.connection.max_payload:
+            limit = f"this server accepts {self.connection.max_payload}: raise its max_payload"
+        elif 0 < limits.message_bytes < size_bytes:
+            limit = f"stream {message.stream} accepts {limits.message_bytes}: raise its max_msg_size"
+        elif limits.is_full:
+            return _rejected(message, f"maximum messages exceeded in stream {message.stream}")
+        else:
+            return None
+        return _rejected(message, f"it has {size_bytes} bytes with its headers, and {limit}", is_oversized=True)
+
+    async def _expire_routes(self, records: int) -> None:
+        """Forget the cached streams if they are old, can be full by now, or were read on another connection."""
+        client = await self.connection.calling(self._listening) if self._client is None else self._client
+        now_s = asyncio.get_running_loop().time()
+        if (
+            now_s - self._routes_read_s >= (ROUTES_TTL_S if records == 1 else BATCH_ROUTES_TTL_S)
+            or not client.is_connected
+            or (records > 1 and any(stream.limits.can_fill for stream in self._routes.values()))
+        ):
+            self._routes, self._routes_read_s = {}, now_s
+
+    def _cached_stream(self, subject: str) -> _Stream | None:
         for filter_, stream in self._routes.items():
             if matches(filter_, subject):
                 return stream
         return None
 
-    async def _look_up_stream(self, subject: str) -> str | None:
-        for stream in await streams_with(self.connection, (subject,)):
-            filters = await subjects_of(self.connection, stream)
-            self._routes.update(dict.fromkeys(filters, stream))
+    async def _look_up_stream(self, subject: str) -> _Stream | None:
+        for name in await streams_with(self.connection, (subject,)):
+            try:
+                info = await self.connection.api(f"STREAM.INFO.{name}")
+            except JetStreamRefused:  # deleted since it was listed
+                continue
+            stream = _Stream(name, nanoseconds(info["created"]), info["config"], Limits.of(info))
+            self._routes.update(dict.fromkeys(stream.config.get("subjects") or (), stream))
         return self._cached_stream(subject)
 
     async def _publish(self, batch: _Batch, indexes: range) -> None:
         """Write many messages at once: one by one each would be a packet of its own."""
         client = await self.connection.calling(self._listening)
-        commands = []
+        commands, batch.sent = [], indexes.stop
         for index in indexes:
-            record, block, _ = batch.messages[index]
-            commands.append(hpub_cmd(record.subject, f"{self._inbox}.{batch.number}-{index}", block, record.payload))
+            record, subject, block, _, _ = batch.messages[index]
+            commands.append(hpub_cmd(subject, f"{self._inbox}.{batch.number}-{index}", block, record.payload))
         await self.connection.calling(lambda _: client.write(b"".join(commands)))
 
     async def _listening(self, client: Any) -> Any:
@@ -149,8 +292,10 @@ class Target:
         async with self._subscribing:
             if client is not self._client:
                 self._client, self._inbox = client, client.new_inbox()
+                client.on_denied.add(self._denied)
                 try:
                     await client.take(f"{self._inbox}.*", self._heard)
+                    await client.take(_ADVISORIES, self._stream_changed)
                 except BaseException:
                     self.close()
                     raise
@@ -160,26 +305,47 @@ class Target:
         """End the subscription for confirmations; a later `store` creates a new one."""
         client, self._client = self._client, None
         if client is not None:
+            client.on_denied.discard(self._denied)
             client.release(f"{self._inbox}.*")
+            client.release(_ADVISORIES, self._stream_changed)
+
+    def _stream_changed(self, advisory: Raw) -> None:
+        action, name = advisory.subject.split(".")[-2:]
+        if action not in ("UPDATED", "DELETED"):
+            return
+        self._routes = {filter_: stream for filter_, stream in self._routes.items() if stream.name != name}
+        for batch in self._batches.values():
+            if any(stream.name == name for stream in batch.streams.values()):
+                batch.changed_stream = name
+
+    def _denied(self, denial: Denial) -> None:
+        """Fail the first unconfirmed message on a subject that the NATS user may not publish to."""
+        for batch in self._batches.values():
+            if denial.is_publish and denial.subject in batch.streams:
+                for index in range(batch.sent):
+                    if batch.messages[index].subject == denial.subject and index not in batch.results:
+                        batch.results[index] = _rejected(batch.messages[index], str(denial))
+                        batch.changed.set()
+                        break
 
     def _heard(self, message: Raw) -> None:
         number, _, digits = message.subject.rpartition(".")[2].partition("-")
         batch = self._batches.get(number)
         if batch is None or not digits.isdecimal() or (index := int(digits)) >= len(batch.messages):
             return
-        record, _, stream = batch.messages[index]
-        if (result := _result(message, record, stream)) is not None:
+        if (result := _result(message, batch.messages[index])) is not None:
             batch.results.setdefault(index, result)
             batch.changed.set()
 
-    async def _wait(self, batch: _Batch, record: Record) -> None:
-        """Wait for further confirmations."""
+    async def _wait(self, batch: _Batch) -> bool:
+        """Wait for further confirmations; return whether one came in time."""
         batch.changed.clear()
         try:
             async with asyncio.timeout(ANSWER_S_MAX):
                 await self.connection.calling(lambda _: batch.changed.wait())
         except TimeoutError:
-            raise NotStored(f"no confirmation for message {record.sequence} on {record.subject}") from None
+            return False
+        return True
 
     async def stored_since(self, place: Place, author: bytes, stream: str) -> AsyncGenerator[Record, None]:
         """Records of one author's stream that the target has got behind a place.
@@ -191,38 +357,49 @@ class Target:
             StreamGone: the target stream is not there any more.
         """
         facts = await stream_facts(self.connection, place.stream)
-        cursor = reader(self.connection, facts, (), place.sequence)
+        if facts.last <= place.sequence:
+            return
+        cursor, verifier = reader(self.connection, facts, (), place.sequence), Verifier(author)
         try:
             await cursor.open()
-            while messages := await cursor.read(8 * 1024 * 1024, 0):
+            while messages := await cursor.read(1024 * 1024, 0):
                 for message in messages:
                     found = from_stored(message.subject, message.headers, message.payload)
-                    if found is not None and (found[0].author, found[0].stream) == (author, stream):
+                    if found is None or (found[0].author, found[0].stream) != (author, stream):
+                        continue
+                    if is_signed(*found, verifier):  # a program may have copied the headers
                         yield found[0]
+                if cursor.position >= facts.last:
+                    break
         finally:
             await cursor.close()
 
 
-def _result(reply: Raw, record: Record, stream: str) -> Place | str | None:
+def _result(reply: Raw, message: _Message) -> Place | NotStored | None:
     """Return where a record was stored or why not; `None` for the reply of a service that listens on its subject."""
     if reply.headers.startswith(b"NATS/1.0 503"):
-        return _no_stream(record)
+        return _no_stream(message.record, message.subject)
     try:
         ack = orjson.loads(reply.payload)
     except orjson.JSONDecodeError:
         return None
     if not isinstance(ack, dict):
         return None
-    error, sequence = ack.get("error"), ack.get("seq")
+    stream, error, sequence = message.stream, ack.get("error"), ack.get("seq")
     if isinstance(error, dict) and ack.get("stream", stream) == stream and ("stream" in ack or "err_code" in error):
-        return f"message {record.sequence} on {record.subject}: {error.get('description', 'rejected')}"
+        return _rejected(
+            message, error.get("description", "rejected"), is_oversized=error.get("err_code") in _OVERSIZED
+        )
     if error is None and ack.get("stream") == stream and isinstance(sequence, int) and sequence > 0:
         return Place(stream, sequence)
     return None
 
 
-def _no_stream(record: Record) -> str:
-    return (
-        f"no stream takes the subject {record.subject} of message {record.sequence}: "
-        "create one, or add the subject to a stream"
-    )
+def _rejected(message: _Message, why: str, *, is_oversized: bool = False) -> NotStored:
+    text = f"message {message.record.sequence} on {message.subject}: {why}"
+    return NotStored(text, message.record, is_oversized=is_oversized)
+
+
+def _no_stream(record: Record, subject: str) -> NotStored:
+    advice = "create one, or add the subject to a stream"
+    return NotStored(f"no stream takes the subject {subject} of message {record.sequence}: {advice}", record)

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class MessagesQuestion(_message.Message):
-    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow")
+    __slots__ = ("network", "author", "filters", "stream", "incarnation_ns", "after", "bytes_max", "wait_ms", "flow", "after_time_ns", "start_sequence", "start_time_ns", "confirmed")
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     FILTERS_FIELD_NUMBER: _ClassVar[int]
@@ -17,6 +17,10 @@ class MessagesQuestion(_message.Message):
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     FLOW_FIELD_NUMBER: _ClassVar[int]
+    AFTER_TIME_NS_FIELD_NUMBER: _ClassVar[int]
+    START_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    START_TIME_NS_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     network: str
     author: bytes
     filters: _containers.RepeatedScalarFieldContainer[str]
@@ -26,10 +30,14 @@ class MessagesQuestion(_message.Message):
     bytes_max: int
     wait_ms: int
     flow: bytes
-    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ...) -> None: ...
+    after_time_ns: int
+    start_sequence: int
+    start_time_ns: int
+    confirmed: int
+    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., filters: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., flow: _Optional[bytes] = ..., after_time_ns: _Optional[int] = ..., start_sequence: _Optional[int] = ..., start_time_ns: _Optional[int] = ..., confirmed: _Optional[int] = ...) -> None: ...
 
 class MessagesAnswer(_message.Message):
-    __slots__ = ("stream", "incarnation_ns", "after", "records", "through", "first", "pending", "streams")
+    __slots__ = ("stream", "incarnation_ns", "after", "records", "through", "first", "pending", "streams", "through_time_ns", "moved", "removed")
     STREAM_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_NS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +46,9 @@ class MessagesAnswer(_message.Message):
     FIRST_FIELD_NUMBER: _ClassVar[int]
     PENDING_FIELD_NUMBER: _ClassVar[int]
     STREAMS_FIELD_NUMBER: _ClassVar[int]
+    THROUGH_TIME_NS_FIELD_NUMBER: _ClassVar[int]
+    MOVED_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FIELD_NUMBER: _ClassVar[int]
     stream: str
     incarnation_ns: int
     after: int
@@ -46,7 +57,10 @@ class MessagesAnswer(_message.Message):
     first: int
     pending: int
     streams: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., records: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., first: _Optional[int] = ..., pending: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ...) -> None: ...
+    through_time_ns: int
+    moved: bool
+    removed: int
+    def __init__(self, stream: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., records: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., first: _Optional[int] = ..., pending: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ..., through_time_ns: _Optional[int] = ..., moved: _Optional[bool] = ..., removed: _Optional[int] = ...) -> None: ...
 
 class SignedRecord(_message.Message):
     __slots__ = ("record", "signature")

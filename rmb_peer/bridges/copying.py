@@ -1,0 +1,244 @@
+"""Copies the records of one source stream into the target, and saves how far it is (spec bridge 5)."""
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import replace
+
+from rmb_peer.bridges.core.positions import Position, Step
+from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.core.records import Record, why_unstorable
+from rmb_peer.bridges.core.start import Start
+from rmb_peer.bridges.core.subjects import why_reserved
+from rmb_peer.bridges.nats.history import History
+from rmb_peer.bridges.nats.stream import StreamFacts, stream_facts, streams_with
+from rmb_peer.bridges.nats.target import NotStored, Place, Placement, Target
+from rmb_peer.bridges.positions import Positions
+from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.subscription import Subscription
+from rmb_peer.runtime.logs import event, get_logger
+
+_LOG = get_logger("bridge")
+
+
+class StreamCopy:
+    """One source stream of one subscription.
+
+    Attributes:
+        progress: what is done.
+        confirmed: the author's sequence up to which the progress is saved.
+        blocked: the record that the target does not store, and why.
+        last_message_s: when the last message was stored, Unix seconds; 0 before the first.
+        last_written_s: when that message was written at its author.
+    """
+
+    def __init__(
+        self,
+        subscription: Subscription,
+        stream: str,
+        target: Target,
+        positions: Positions,
+        counts: Counter[str],
+        wall_clock: Callable[[], float],
+    ) -> None:
+        self._subscription, self._stream, self._target = subscription, stream, target
+        self._positions, self._counts, self._wall_clock = positions, counts, wall_clock
+        self._name = subscription.position_name(stream)
+        self._saved: str | None = None
+        self.progress = Progress()
+        self.confirmed = 0
+        self.blocked: tuple[Record, str] | None = None
+        self.last_message_s = self.last_written_s = 0.0
+
+    @property
+    def needs_operator(self) -> bool:
+        """Whether `bridge skip` has something to do here."""
+        return self.blocked is not None or bool(self.progress.lost)
+
+    @property
+    def loss(self) -> str:
+        """The error for a target stream that has lost messages."""
+        return (
+            f"the target stream {self.progress.lost} was recreated or restored and lacks earlier messages of "
+            f"{self._stream}: run `bridge rewind --to all` to copy them again, or `bridge skip` to do without them"
+        )
+
+    async def load(self) -> None:
+        """Load the saved progress, and add the records that reached the target after it was saved."""
+        if self._saved is None:
+            text = await self._positions.load(self._name)
+            self.progress = Progress.from_text(text)
+            self._saved, self.confirmed = self.progress.to_text(), self.progress.position.sequence
+            if text is None:
+                self.progress.start = self._subscription.options.start
+        progress, targets = self.progress, await self._targets()
+        went_back = [await self._check(facts) for facts in targets]
+        progress.overflowed = False
+        for facts in targets:
+            since = Place(facts.name, progress.local.get(facts.name, 0))
+            async with aclosing(self._target.stored_since(since, self._subscription.author, self._stream)) as records:
+                async for record in records:
+                    if any(went_back):  # older messages were not lost: they had expired there
+                        went_back.clear()
+                        progress.restart(Start(time_ns=record.timestamp_ns), is_repeat=False)
+                    progress.found(record)
+            progress.wrote([(facts.name, facts.last)])
+            progress.created[facts.name] = facts.incarnation_ns
+
+    async def _targets(self) -> list[StreamFacts]:
+        connection = self._target.connection
+        names = await streams_with(connection, (self._subscription.target_filter,))
+        return [await stream_facts(connection, name) for name in names]
+
+    async def is_target_changed(self) -> bool:
+        """Return whether a target stream may have lost messages, so that `load` is due."""
+        return any(self._differs(facts) for facts in await self._targets())
+
+    def _differs(self, facts: StreamFacts) -> bool:
+        created_ns = self.progress.created.get(facts.name, facts.incarnation_ns)
+        return facts.last < self.progress.local.get(facts.name, 0) or facts.incarnation_ns != created_ns
+
+    async def _check(self, facts: StreamFacts) -> bool:
+        """Handle a target stream that has lost messages; return whether it is a restored one that is filled again."""
+        progress = self.progress
+        if facts.last >= progress.local.get(facts.name, 0) and not await self._is_recreated(facts):
+            return False
+        progress.local[facts.name] = 0
+        if progress.written.pop(facts.name, None) is None:
+            return False
+        # Copying again would repeat finished jobs, or messages that have expired in another target stream.
+        refills = facts.retention == "limits" and not progress.written
+        self._counts["target recreated"] += 1
+        self._warn("a target stream was recreated or restored", target=facts.name, copying_again=refills)
+        if refills:
+            progress.restart(Start(time_ns=progress.floor_ns + 1) if progress.floor_ns else Start(), is_repeat=False)
+        else:
+            progress.lost = facts.name
+        return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1
+
+    async def _is_recreated(self, facts: StreamFacts) -> bool:
+        """`created` can change by itself, but then what we have written is older than the new value."""
+        written = self.progress.written.get(facts.name)
+        if written is None or facts.incarnation_ns <= self.progress.created.get(facts.name, facts.incarnation_ns):
+            return False
+        found = await History(self._target.connection, facts).first_from(written)
+        return found is not None and found.sequence == written and found.time_ns >= facts.incarnation_ns
+
+    async def save(self) -> None:
+        """Save the progress if it has changed. A stream in which nothing was done leaves no state."""
+        text = self.progress.to_text()
+        if text != self._saved and self.progress.is_used:
+            await self._positions.save(self._name, text)
+            self._saved, self.confirmed = text, self.progress.position.sequence
+
+    async def move(self, position: Position) -> None:
+        """Continue at the position that the author has found for our start, or in its changed stream."""
+        before = self.progress.position
+        if position.sequence < before.sequence:
+            self._counts["source restored"] += 1
+            self._warn("the source stream was restored or recreated", was=before.sequence, now=position.sequence)
+        self.progress.move(position)
+        await self.save()
+
+    async def rewind(self, start: Start) -> None:
+        """Copy from this start on, whatever the target already holds."""
+        ends = {facts.name: facts.last for facts in await self._targets()}
+        self.progress.restart(start, is_repeat=True)
+        self.progress.local.update(ends)
+        self.blocked = None
+        await self.save()
+
+    def skip(self, record: Record, reason: str) -> None:
+        """Give up a record; it is counted and named."""
+        reason = short(reason)
+        self.progress.skip(record, reason)
+        self.blocked = None
+        self._counts["skipped"] += 1
+        if self._counts["skipped"].bit_count() == 1:  # the 1st, 2nd, 4th, ...: an author must not flood the log
+            self._warn("message skipped", sequence=record.sequence, reason=reason, count=self._counts["skipped"])
+
+    async def store(self, made: Step, signatures: Mapping[int, bytes], *, from_author: bool) -> None:
+        """Store the new records of a response and save the progress. Only the author's response can close gaps.
+
+        Raises:
+            NotStored: the target did not store one; the position stays before it.
+        """
+        progress, generation = self.progress, self.progress.generation
+        try:
+            new = progress.new_of_author(made.records) if from_author else progress.new_of_holder(made.records)
+            wanted = [(one, signatures[one.sequence]) for one in new if self._admit(one, signatures[one.sequence])]
+            if progress.generation != generation:  # message ids must be the same after a crash
+                await self.save()
+            while wanted:
+                try:
+                    await self._publish(wanted, from_author=from_author)
+                    break
+                except NotStored as error:
+                    if error.record is None:
+                        raise
+                    if not (error.is_oversized and self._subscription.options.skip_oversized):
+                        self.blocked = error.record, short(str(error))
+                        raise
+                    self.skip(error.record, str(error))
+                    wanted = [one for one in wanted if one[0].sequence > error.record.sequence]
+                    wanted = [one for one in wanted if not progress.has(one[0])]
+            self.blocked = None
+            if from_author:
+                progress.advance(made.end)
+        finally:
+            await self.save()
+
+    async def _publish(self, wanted: Sequence[tuple[Record, bytes]], *, from_author: bool) -> None:
+        progress, subscription, done = self.progress, self._subscription, 0
+        storing = self._target.store(
+            wanted,
+            Placement(
+                subscription.target_filter,
+                subscription.target_of,
+                progress.generation,
+                subscription.options.max_in_flight,
+                self._expect,
+            ),
+        )
+        async with aclosing(storing) as stored:
+            async for confirmed in stored:
+                last = confirmed[-1][0]
+                done += len(confirmed)
+                in_order = wanted[done - 1][0] is last
+                if in_order and from_author:
+                    progress.advance(replace(progress.position, sequence=last.sequence, time_ns=last.timestamp_ns))
+                else:
+                    for record, _ in confirmed:
+                        progress.add(record)
+                if not in_order:
+                    self._counts["stored out of order"] += len(confirmed)
+                    self._warn("messages were stored ahead of a rejected one", first=confirmed[0][0].sequence)
+                ends = dict(place for _, place in confirmed)
+                progress.wrote(ends.items())
+                progress.written.update(ends)
+                self._counts["stored"] += len(confirmed)
+                self.last_message_s, self.last_written_s = self._wall_clock(), last.timestamp_ns / 1e9
+
+    def _expect(self, stream: str, created_ns: int) -> None:
+        """Reject a target stream that was recreated since `load`."""
+        if self.progress.created.setdefault(stream, created_ns) != created_ns:
+            raise NotStored(f"the target stream {stream} was recreated")
+
+    def _admit(self, record: Record, signature: bytes) -> bool:
+        """Return whether to publish a record. One that no target may store is skipped."""
+        subscription = self._subscription
+        is_wanted = subscription.takes(record.subject)
+        subject = subscription.target_of(record.subject) if is_wanted else record.subject
+        reason = why_unstorable(record, signature, subject)
+        if reason is None:
+            if not is_wanted:
+                return False
+            reason = why_reserved(subscription.target_filter, subject)
+            if reason is None:
+                return True
+        self.skip(record, reason)
+        return False
+
+    def _warn(self, text: str, **fields: object) -> None:
+        event(_LOG, logging.WARNING, text, author=self._subscription.author.hex(), stream=self._stream, **fields)

@@ -1,0 +1,65 @@
+"""What a target stream will reject, as far as its configuration and state tell (spec bridge 5.2)."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Self
+
+_OVERHEAD_BYTES = 1100
+"""Upper bound of what a server stores beside headers and payload: the subject and its own record header."""
+
+
+@dataclass(frozen=True)
+class Limits:
+    """The limits of one stream. Zero or less means unlimited, as in JetStream.
+
+    Attributes:
+        message_bytes: `max_msg_size`.
+        total_bytes: `max_bytes`.
+        free_messages, free_bytes: what is left of a limit that rejects new messages; `None` without such a limit.
+        per_subject: a limit for each subject rejects new messages.
+        replaces: a new message may replace an older one of its subject, so a full stream can still accept it.
+    """
+
+    message_bytes: int
+    total_bytes: int
+    free_messages: int | None
+    free_bytes: int | None
+    per_subject: bool
+    replaces: bool
+
+    @classmethod
+    def of(cls, info: Mapping[str, Any]) -> Self:
+        """Read them from a response to `STREAM.INFO`."""
+        config, state = info["config"], info["state"]
+        rejects = config.get("discard") == "new"
+        messages, total_bytes = config.get("max_msgs", 0), config.get("max_bytes", 0)
+        return cls(
+            config.get("max_msg_size", 0),
+            total_bytes,
+            messages - state["messages"] if rejects and messages > 0 else None,
+            total_bytes - state["bytes"] if rejects and total_bytes > 0 else None,
+            bool(config.get("discard_new_per_subject")),
+            config.get("max_msgs_per_subject", 0) > 0,
+        )
+
+    @property
+    def can_fill(self) -> bool:
+        """Whether the stream rejects messages when it is full."""
+        return self.free_messages is not None or self.free_bytes is not None
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it rejects every new message now."""
+        return self.free_messages is not None and self.free_messages <= 0 and not self.replaces
+
+    def may_reject(self, size_bytes: int, count: int, batch_bytes: int) -> bool:
+        """Return whether a message may be rejected as number `count` of a batch of `batch_bytes` so far.
+
+        Half of the free space is left to other writers.
+        """
+        return (
+            self.per_subject
+            or 0 < self.total_bytes < size_bytes + _OVERHEAD_BYTES
+            or (self.free_messages is not None and 2 * count > self.free_messages)
+            or (self.free_bytes is not None and 2 * (batch_bytes + count * _OVERHEAD_BYTES) > self.free_bytes)
+        )

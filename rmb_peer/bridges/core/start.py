@@ -1,0 +1,15 @@
+"""Where a subscription starts in a stream: the `start` setting and `bridge rewind --to`."""
+
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.questions import NUMBER_MAX
+
+
+class Start(NamedTuple):
+    """The first message to copy, by sequence or by time; with neither, the oldest one."""
+
+    sequence: int = 0
+    time_ns: int = 0
+
+
+ALL, NEW = Start(), Start(NUMBER_MAX)

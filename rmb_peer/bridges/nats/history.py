@@ -1,0 +1,85 @@
+"""Finds a position in a stream by its contents (spec bridge 5.1).
+
+Neither `created` nor a sequence identifies a message: `created` can change while the stream stays the same, and a
+restored stream assigns its sequences a second time. A sequence together with its timestamp does.
+"""
+
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.start import Start
+from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection
+from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
+
+
+class Mark(NamedTuple):
+    """The sequence and timestamp of a message."""
+
+    sequence: int
+    time_ns: int
+
+
+class History:
+    """The messages of one stream at the time of `facts`. Methods raise `NatsUnavailable` and `StreamGone`."""
+
+    def __init__(self, connection: NatsConnection, facts: StreamFacts) -> None:
+        self._connection, self._facts = connection, facts
+
+    async def resume(self, position: Position) -> Position:
+        """Return the position in today's stream that follows everything a reader at `position` has read."""
+        created_ns, after = self._facts.incarnation_ns, position.sequence
+        is_same = position.incarnation_ns in (0, created_ns)
+        if is_same and not after:
+            return Position(created_ns, 0, position.time_ns)
+        if not position.time_ns:  # saved by an earlier release
+            return await self._at(after if is_same and after <= self._facts.last else 0)
+        found = await self.first_from(after)
+        if found == (after, position.time_ns):
+            return Position(created_ns, after, position.time_ns)
+        differs = after > self._facts.last or (found is not None and found.sequence == after)
+        if differs and not is_same and created_ns > position.incarnation_ns:
+            oldest = await self.first_from(1)
+            if oldest is None or oldest.time_ns >= created_ns:  # recreated; this does not rely on the clock
+                return Position(created_ns, 0, position.time_ns)
+        older, newer = await self._around(position.time_ns, after if is_same else self._facts.last)
+        return Position(created_ns, older if older > after else min(after, newer - 1), position.time_ns)
+
+    async def before(self, start: Start) -> Position:
+        """Return the position just before a start; the end of the stream at the latest."""
+        if start.time_ns:
+            _, newer = await self._around(start.time_ns - 1, self._facts.last)
+            return await self._at(newer - 1)
+        return await self._at(min(start.sequence - 1, self._facts.last))
+
+    async def _at(self, sequence: int) -> Position:
+        found = await self.first_from(sequence) if sequence else None
+        time_ns = found.time_ns if found is not None and found.sequence == sequence else 0
+        return Position(self._facts.incarnation_ns, sequence, time_ns)
+
+    async def _around(self, time_ns: int, limit: int) -> tuple[int, int]:
+        """Bisect up to `limit`: return the last sequence stored by this time (or 0), and the first one stored later."""
+        low, high = max(self._facts.first, 1), min(limit, self._facts.last)
+        older, newer = 0, high + 1
+        while low <= high:
+            middle = (low + high) // 2
+            found = await self.first_from(middle)
+            if found is not None and found.sequence <= high and found.time_ns <= time_ns:
+                older, low = found.sequence, found.sequence + 1
+            else:
+                high = middle - 1
+                newer = newer if found is None else min(newer, found.sequence)
+        return older, newer
+
+    async def first_from(self, sequence: int) -> Mark | None:
+        """Return the first message with this sequence or a higher one."""
+        if not self._facts.first or sequence > self._facts.last:
+            return None
+        request = {"seq": max(sequence, 1), "next_by_subj": ">"}
+        try:
+            message = (await self._connection.api(f"STREAM.MSG.GET.{self._facts.name}", request))["message"]
+        except JetStreamRefused as error:
+            if error.code == NO_MESSAGE:
+                return None
+            raise StreamGone(f"stream {self._facts.name}: {error.text}") from None
+        return Mark(message["seq"], nanoseconds(message["time"]))

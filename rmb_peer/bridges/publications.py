@@ -1,0 +1,70 @@
+"""Checks publications without waiting for a reader: the stream exists, is readable and captures the subject."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+from rmb_peer.bridges.core.subjects import overlap
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.history import History
+from rmb_peer.bridges.nats.peeking import reader
+from rmb_peer.bridges.nats.stream import stream_facts
+from rmb_peer.bridges.restarts import short, unexpected
+from rmb_peer.bridges.serving import Publication
+
+CHECK_EVERY_S, RETRY_S = 15.0, 2.0
+"""Pauses after a check that passed, and after one that failed."""
+
+
+class PublicationChecks:
+    """The result of the last check of each publication."""
+
+    def __init__(self, connection: NatsConnection) -> None:
+        self._connection = connection
+        self._errors: dict[Publication, str] = {}
+
+    def error_of(self, publication: Publication) -> str:
+        """Return what is wrong with a publication; empty if it was verified."""
+        if not self._connection.up.is_set():
+            return self._connection.last_error or "not connected to NATS"
+        return self._errors.get(publication, "not asked yet")
+
+    async def run(self, publications: Sequence[Publication]) -> None:
+        """Check these until cancelled."""
+        self._errors = {one: error for one, error in self._errors.items() if one in publications}
+        await asyncio.gather(*map(self._watch, publications))
+
+    async def _watch(self, publication: Publication) -> None:
+        while True:
+            await self._connection.up.wait()
+            try:
+                error = await self._check(publication)
+            except (NatsUnavailable, StreamGone, JetStreamRefused) as failure:
+                error = short(str(failure))
+            except Exception as failure:  # noqa: BLE001 - must not end the bridge
+                error = unexpected(failure)
+            self._errors[publication] = error
+            await asyncio.sleep(RETRY_S if error else CHECK_EVERY_S)
+
+    async def _check(self, publication: Publication) -> str:
+        name, subject = publication.stream, publication.subject
+        facts = await stream_facts(self._connection, name)
+        stored = _stored_subjects((await self._connection.api(f"STREAM.INFO.{name}"))["config"])
+        if not any(overlap(one, subject) for one in stored):
+            return f"stream {name} stores {' '.join(stored)}, not {subject}: correct the subject or the stream"
+        await History(self._connection, facts).first_from(facts.last)
+        cursor = reader(self._connection, facts, (subject,), facts.last)
+        try:
+            await cursor.open()
+            await cursor.read(1, 0)
+        finally:
+            await cursor.close()
+        return ""
+
+
+def _stored_subjects(config: dict[str, Any]) -> list[str]:
+    """Return filters that cover the subjects under which a stream stores messages."""
+    if config.get("mirror") or config.get("sources") or config.get("subject_transform"):
+        return [">"]
+    return list(config.get("subjects") or (config["name"],))

@@ -1,0 +1,163 @@
+"""Turns the messages that a cursor reads into signed records: our own, or those stored here for another author."""
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Protocol
+
+from rmb_peer.bridges.core.headers import value_of
+from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.records import SUBJECT, Record, came_from_elsewhere, encode, from_stored, is_signed
+from rmb_peer.bridges.core.signatures import Verifier, sign
+from rmb_peer.bridges.core.subjects import matches
+from rmb_peer.bridges.nats.cursor import Cursor, Stored
+from rmb_peer.bridges.nats.peeking import Peeker
+from rmb_peer.bridges.nats.stream import StreamFacts
+
+if TYPE_CHECKING:
+    from nacl.signing import SigningKey
+
+_BEGINNING = Position()
+
+LOOPS = "not sent: stored by a bridge"
+REMOVED = "removed before they were read"
+ALTERED = "not sent: differs from what its author signed"
+
+
+class Source(Protocol):
+    """Makes records of the messages that a cursor reads.
+
+    Attributes:
+        time_ns: the timestamp of the message at `through`.
+        dropped: messages that were left out, by reason.
+    """
+
+    time_ns: int
+    dropped: Counter[str]
+    name: str
+    incarnation_ns: int
+    first: int
+
+    def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
+        """The records among these messages, as bytes with signatures."""
+        ...
+
+    def through(self, cursor: Cursor | Peeker) -> int:
+        """No further matching record up to and with this sequence of the author's stream."""
+        ...
+
+
+class OwnStream:
+    """A stream of ours: its messages are signed when they are asked for."""
+
+    def __init__(
+        self,
+        network: str,
+        key: "SigningKey",
+        facts: StreamFacts,
+        after: Position = _BEGINNING,
+        transforms: bool = False,
+    ) -> None:
+        """Sign what follows `after`; `transforms` says that the stream stores messages under other subjects."""
+        self._last, self.time_ns = after.sequence, after.time_ns
+        self.dropped, self._transforms = Counter[str](), transforms
+        self._verifier = b"", Verifier(b"")
+        self.name, self.incarnation_ns, self.first = facts.name, facts.incarnation_ns, facts.first
+        self._network, self._key, self._author = network, key, bytes(key.verify_key)
+
+    def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
+        """See `Source`. What another bridge has stored here is not sent back to where it came from."""
+        records = [
+            encode(
+                Record(
+                    self._network,
+                    self._author,
+                    self.name,
+                    self.incarnation_ns,
+                    message.sequence,
+                    message.timestamp_ns,
+                    message.subject,
+                    message.headers,
+                    message.payload,
+                )
+            )
+            for message in messages
+            if not (came_from_elsewhere(message.headers) and self._is_copy(message))
+        ]
+        if messages:
+            self._last, self.time_ns = messages[-1].sequence, messages[-1].timestamp_ns
+            self.dropped[LOOPS] += len(messages) - len(records)
+        return list(zip(records, sign(self._key, records), strict=True))
+
+    def _is_copy(self, message: Stored) -> bool:
+        """Return whether a bridge stored this message, and not a program that copied its headers."""
+        found = from_stored(message.subject, message.headers, message.payload)
+        if found is None:  # rhio's headers cannot be verified
+            return True
+        if self._transforms and value_of(message.headers, SUBJECT) is None:  # the signed subject is lost
+            return True
+        if self._verifier[0] != found[0].author:
+            self._verifier = found[0].author, Verifier(found[0].author)
+        return is_signed(*found, self._verifier[1])
+
+    def through(self, cursor: Cursor | Peeker) -> int:
+        """See `Source`."""
+        if isinstance(cursor, Peeker) and cursor.position > self._last:  # it has passed the end of the stream
+            self._last, self.time_ns = cursor.position, cursor.newest_ns
+        return self._last
+
+
+class HeldStream:
+    """Records of another author that are stored here, with that author's signatures."""
+
+    first = 0  # what expired at the author may be here, and the other way round
+
+    def __init__(
+        self,
+        author: bytes,
+        name: str,
+        after: int,
+        position: Callable[[], Position],
+        filters: Sequence[str] = (">",),
+        time_ns: int = 0,
+    ) -> None:
+        """Hand on what is behind `after`, whose timestamp is `time_ns`; `position` says up to where all is here."""
+        self.time_ns, self.dropped, self._filters = time_ns, Counter[str](), filters
+        self._verifier = Verifier(author)
+        self._went_back = False
+        self.name = name
+        self._author = author
+        self._position = position
+        self._known = position()
+        self.incarnation_ns = self._known.incarnation_ns
+        self._last = after
+
+    def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
+        """See `Source`."""
+        found = []
+        for message in messages:
+            held = from_stored(message.subject, message.headers, message.payload)
+            if held is None:
+                continue
+            record, signature = held
+            if (record.author, record.stream, record.incarnation_ns) != (self._author, self.name, self.incarnation_ns):
+                continue
+            is_next = record.sequence > self._last
+            if self._went_back or not (is_next or 0 < self.time_ns < record.timestamp_ns):
+                continue
+            if not any(matches(one, record.subject) for one in self._filters):
+                continue
+            if not is_signed(record, signature, self._verifier):
+                self.dropped[ALTERED] += 1
+            elif is_next:
+                found.append((encode(record), signature))
+                self._last, self.time_ns = record.sequence, record.timestamp_ns
+            else:  # the author's stream was restored, and only the author can tell the reader where to continue
+                self._went_back = True
+        if not messages and not self._went_back:  # all that was here when the position was read has been handed on
+            self._last = max(self._last, self._known.sequence)
+        self._known = self._position()
+        return found
+
+    def through(self, cursor: Cursor | Peeker) -> int:
+        """See `Source`."""
+        return self._last

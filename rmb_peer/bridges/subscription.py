@@ -1,0 +1,92 @@
+"""What one stream subscription copies, and how."""
+
+import hashlib
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+from rmb_peer.bridges.core.positions import WINDOW
+from rmb_peer.bridges.core.questions import NUMBER_MAX
+from rmb_peer.bridges.core.start import ALL, NEW, Start
+from rmb_peer.bridges.core.subjects import mapped, matches, why_reserved
+
+
+def parse_start(text: str) -> Start:
+    """Parse `all`, `new`, a sequence or an RFC 3339 time.
+
+    Raises:
+        ValueError: it is none of these.
+    """
+    if text.lower() in ("all", "new"):
+        return ALL if text.lower() == "all" else NEW
+    try:
+        if text.isdecimal():
+            start = Start(sequence=int(text))
+        else:
+            since_epoch = datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)
+            start = Start(time_ns=since_epoch // timedelta(microseconds=1) * 1000)
+    except (ValueError, TypeError):  # TypeError: no time zone
+        start = ALL
+    if not 0 < sum(start) <= NUMBER_MAX:
+        raise ValueError(
+            f"expected all, new, a sequence, or a time and zone such as 2026-03-01T08:00:00Z, not {text[:80]!r}"
+        )
+    return start
+
+
+@dataclass(frozen=True)
+class CopyOptions:
+    """The optional settings of a subscription.
+
+    Attributes:
+        start: where to start in a stream that has no saved position.
+        target_subject: the subjects at the target, with the wildcards of the filter; by default the author's.
+        skip_oversized: skip a message that is too large for the target, instead of blocking.
+        max_in_flight: published messages that may await their acknowledgement.
+    """
+
+    start: Start = ALL
+    target_subject: str | None = None
+    skip_oversized: bool = False
+    max_in_flight: int = WINDOW
+
+
+@dataclass(frozen=True)
+class Subscription:
+    """Subjects of another author that are wanted here.
+
+    Attributes:
+        author: its key.
+        twins: who is asked: the author's own twin first, then others that have stored its records.
+        subject: filter with NATS wildcards.
+        readers: twins to which the records are handed on; nothing means everybody who reaches us.
+        left_to_others: filters of other subscriptions to this author, which store what matches both.
+        options: the optional settings.
+    """
+
+    author: bytes
+    twins: tuple[int, ...]
+    subject: str
+    readers: frozenset[int] | None = frozenset()
+    left_to_others: tuple[str, ...] = ()
+    options: CopyOptions = CopyOptions()
+
+    @property
+    def target_filter(self) -> str:
+        """The subjects that are written at the target."""
+        return self.options.target_subject or self.subject
+
+    def target_of(self, subject: str) -> str:
+        """Return the subject at the target for one that matches the filter."""
+        target = self.options.target_subject
+        return subject if target is None else mapped(self.subject, target, subject)
+
+    def position_name(self, stream: str) -> str:
+        """Under which the position in a stream is kept. Other subjects have another one: they begin anew."""
+        text = " ".join((stream, self.subject, *sorted(self.left_to_others)))  # none of them holds a blank
+        return f"{self.author.hex()}:{hashlib.blake2s(text.encode(), digest_size=8).hexdigest()}"
+
+    def takes(self, subject: str) -> bool:
+        """Whether a message is stored by this subscription."""
+        return matches(self.subject, subject) and not any(
+            matches(one, subject) and why_reserved(one, subject) is None for one in self.left_to_others
+        )
