@@ -2,7 +2,11 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from io import BytesIO
 from pathlib import Path
+
+from botocore.awsrequest import AWSResponse
+from urllib3 import HTTPResponse
 
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store
@@ -32,6 +36,19 @@ async def s3_store(server: EmbeddedSeaweed, *buckets: str) -> AsyncIterator[S3St
         yield store
     finally:
         await store.close()
+
+
+def intercept(store: S3Store, rule) -> None:
+    """Give a real server the quirks of another: `rule(request)` may return a `response`, or None to pass it on."""
+    store._connection.client().meta.events.register("before-send.s3", lambda request, **_: rule(request))
+
+
+def response(status: int, body: bytes = b"", headers=None) -> AWSResponse:
+    return AWSResponse("", status, headers or {}, HTTPResponse(BytesIO(body), preload_content=False))
+
+
+def rejection(status: int, code: str, message: str = "") -> AWSResponse:
+    return response(status, f"<Error><Code>{code}</Code><Message>{message}</Message></Error>".encode())
 
 
 async def contents(store: S3Store, bucket: str, prefix: str = "") -> dict[str, bytes]:

@@ -171,6 +171,8 @@ class Sidecars:
             if meta.etag != version.etag and (meta.etag is not None or written.modified_ns < version.modified_ns):
                 return None
             if version.size > GROUP_BYTES:
-                await self._store.head(self._bucket, outboard_key(key))
+                tree, _ = await self._store.head(self._bucket, outboard_key(key))
+                if self._is_optional and tree.modified_ns < version.modified_ns:  # left from before a read-only period
+                    return None
             return meta, version
         return None

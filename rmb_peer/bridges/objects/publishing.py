@@ -83,6 +83,7 @@ class Publisher:
         self._looking: set[str] = set()
         self._look = asyncio.Event()
         self._storing: set[bytes] = set()  # roots of local trees that are not announced yet
+        self._vanished: dict[str, Version] = {}
         self._again: set[str] = set()
         self._ready: list[Noted] = []
         self._is_ready = asyncio.Event()
@@ -186,8 +187,7 @@ class Publisher:
         bucket, listings, publication = self.bucket, self.listings, self._publication
         through = bucket.last
         listings.begin()
-        if through == 0:  # nothing is known: what rhio, or an earlier life of this bridge, has noted is taken over
-            await self._sidecars.find()
+        is_unknown = through == 0
         seen = array("Q")  # a set would take ten times the memory
         excluded = 0
         pages = self._store.pages(bucket.name, publication.prefix, leave_out=PREFIX)
@@ -197,6 +197,9 @@ class Publisher:
             if listed is None:
                 break
             self._has_progress.set()
+            if is_unknown:  # what rhio, or an earlier life of this bridge, has noted is taken over
+                is_unknown = False
+                await self._sidecars.find()
             page = {key: version for key, version in listed.items() if publication.publishes(key)}
             excluded += len(listed) - len(page)
             changed, unchanged = await asyncio.to_thread(bucket.compare, page)
@@ -268,9 +271,13 @@ class Publisher:
             key, version = await queue.get()
             try:
                 noted = await self._noted(key, version)
-            except (ObjectChanged, ObjectGone):  # the next listing shows what is there now
-                self.counts["changed while it was read"] += 1
-                self.look([key])
+            except (ObjectChanged, ObjectGone) as error:
+                if self._vanished.get(key) == version:  # the server contradicts itself: do not retry in a tight loop
+                    self._unreadable(key, version, error)
+                else:
+                    self._vanished[key] = version
+                    self.counts["changed while it was read"] += 1
+                    self.look([key])
             except (StoreError, OSError) as error:
                 self._unreadable(key, version, error)
             else:
@@ -290,6 +297,7 @@ class Publisher:
 
     def _check_done(self, key: str) -> None:
         if key not in self.hashing and key not in self._looked_at and key not in self._looking:
+            self._vanished.pop(key, None)
             self.listings.done(key)
             self._has_progress.set()
 

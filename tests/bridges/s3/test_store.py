@@ -1,16 +1,30 @@
 """Buckets of a real server."""
 
 import asyncio
+import os
 from contextlib import asynccontextmanager, closing
+from io import BytesIO
+from types import SimpleNamespace
 
 import pytest
 import pytest_asyncio
 from aiohttp import web
 
-from rmb_peer.bridges.s3 import read_ahead
+from rmb_peer.bridges.s3 import connection, read_ahead
+from rmb_peer.bridges.s3.headers import TAGS, WriteOptions
 from rmb_peer.bridges.s3.login import BadS3Login, S3Login
-from rmb_peer.bridges.s3.store import BucketMissing, ObjectChanged, ObjectGone, S3Store, StoreError, _body
-from tests.support.s3 import login_of, s3_server, s3_store
+from rmb_peer.bridges.s3.store import (
+    BucketMissing,
+    CopyRejected,
+    LoginRejected,
+    ObjectArchived,
+    ObjectChanged,
+    ObjectGone,
+    S3Store,
+    StoreError,
+    _body,
+)
+from tests.support.s3 import intercept, login_of, rejection, response, s3_server, s3_store
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -141,6 +155,152 @@ async def test_a_server_that_ignores_ranges_is_named():
         await store.read("b", "k", "other", 0, 10)
     await store.close()
     await runner.cleanup()
+
+
+async def test_headers_beyond_ascii_are_unchanged(server):
+    headers = (
+        ("content-disposition", 'attachment; filename="Größe.pdf"'),
+        *HEADERS[1:2],
+        ("x-amz-meta-city", "Köln 東京"),
+    )
+    async with s3_store(server, "unicode") as store:
+        etag = await store.put("unicode", "k", b"1", headers)
+        await store.copy("unicode", "copy", ("unicode", "k"), etag, headers)
+        assert [(await store.head("unicode", key))[1] for key in ("k", "copy")] == [headers] * 2
+
+
+async def test_tags_are_written_only_on_request(server):
+    tags = (
+        HEADERS[1],
+        (TAGS, "a%20b=1&plant=north"),
+    )
+    async with s3_store(server, "tags") as store:
+        await store.put("tags", "plain", b"1", tags)
+        await store.writing(WriteOptions(tags=True)).put("tags", "tagged", b"1", tags)
+        assert (await store.head("tags", "plain", tags=True))[1] == tags[:1]
+        assert (await store.read_whole("tags", "tagged", 1, tags=True))[1] == tags
+
+
+async def test_sidecars_are_encrypted_and_keep_the_default_storage_class(server):
+    sent = []
+
+    def record(request):
+        sent.append([request.headers.get(f"x-amz-{name}") for name in ("storage-class", "server-side-encryption")])
+        return response(200)
+
+    async with s3_store(server) as store:
+        intercept(store, record)
+        view = store.writing(WriteOptions("GLACIER", "AES256"))
+        for writer, key in ((view, "k"), (view, ".rhio/k.rhio.json"), (store, "k")):
+            await writer.put("options", key, b"1")
+    assert sent == [[b"GLACIER", b"AES256"], [None, b"AES256"], [None, None]]
+
+
+async def test_a_strict_server_gets_checksums_and_quoted_etags(server):
+    """As AWS with Object Lock and Cloudflare R2 demand. The real server verifies the checksum."""
+    rejected = []
+
+    def strict(request):
+        if any(value[:1] != b'"' for name, value in request.headers.items() if name.lower().endswith("if-match")):
+            return rejection(400, "InvalidArgument")
+        if request.method == "PUT" and request.body and "Content-MD5" not in request.headers:
+            rejected.append(request.url)
+            return rejection(400, "InvalidRequest", "Content-MD5 is required with Object Lock")
+        return None
+
+    async with s3_store(server, "strict") as store:
+        intercept(store, strict)
+        etag = await store.put("strict", "k", BytesIO(b"12345"))
+        await store.upload_part("strict", "parts", await store.begin_upload("strict", "parts", ()), 1, b"1")
+        etag = await store.copy("strict", "copy", ("strict", "k"), etag, ())
+        assert await store.read("strict", "copy", etag, 0, 5) == b"12345"
+    assert len(rejected) == 1
+
+
+async def test_an_archived_object_is_neither_read_nor_copied(server):
+    async with s3_store(server) as store:
+        intercept(store, lambda _: rejection(403, "InvalidObjectState"))
+        with pytest.raises(ObjectArchived):
+            await store.read("cold", "k", "e", 0, 1)
+        with pytest.raises(CopyRejected):
+            await store.copy("cold", "copy", ("cold", "k"), "e", ())
+
+
+async def test_an_upload_resumes_without_the_right_to_list_uploads(server):
+    async with s3_store(server, "resumed") as store:
+        upload = await store.begin_upload("resumed", "k", ())
+        part = await store.upload_part("resumed", "k", upload, 1, b"1")
+        intercept(store, lambda request: rejection(403, "AccessDenied") if "?uploads" in request.url else None)
+        await store.abort_uploads("resumed", "k")
+        assert [one.size for one in await store.resumable_parts("resumed", "k", upload)] == [part.size]
+        await store.abort("resumed", "k", upload)
+        assert await store.resumable_parts("resumed", "k", upload) is None
+
+
+async def test_unusual_responses_are_handled_or_store_errors(server):
+    def unusual(request):
+        if request.url.endswith("/chunked"):
+            return response(200, b"hello", {"ETag": '"e"', "Last-Modified": "Tue, 01 Dec 2026 00:00:00 GMT"})
+        return response(200, b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>")
+
+    async with s3_store(server) as store:
+        intercept(store, unusual)
+        version, _, content = await store.read_whole("odd", "chunked", 5)
+        assert (version.size, content) == (5, b"hello")
+        with pytest.raises(ObjectChanged):
+            await store.read_whole("odd", "chunked", 4)
+        with pytest.raises(StoreError, match="ListObjectsV2"):
+            [page async for page in store.pages("odd")]
+        with pytest.raises(StoreError, match="lacks 'LastModified'"):
+            await store.head("odd", "k")
+
+
+@pytest.fixture
+def aws(tmp_path, monkeypatch):
+    """A directory with the only AWS configuration."""
+    for name in [name for name in os.environ if name.startswith("AWS_") or name == "REQUESTS_CA_BUNDLE"]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
+    return tmp_path
+
+
+def write_profile(aws, access_key, secret_key):
+    (aws / "credentials").write_text(f"[p]\naws_access_key_id = {access_key}\naws_secret_access_key = {secret_key}\n")
+
+
+@pytest.mark.parametrize("is_reloaded", [True, False])
+async def test_rotated_credentials_are_read_after_a_reload_or_a_rejection(server, aws, monkeypatch, is_reloaded):
+    monkeypatch.setattr(connection, "RENEW_S", 1e9 if is_reloaded else 0)
+    write_profile(aws, "expired", "x")
+    store, bucket = S3Store(S3Login(server.url, profile="p")), f"rotated-{int(is_reloaded)}"
+    with pytest.raises(LoginRejected):
+        await store.make_bucket(bucket)
+    write_profile(aws, login_of(server).access_key, server.secret_key)
+    if is_reloaded:
+        store.use_login(store.login)
+    await store.make_bucket(bucket)
+    await store.close()
+
+
+async def test_a_missing_profile_is_found_without_a_request(aws):
+    login = S3Login("http://127.0.0.1:1", profile="p")
+    with pytest.raises(BadS3Login, match="no AWS profile 'p'"):
+        login.verify()
+    write_profile(aws, "a", "b")
+    login.verify()
+
+
+async def test_the_aws_configuration_and_the_system_certificates_apply(aws, monkeypatch):
+    write_profile(aws, "a", "b")
+    (aws / "config").write_text("[profile p]\nregion = north\nendpoint_url = https://localhost:1\n")
+    monkeypatch.setattr("ssl.get_default_verify_paths", lambda: SimpleNamespace(cafile="system.pem"))
+    client = S3Login(profile="p").client(1)
+    url = client.generate_presigned_url("get_object", {"Bucket": "reports", "Key": "k"})
+    assert url.startswith("https://localhost:1/reports/k")
+    assert client._endpoint.http_session._verify == "system.pem"
+    assert S3Login("http://127.0.0.1:1", profile="p").client(1).meta.region_name == "north"
 
 
 @pytest.fixture
