@@ -18,11 +18,13 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from typing import Any
 
 from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
 from rmb_peer.bridges.core.object_safety import unsafe_key
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import BadSetting, Fields
+from rmb_peer.bridges.s3.headers import WriteOptions
 from rmb_peer.bridges.s3.login import ADDRESSING, BadS3Login, S3Login
 
 POLL_S = 10
@@ -58,12 +60,41 @@ class PublishedBucket:
 
 
 @dataclass(frozen=True)
+class DeleteLimit:
+    """How many objects may be deleted without confirmation: a count, or a percentage of those stored."""
+
+    amount: float
+    is_percent: bool = False
+
+    @classmethod
+    def parse(cls, text: str) -> "DeleteLimit":
+        """Read `100` or `10%`.
+
+        Raises:
+            ValueError: it is neither.
+        """
+        if re.fullmatch(r"[0-9]{1,15}", text):
+            return cls(int(text))
+        if re.fullmatch(r"[0-9]+(\.[0-9]+)? *%", text) and float(text[:-1]) <= 100:
+            return cls(float(text[:-1]), is_percent=True)
+        raise ValueError(f'expected a count such as 100 or a percentage such as "10%", not {text[:80]!r}')
+
+    def is_exceeded(self, deleted: int, total: int) -> bool:
+        """Return whether deleting so many of `total` objects needs confirmation."""
+        return deleted * 100 > self.amount * total if self.is_percent else deleted > self.amount
+
+    def __str__(self) -> str:
+        """Return it as it is written in the configuration."""
+        return f"{self.amount:g}%" if self.is_percent else str(self.amount)
+
+
+@dataclass(frozen=True)
 class WantedBucket:
     """A bucket of another author that is wanted here.
 
     Attributes:
         remote, local: its name there, and that of the bucket here.
-        author, twin: one of them names the author.
+        author, twin: either or both name the author.
         also: twins that hold its objects, too, and may be asked for them.
         readers: twins to which the contents are handed on.
         prefix: before each key here.
@@ -73,6 +104,10 @@ class WantedBucket:
         bytes_max: larger objects are left out; 0: no limit.
         relay_bytes: larger objects wait for a direct link.
         bytes_per_s: for all contents of this subscription; 0: no limit.
+        exclude: patterns of keys that are left out, even if they match `keys`.
+        max_delete: more deletions within an hour wait for `bridge confirm`.
+        repair: whether objects that disappear from the local bucket are fetched again.
+        write: storage class, encryption and tags of the objects stored here.
     """
 
     remote: str
@@ -88,6 +123,15 @@ class WantedBucket:
     bytes_max: int = 0
     relay_bytes: int = RELAY_BYTES
     bytes_per_s: int = 0
+    exclude: tuple[str, ...] = ()
+    max_delete: DeleteLimit | None = None
+    repair: bool = True
+    write: WriteOptions = field(default_factory=WriteOptions)
+
+    @property
+    def delete_limit(self) -> DeleteLimit | None:
+        """`max_delete`, unless nothing is deleted anyway."""
+        return self.max_delete if self.deletes else None
 
     @property
     def source(self) -> str:
@@ -103,9 +147,22 @@ class WantedBucket:
             return f"with its prefix the key has more than {KEY_BYTES_MAX} bytes"
         if self.keys and not matches_any(key, self.keys):
             return "no pattern of the subscription fits its key"
+        if matches_any(key, self.exclude):
+            return "its key matches a pattern of `exclude`"
         if self.bytes_max and size > self.bytes_max:
             return f"it is larger than {self.bytes_max} bytes"
         return ""
+
+
+@dataclass(frozen=True)
+class SingleRun:
+    """Marks a run of `bridge sync`, which needs a fresh listing of each source.
+
+    Attributes:
+        planned: makes it a dry run, and is given each action that a real run would take.
+    """
+
+    planned: Callable[[dict[str, Any]], None] | None = None
 
 
 @dataclass(frozen=True)
@@ -119,6 +176,7 @@ class BucketSettings:
         events: NATS subject where the S3 server tells what happens, if it does.
         publish, subscribe: what others may read, and what is wanted here.
         messages_first: objects give way to messages when processors are short.
+        single_run: set by `bridge sync`, not by a file.
     """
 
     login: S3Login = field(default_factory=S3Login)
@@ -128,6 +186,7 @@ class BucketSettings:
     publish: tuple[PublishedBucket, ...] = ()
     subscribe: tuple[WantedBucket, ...] = ()
     messages_first: bool = True
+    single_run: SingleRun | None = None
 
     def check(self, own: bytes | None = None) -> None:
         """See whether publications and subscriptions go together (spec bridge 6).
@@ -244,6 +303,10 @@ def of_toml(
                 bytes_max=_size(entry, "largest", 0),
                 relay_bytes=_size(entry, "relay-bytes", relay_bytes),
                 bytes_per_s=_size(entry, "bytes-per-s", 0),
+                exclude=entry.patterns("exclude"),
+                max_delete=entry.checked("max-delete", DeleteLimit.parse) if "max-delete" in entry else None,
+                repair=entry.switch("repair", True),
+                write=_write_options(entry),
             )
         )
         entry.refuse_unknown()
@@ -308,6 +371,20 @@ def _checked(settings: BucketSettings, s3: Fields) -> BucketSettings | None:
         raise s3.wrong("", str(error)) from None
     settings.check()
     return settings
+
+
+def _write_options(entry: Fields) -> WriteOptions:
+    options = WriteOptions(
+        entry.text("storage-class", None),
+        entry.text("encryption", None),
+        entry.text("kms-key", None),
+        entry.switch("tags", False),
+    )
+    try:
+        options.check()
+    except ValueError as error:
+        raise entry.wrong("", str(error)) from None
+    return options
 
 
 def _size(entry: Fields, name: str, default: int) -> int:

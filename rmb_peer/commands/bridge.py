@@ -25,30 +25,67 @@ _EPILOG = f"""\
 The file is that of the gateway, with a table [bridge]: see docs/bridges.md. The bridge runs beside the gateway, with
 the same identity and relays. SIGHUP, or a change of the file, makes it take other publications and subscriptions.
 
-examples:
-  rmb-peer bridge --config gateway.toml
-  rmb-peer bridge status --config gateway.toml
-  rmb-peer bridge sync --config gateway.toml
-  rmb-peer bridge status --config gateway.toml --json | jq '.subscribed[] | {{subject, behind_messages}}'
+commands (`rmb-peer bridge COMMAND --help` has more examples):
+{{commands}}
 
-exit codes of `status` and `sync`:
-  {EXIT_OK}  all is well; every wanted object is here
-  {EXIT_FAILED}  `status`: no bridge runs with this file; `sync`: it could not start, or was stopped
+examples:
+{{examples}}
+
+exit codes:
+  {EXIT_OK}  success; `status`, `sync` and `check`: everything was verified
+  {EXIT_FAILED}  it could not start or was stopped; `status`, `rewind` and `skip`: no bridge runs with this file
   {EXIT_USAGE}  wrong usage, or settings that cannot be used
-  {EXIT_TROUBLE}  something is wrong: the table says what
+  {EXIT_TROUBLE}  `status`, `sync` and `check`: something is wrong, and the table says what
 """
 
+_COMMANDS = {
+    "run": ("run the bridge (the default)", ("",)),
+    "status": (
+        "show each publication and subscription of the running bridge, and what is stuck or left out",
+        ("", "--json | jq '.subscribed[] | {subject, behind_messages}'"),
+    ),
+    "sync": (
+        "bring the subscribed buckets up to date once, verify them, and exit",
+        ("", "--dry-run", "--bucket reports --json"),
+    ),
+    "check": (
+        "compare the local buckets with what should be in them, with or without a running bridge",
+        ("", "--bucket reports --repair", "--json | jq '.[].differences'"),
+    ),
+    "confirm": (
+        "release the deletions that `max-delete` holds, with or without a running bridge",
+        ("", "--bucket reports"),
+    ),
+    "rewind": (
+        "make a NATS subscription of the running bridge continue from another position",
+        ("--subject 'plant.>' --to all", "--to 2026-03-01T08:00:00Z", "--stream PLANT --to 1200"),
+    ),
+    "skip": (
+        "skip a message that blocks a NATS subscription of the running bridge",
+        ("--subject 'plant.>'", "--stream PLANT --sequence 1207"),
+    ),
+}
+"""What each command does, and the flags of its examples."""
 
-def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
-    parser = make_parser(PROG, "Bridge NATS subjects and S3 buckets to other clusters.", _EPILOG)
-    parser.add_argument(
-        "what",
-        nargs="?",
-        choices=("run", "status", "sync", *bridge_control.FLAGS),
-        default="run",
-        help="run it (default); ask the one that runs; or bring all wanted objects of S3 buckets here once, and end",
-    )
+_ONLY_FOR = {"dry_run": ("sync",), "repair": ("check",), "bucket": ("sync", "check", "confirm")}
+
+
+def _epilog(command: str | None) -> str:
+    """Return the help for one command with all its examples, or for all commands with one example each."""
+    shown = {name: entry for name, entry in _COMMANDS.items() if command in (None, name)}
+    examples = [
+        f"  {PROG} {name} --config gateway.toml {flags}".rstrip()
+        for name, (_, all_flags) in shown.items()
+        for flags in (all_flags if command else all_flags[:1])
+    ]
+    commands = [f"  {name:<8} {text}" for name, (text, _) in shown.items()]
+    return _EPILOG.format(commands="\n".join(commands), examples="\n".join(examples))
+
+
+def build_parser(command: str | None = None) -> argparse.ArgumentParser:
+    """The flags of this command; the help is about `command`, if one is given."""
+    parser = make_parser(PROG, "Bridge NATS subjects and S3 buckets to other clusters.", _epilog(command))
+    parser.add_argument("what", nargs="?", choices=tuple(_COMMANDS), default="run", help="the command; see below")
     parser.add_argument(
         "--config", type=path_type, required=True, metavar="FILE", help="TOML file with a table [bridge]"
     )
@@ -69,7 +106,11 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="SIZE",
         help="larger objects wait for a direct link, unless their subscription says otherwise (default: 64MiB)",
     )
-    parser.add_argument("--json", action="store_true", help="status as JSON, nothing else on standard output")
+    parser.add_argument("--json", action="store_true", help="print the result as JSON, and nothing else")
+    parser.add_argument(
+        "--dry-run", action="store_true", help="sync: list what would be fetched, replaced and deleted; change nothing"
+    )
+    parser.add_argument("--repair", action="store_true", help="check: fetch missing and replaced objects again")
     bridge_control.add_flags(parser)
     add_secret_flags(parser)
     add_log_flags(parser)
@@ -78,7 +119,11 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(argv: list[str]) -> int:
     """Run the command; see the help for exit codes."""
-    arguments = build_parser().parse_args(argv)
+    parser = build_parser(next((word for word in argv if word in _COMMANDS), None))
+    arguments = parser.parse_args(argv)
+    for name, commands in _ONLY_FOR.items():
+        if getattr(arguments, name) and arguments.what not in commands:
+            parser.error(f"--{name.replace('_', '-')} only applies to: {', '.join(commands)}")
 
     from rmb_peer.bridges import toml_settings
     from rmb_peer.bridges.fields import BadSetting, Fields, key_of
@@ -114,23 +159,32 @@ def main(argv: list[str]) -> int:
             raise BadSetting(str(error)) from None
         return replace(toml_settings.read(given), rules=rules)
 
+    def load_identity() -> Identity:
+        file = Fields(values())
+        key_type = file.text("key-type", "sr25519").lower()
+        secret = read_secret(arguments.mnemonic, arguments.mnemonic_file or file.path("mnemonic-file"))
+        return Identity.from_secret(secret, key_type, os.urandom)  # type: ignore[arg-type] # checked there
+
     try:
         settings = read()
         if arguments.what == "status":
             from rmb_peer.commands.bridge_status import show_status
 
             return show_status(settings, arguments.json)
+        setup_logging(arguments.debug, arguments.log_format)
+        if arguments.what in ("check", "confirm"):
+            from rmb_peer.commands.bridge_check import check, confirm
+
+            if arguments.what == "confirm":
+                return confirm(settings, arguments.bucket, arguments.json)
+            return check(settings, load_identity, arguments.bucket, repair=arguments.repair, as_json=arguments.json)
         if arguments.what in bridge_control.FLAGS:
             return bridge_control.send(settings.data, arguments)
-        file = Fields(values())
-        key_type = file.text("key-type", "sr25519").lower()
-        secret = read_secret(arguments.mnemonic, arguments.mnemonic_file or file.path("mnemonic-file"))
-        identity = Identity.from_secret(secret, key_type, os.urandom)  # type: ignore[arg-type] # checked there
-        setup_logging(arguments.debug, arguments.log_format)
+        identity = load_identity()
         if arguments.what == "sync":
             from rmb_peer.commands.bridge_sync import sync
 
-            return sync(settings, identity, arguments.json)
+            return sync(settings, identity, arguments.json, arguments.bucket, dry_run=arguments.dry_run)
 
         from rmb_peer.bridges.running import run
 

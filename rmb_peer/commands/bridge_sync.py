@@ -3,13 +3,18 @@
 import asyncio
 import json
 import sys
+import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from rmb_peer.commands.bridge_status import EXIT_TROUBLE, print_buckets, running_status
+from rmb_peer.commands.bridge_buckets import print_buckets
+from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status
+from rmb_peer.commands.shared.amounts import bytes_text
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
+from rmb_peer.commands.shared.payload_text import printable
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,16 +28,44 @@ LOOK_EVERY_S = 0.2
 GIVE_UP_S = 120.0
 """How long a bucket may be in trouble without a step forward."""
 
+_ACTIONS = ("fetch", "replace", "delete", "adopt", "leave out")
+_STEPS = ("objects", "on_its_way", "left_out", "hashed_bytes", "source_hashing")
+_COUNTED_STEPS = ("sidecars", "removed", "lost", "planned")
+
+
+class Waiting:
+    """Decides when to stop waiting for subscriptions."""
+
+    def __init__(self) -> None:
+        """Start the timeout."""
+        self._moved_s = time.monotonic()
+        self._steps: list[object] = []
+
+    def is_over(self, subscribed: list[dict[str, Any]]) -> bool:
+        """Return whether these status entries have done all they can, or have not moved for `GIVE_UP_S`."""
+        steps: list[object] = [
+            (
+                *map(one.get, _STEPS),
+                *map(one["counts"].get, _COUNTED_STEPS),
+                one["wanted"],
+                one["listed_objects"] if one["verified_s_ago"] is None else None,
+            )
+            for one in subscribed
+            if not one["is_settled"]
+        ]
+        if steps != self._steps:
+            self._moved_s, self._steps = time.monotonic(), steps
+        return (bool(subscribed) and not steps) or time.monotonic() - self._moved_s > GIVE_UP_S
+
 
 class _Sync:
     """A bridge that ends when all is here."""
 
-    def __init__(self, settings: "BridgeSettings", identity: "Identity") -> None:
+    def __init__(self, settings: "BridgeSettings", identity: "Identity", *, has_bars: bool) -> None:
         from rmb_peer.bridges.app import Bridge
 
-        self._bridge = Bridge(settings, identity)
-        self.buckets: dict[str, Any] = {"published": [], "subscribed": []}
-        self.is_complete = False
+        self._bridge, self._has_bars = Bridge(settings, identity), has_bars
+        self.subscribed: list[dict[str, Any]] = []
 
     def stop(self) -> None:
         self._bridge.stop()
@@ -46,69 +79,108 @@ class _Sync:
             watching.cancel()
 
     async def _watch(self) -> None:
-        clock = asyncio.get_running_loop().time
-        moved_s, before = clock(), None
-        with _bars() as show:
-            while True:
-                await asyncio.sleep(LOOK_EVERY_S)
-                self.buckets = self._bridge.status()["buckets"]
-                subscribed = self.buckets["subscribed"]
-                show(subscribed)
-                steps = [
-                    (
-                        one["objects"],
-                        one["on_its_way"],
-                        one["left_out"],
-                        *map(one["counts"].get, ("sidecars", "removed")),
-                    )
-                    for one in subscribed
-                ]
-                if steps != before:
-                    moved_s, before = clock(), steps
-                self.is_complete = bool(subscribed) and all(one["is_complete"] for one in subscribed)
-                if self.is_complete or clock() - moved_s > GIVE_UP_S:
-                    self._bridge.stop()
-                    return
+        waiting = Waiting()
+        try:
+            with bars(is_wanted=self._has_bars) as show:
+                while not waiting.is_over(self.subscribed):
+                    await asyncio.sleep(LOOK_EVERY_S)
+                    self.subscribed = self._bridge.status()["buckets"]["subscribed"]
+                    show(self.subscribed)
+        finally:
+            self._bridge.stop()
 
 
-def sync(settings: "BridgeSettings", identity: "Identity", as_json: bool) -> int:
+class _Plan:
+    """Prints the actions of a dry run as they are found, so that their number is not limited by memory."""
+
+    def __init__(self, as_json: bool) -> None:
+        self._as_json = as_json
+        self._counts: Counter[str] = Counter()
+
+    def add(self, action: dict[str, Any]) -> None:
+        if self._as_json:
+            print("," if self._counts else '{"actions": [', json.dumps(action), sep="", end="")
+        else:
+            detail = action["reason"] or ("" if action["bytes"] is None else bytes_text(action["bytes"]))
+            print(printable(f"{action['action']:<9}  {action['bucket']}/{action['key']}  {detail}".rstrip()))
+        self._counts[action["action"]] += 1
+
+    def end(self, subscribed: list[dict[str, Any]]) -> None:
+        if self._as_json:
+            print("" if self._counts else '{"actions": [', '], "subscribed": ', json.dumps(subscribed), "}", sep="")
+            return
+        totals = ", ".join(f"{action} {self._counts[action]}" for action in _ACTIONS)
+        print(f"dry run, nothing was changed; `sync` would {totals}")
+        for one in subscribed:
+            if one["last_error"]:
+                complain(PROG, printable(f"{one['bucket']}: {one['last_error']}"))
+
+
+def run_once(
+    settings: "BridgeSettings", identity: "Identity", bucket: str | None = None,
+    planned: "Callable[[dict[str, Any]], None] | None" = None,
+) -> list[dict[str, Any]]:  # fmt: skip
+    """Run the bucket subscriptions until they have done all they can, and return their status entries.
+
+    Raises:
+        LocalError: it cannot start.
+    """
+    from rmb_peer.bridges.bucket_settings import SingleRun
+    from rmb_peer.bridges.objects.operations import select
+    from rmb_peer.runtime.heaps import give_memory_back
+    from rmb_peer.runtime.server import run_until_signalled
+
+    assert settings.buckets is not None
+    chosen = tuple(select(settings.buckets.subscribe, bucket))
+    buckets = replace(settings.buckets, publish=(), subscribe=chosen, events=None, single_run=SingleRun(planned))
+    made: list[_Sync] = []
+
+    def make() -> _Sync:
+        wanted = replace(settings, publish=(), subscribe=(), buckets=buckets)
+        made.append(_Sync(wanted, identity, has_bars=planned is None))
+        return made[0]
+
+    give_memory_back()
+    run_until_signalled(make, "bridge")
+    return made[0].subscribed
+
+
+def sync(
+    settings: "BridgeSettings", identity: "Identity", as_json: bool, bucket: str | None = None, *, dry_run: bool = False
+) -> int:
     """Do it; the answer is the exit code.
 
     Raises:
         LocalError: it cannot start.
     """
-    from rmb_peer.runtime.heaps import give_memory_back
-    from rmb_peer.runtime.server import run_until_signalled
-
     if settings.buckets is None or not settings.buckets.subscribe:
         complain(PROG, "no bucket is wanted: name one in [[bridge.subscribe.buckets]]")
         return EXIT_USAGE
     if running_status(settings) is not None:
         complain(PROG, "a bridge runs with this file and brings the objects by itself: see `rmb-peer bridge status`")
         return EXIT_FAILED
-    wanted = replace(settings, publish=(), subscribe=(), buckets=replace(settings.buckets, publish=(), events=None))
-    made: list[_Sync] = []
-
-    def make() -> _Sync:
-        made.append(_Sync(wanted, identity))
-        return made[0]
-
-    give_memory_back()
-    run_until_signalled(make, "bridge")
-    done = made[0]
-    if as_json:
-        print(json.dumps(done.buckets["subscribed"]))
+    plan = _Plan(as_json) if dry_run else None
+    subscribed = run_once(settings, identity, bucket, None if plan is None else plan.add)
+    if plan is not None:
+        plan.end(subscribed)
+    elif as_json:
+        print(json.dumps(subscribed))
     else:
-        print_buckets(done.buckets)
-    if done.is_complete:
+        print_buckets({"published": [], "subscribed": subscribed})
+    if not subscribed:
+        complain(PROG, "no relay was reached, so nothing was synchronized: check `relay` and the log")
+    for one in subscribed:
+        if one["is_complete"] and one["source_listed_s_ago"] is None:
+            complain(PROG, f"{one['bucket']}: the publisher's release does not report whether its listing is current")
+    if subscribed and all(one["is_complete"] for one in subscribed):
         return EXIT_OK
-    return EXIT_TROUBLE if any(one["last_error"] for one in done.buckets["subscribed"]) else EXIT_FAILED
+    return EXIT_TROUBLE if any(one["last_error"] for one in subscribed) else EXIT_FAILED
 
 
 @contextmanager
-def _bars() -> "Iterator[Callable[[list[dict[str, Any]]], None]]":
+def bars(*, is_wanted: bool = True) -> "Iterator[Callable[[list[dict[str, Any]]], None]]":
     """One bar for each bucket on a terminal."""
-    if not sys.stderr.isatty():
+    if not is_wanted or not sys.stderr.isatty():
         yield lambda _: None
         return
     from rich.console import Console

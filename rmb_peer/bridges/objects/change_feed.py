@@ -4,18 +4,24 @@ Only the author moves the position. Of a holder's answer nothing is believed but
 """
 
 import asyncio
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
 from rmb_peer.bridges.core.changes import Change
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.object_questions import OBJECTS, ObjectsQuestion, ObjectsReply
+from rmb_peer.bridges.core.object_questions import ARCHIVED, OBJECTS, Listing, ObjectsQuestion, ObjectsReply
+from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.sources import Sources
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket
 from rmb_peer.protocol.errors import RmbError
 
-WAIT_S, PATIENCE_S = 30.0, 20.0
+WAIT_S, TIMEOUT_S = 8.0, 20.0
+"""How long the author may hold a request, and after how long without a response it counts as offline."""
+
+ARCHIVED_EVERY_S = 3600.0
+"""How often archived objects are requested again, in case they have been restored."""
 
 EMPTY_EVERY_S = 0.1
 """Shortest time between two requests when the author returns no changes instead of waiting for some."""
@@ -29,14 +35,30 @@ class ChangeFeed:
 
     Attributes:
         has_caught_up: whether the author's last answer left nothing to note.
+        has_all_so_far: whether all changes are noted that an author with an unreadable source can announce.
+        listing: the state of the source in that response; `None` if the author's release does not report it.
     """
 
-    def __init__(self, sources: Sources, notes: SubscribedBucket, news: Callable[[], None]) -> None:
-        """Call `news` whenever something is noted."""
-        self._sources, self._notes, self._news = sources, notes, news
-        self.has_caught_up = False
+    def __init__(
+        self, sources: Sources, notes: SubscribedBucket, deletions: Deletions, news: Callable[[], None], *,
+        needs_fresh: bool = False,
+    ) -> None:  # fmt: skip
+        """Call `news` whenever something is noted. With `needs_fresh`, catch up with a listing that begins from now."""
+        self._sources, self._notes, self._deletions, self._news = sources, notes, deletions, news
+        self.listing: Listing | None = None
+        self._responded_s = self._reconsidered_s = time.monotonic()
+        self._fresh_since_s = time.monotonic() if needs_fresh else None
+        self._needs_review = True
+        self.has_caught_up = self.has_all_so_far = False
         self._began_at = 0
         self._handed_on: dict[int, int] = {}  # the last change that each holder has told
+
+    @property
+    def listed_s_ago(self) -> float | None:
+        """The age of the author's latest complete listing, if it is known."""
+        if self.listing is None or self.listing.age_s is None:
+            return None
+        return self.listing.age_s + time.monotonic() - self._responded_s
 
     async def ask_author(self, *, wait: bool) -> None:
         """Note its next changes; with `wait` it holds the question while there are none.
@@ -47,7 +69,8 @@ class ChangeFeed:
         notes = self._notes
         question = replace(
             self._question(notes.number), wait_s=WAIT_S if wait else 0.0, until_whole=not self.has_caught_up,
-            began_at=self._began_at,
+            began_at=self._began_at, seen_revision=0 if self.listing is None else self.listing.revision,
+            listed_within_s=0.0 if self._fresh_since_s is None else max(0.001, time.monotonic() - self._fresh_since_s),
         )  # fmt: skip
         clock = asyncio.get_running_loop().time
         began_s = clock()
@@ -55,22 +78,50 @@ class ChangeFeed:
         if reply.incarnation_ns != notes.incarnation_ns or reply.after != notes.number:
             if reply.after != 0:
                 raise BadRecord("an answer about other changes than those that were asked for")
+            self.has_caught_up = False
             await asyncio.to_thread(notes.begin_anew, reply.incarnation_ns)
         if reply.after == 0:
             self._began_at = reply.last
         is_all = reply.is_whole and reply.through >= reply.last
+        if changes and self._deletions.limit is not None:
+            self.has_caught_up = False  # until the deletions among them are reviewed
+        self._needs_review |= notes.is_comparing
         await asyncio.to_thread(notes.note, changes, reply.through, is_all=is_all)
-        self.has_caught_up = is_all
+        self._needs_review |= bool(changes) or not self.has_caught_up
+        if reply.through >= reply.last:
+            await self._review()
+        await self._note_listing(reply.listing)
+        listing = reply.listing or Listing()
+        is_current = reply.through >= reply.last and self._fresh_since_s is None
+        self.has_caught_up = is_current and (reply.is_whole or listing.is_complete)
+        self.has_all_so_far = (is_current and not listing.hashing) or (bool(listing.error) and not changes)
         self._handed_on.clear()
         self._news()
         if wait and not changes:
             await asyncio.sleep(began_s + EMPTY_EVERY_S - clock())
+
+    async def _review(self) -> None:
+        if self._needs_review and self._deletions.limit is not None:
+            await asyncio.to_thread(self._deletions.review, time.time())
+        self._needs_review = False
+
+    async def _note_listing(self, listing: Listing | None) -> None:
+        before, self.listing, self._responded_s = self.listing, listing, time.monotonic()
+        if listing is None or listing.is_fresh:
+            self._fresh_since_s = None
+        has_fewer = before is not None and listing is not None and listing.archived < before.archived
+        if has_fewer or self._responded_s - self._reconsidered_s > ARCHIVED_EVERY_S:
+            self._reconsidered_s = self._responded_s
+            await asyncio.to_thread(self._notes.reconsider, ARCHIVED)
 
     async def ask_holders(self) -> None:
         """Note what the others know. That the author is away is the trouble to tell of, not that they are."""
         with suppress(TimeoutError):
             async with asyncio.timeout(HOLDERS_S_MAX):
                 await asyncio.gather(*map(self._ask_holder, self._sources.twins[1:]))
+        if self._handed_on:
+            await self._review()
+            self._news()
 
     async def _ask_holder(self, twin: int) -> None:
         with suppress(RmbError, TimeoutError):
@@ -80,7 +131,7 @@ class ChangeFeed:
                 if not changes or reply.after != question.after:
                     return
                 await asyncio.to_thread(self._notes.note_handed_on, changes)
-                self._handed_on[twin] = changes[-1][0].number
+                self._handed_on[twin], self._needs_review = changes[-1][0].number, True
                 self._news()
 
     def _question(self, after: int) -> ObjectsQuestion:
@@ -88,6 +139,6 @@ class ChangeFeed:
         return ObjectsQuestion(sources.network, sources.author, sources.bucket, self._notes.incarnation_ns, after)
 
     async def _ask(self, twin: int, question: ObjectsQuestion) -> tuple[ObjectsReply, list[tuple[Change, bytes]]]:
-        answer = await self._sources.answer_of(twin, OBJECTS, question.to_bytes(), question.wait_s + PATIENCE_S)
+        answer = await self._sources.answer_of(twin, OBJECTS, question.to_bytes(), TIMEOUT_S)
         reply = ObjectsReply.from_bytes(answer)
         return reply, await asyncio.to_thread(reply.verified, question)

@@ -3,7 +3,7 @@
 import sqlite3
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Literal
 
@@ -57,6 +57,11 @@ class Database:
         """Read."""
         with self._lock:
             yield self._connection
+
+    def copy_to(self, path: Path) -> None:
+        """Write a consistent copy."""
+        with self._lock, closing(sqlite3.connect(path)) as copy:
+            self._connection.backup(copy)
 
     def close(self) -> None:
         """Close the file."""

@@ -14,27 +14,33 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from rmb_peer.bao.core import encode_outboard
-from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.bucket_settings import SingleRun, WantedBucket
 from rmb_peer.bridges.core.changes import GONE
-from rmb_peer.bridges.core.object_questions import Piece
+from rmb_peer.bridges.core.object_questions import ARCHIVED, Piece
 from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
 from rmb_peer.bridges.core.parts import GROUP_BYTES, part_bytes
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
+from rmb_peer.bridges.objects.audit import REPLACED, Audit, Comparison
 from rmb_peer.bridges.objects.change_feed import ChangeFeed
 from rmb_peer.bridges.objects.database import Database
+from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, RETRY_S_MAX, Lane
+from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures
+from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
 from rmb_peer.bridges.objects.large import LargeFetch, Line, Superseded
+from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.notes import Sidecars
 from rmb_peer.bridges.objects.pace import Pace, Rate
-from rmb_peer.bridges.objects.sources import RELAYED_BYTES, Ask, NotFetched, NotThere, Sources
+from rmb_peer.bridges.objects.sources import RELAYED_BYTES, Archived, Ask, NotFetched, NotThere, Sources
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
 from rmb_peer.bridges.restarts import short, unexpected
+from rmb_peer.bridges.s3.headers import TAGS
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.printable import printable
 
 SMALL_BYTES = RELAYED_BYTES
 """Up to this size an object is one piece."""
@@ -52,6 +58,12 @@ MEDIUM_UNDER_WAY = 4
 COPY_BYTES_MAX = 256 * 1024**2
 """Larger objects are copied in parts: S3 takes 5 GiB at most in one request, and may be silent while it works."""
 
+RETRY_S_MAX = 5.0
+"""Longest pause between two requests to an author that fails."""
+
+STALL_S = 20.0
+"""A backlog that does not move for this long is an error."""
+
 Locate = Callable[[bytes], Awaitable[tuple[str, str, str, int] | None]]
 """Bucket, key, ETag and size of an object here that has a content."""
 
@@ -65,7 +77,7 @@ class BucketFollower:
         author: whose bucket it is.
         subscription: what is wanted of it.
         notes: what is wanted and what is here.
-        last_error: why nothing comes; empty while all is well.
+        feed, local, comparison, audit, deletions, failures: see their classes.
         counts: objects fetched, removed, copied, and what went wrong.
         rate: at which contents come.
         sidecars: of the local bucket.
@@ -74,25 +86,30 @@ class BucketFollower:
     def __init__(
         self, network: str, author: bytes, twins: tuple[int, ...], wanted: WantedBucket, store: S3Store,
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
-        coming: set[bytes], pace: Pace | None = None,
+        coming: set[bytes], pace: Pace | None = None, single_run: SingleRun | None = None,
     ) -> None:  # fmt: skip
         """Bring the objects of `wanted` into `store`; `twins` are asked, the author's own first.
 
         All subscriptions of a bridge share `pace`, and `coming`: the contents that are on their way.
         """
         self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
-        self._locate, self._coming = locate, coming
+        self._locate, self._coming, self._single_run = locate, coming, single_run
         self.notes = notes = SubscribedBucket(database, author, wanted)
         self.sources = Sources(network, author, wanted.remote, twins, ask, is_direct)
-        self.sidecars = Sidecars(store, wanted.local, self._failed)
-        self.last_error = "not asked yet"
         self.counts: Counter[str] = Counter()
+        self.failures = Failures(wanted.remote, self.counts)
+        self.sidecars = Sidecars(store, wanted.local, self.failures.sidecar_failed)
+        self._lost_count = 0
         self.rate = Rate()
         self._line = Line(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
-        self._feed = ChangeFeed(self.sources, notes, self._wake)
+        self.deletions = Deletions(database, notes.id, wanted)
+        self.feed = ChangeFeed(self.sources, notes, self.deletions, self._wake, needs_fresh=single_run is not None)
         self._has_author = False
         self._fetches: dict[Wanted, LargeFetch] = {}
         self._busy: set[int] = set()
+        self.local = LocalObjects(store, wanted, folder, pace)
+        self.comparison = Comparison(self.local, notes, self._busy, self._lost)
+        self.audit = Audit(self.comparison, wanted)
         medium, large = SMALL_BYTES + 1, part_bytes(0) + 1
         self._lanes = (
             Lane(notes, range(medium), self._small, self._busy, batch=BATCH, under_way=BATCHES_UNDER_WAY),
@@ -107,14 +124,65 @@ class BucketFollower:
 
     @property
     def is_complete(self) -> bool:
-        """Whether nothing is left to do: no object, no deletion, no sidecar."""
-        is_idle = self.has_caught_up and not self.notes.wanted(0, 1, 0, 2**62) and not self._busy
-        return is_idle and self.sidecars.is_idle
+        """Whether the local bucket is verified to match the source."""
+        return self.is_settled and not self.last_error
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether nothing is left to do, or the rest needs an operator."""
+        if self.audit.is_bucket_missing:
+            return True
+        listing = self.feed.listing
+        is_known = self.has_caught_up or (listing is not None and bool(listing.trouble) and self.feed.has_all_so_far)
+        is_idle = is_known and not self._has_backlog() and not self._busy
+        return is_idle and self.sidecars.is_idle and self.audit.verified_s is not None
+
+    @property
+    def last_error(self) -> str:
+        """Why the local bucket is not known to follow the source; empty if it is."""
+        listing, held, replaced = self.feed.listing, self.deletions.held, self.audit.latest.counts[REPLACED]
+        if not self.notes.totals().wanted:
+            self._lost_count = 0
+        if self.failures.sidecar and not self.notes.without_sidecar(0, 1):
+            self.failures.sidecar = ""
+        errors = [
+            self.failures.feed or ("" if listing is None else listing.trouble),
+            self.audit.error,
+            next((one.reason for one in self.stuck), "") or self._stall(),
+            self.failures.sidecar,
+        ]
+        if self._lost_count:
+            errors.append(f"{self._lost_count} objects were lost from the local bucket and are being fetched again")
+        if held:
+            errors.append(f"{held} deletions exceed max-delete = {self.deletions.limit}: run `rmb-peer bridge confirm`")
+        if replaced:
+            errors.append(f"{replaced} objects were replaced in the local bucket: run `rmb-peer bridge check --repair`")
+        return STARTING if self.failures.feed == STARTING else short("; ".join(filter(None, errors)))
+
+    @property
+    def stuck(self) -> list[Failure]:
+        """The objects whose latest attempt failed, apart from those whose retry has been running for a while."""
+        failures, now_s = self.failures, time.monotonic()
+        failures.forget(failures.stuck.keys() - self.notes.still_wanted(failures.stuck))
+        moving = {one.id for one, fetch in self._fetches.items() if fetch.done_bytes and self.rate.per_s(now_s)}
+        return [one for row, one in failures.stuck.items() if row not in moving or now_s - one.time_s < STALL_S]
+
+    def _has_backlog(self) -> bool:
+        return bool(self.notes.wanted(0, 1, 0, 2**62))
+
+    def _stall(self) -> str:
+        done = self.counts.total() - self.counts["failed"], self.local.hashed_bytes
+        progress = (*done, sum(fetch.done_bytes for fetch in self._fetches.values())) if self._has_backlog() else None
+        limit = self.subscription.bytes_per_s
+        allowed_s = STALL_S + (BATCHES_UNDER_WAY * BATCH_BYTES / limit if limit else 0)
+        if self.failures.stalled_s(progress) <= allowed_s:
+            return ""
+        return f"no progress for more than {allowed_s:.0f} s: the publisher or the S3 server does not respond"
 
     @property
     def has_caught_up(self) -> bool:
         """Whether all changes of the author are noted."""
-        return self._feed.has_caught_up
+        return self.feed.has_caught_up
 
     @property
     def remote_bucket(self) -> str:
@@ -137,6 +205,7 @@ class BucketFollower:
         """Follow until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.sidecars.run(self.notes, self.subscription.prefix, lambda: bool(self._busy)))
+            tasks.create_task(self.audit.run())
             for lane in self._lanes:
                 tasks.create_task(lane.run())
             await self._changes()
@@ -150,33 +219,45 @@ class BucketFollower:
                     await self.sidecars.find()
                     has_looked = True
                 while True:
-                    await self._feed.ask_author(wait=self._has_author)
-                    self._has_author, self.last_error = True, ""
+                    await self.feed.ask_author(wait=self._has_author)
+                    self._has_author, self.failures.feed = True, ""
                     pauses.reset()
             except StoreError as error:
-                self._failed(str(error))
+                self.failures.feed_failed(str(error))
             except (RmbError, TimeoutError) as error:
                 self._has_author = False
-                self._failed(str(error) or "no answer")
-                await self._feed.ask_holders()
+                self.failures.feed_failed(str(error) or "the publisher does not respond")
+                await self.feed.ask_holders()
             await asyncio.sleep(pauses.next_s())
+
+    def refresh(self) -> None:
+        """Act on what an operator command has changed."""
+        self.audit.soon()
+        self._wake()
+
+    def _lost(self, count: int) -> None:
+        if not self._lost_count:
+            event(_LOG, logging.WARNING, "objects were lost from the local bucket", bucket=self.subscription.local)
+        self._lost_count += count
+        self.counts["lost"] += count
+        self._wake()
 
     def _wake(self) -> None:
         for lane in self._lanes:
             lane.news.set()
 
     @contextmanager
-    def _reported(self) -> Iterator[None]:
+    def _reported(self, *objects: Wanted) -> Iterator[None]:
         """An object that makes trouble stays wanted, and holds up no other."""
         try:
             yield
         except (NotFetched, StoreError, OSError) as error:
-            self._failed(str(error))
+            self.failures.failed(str(error), *objects)
         except Superseded:
             self.counts["superseded"] += 1
             self._wake()
         except Exception as error:  # noqa: BLE001 - shown in the status, and retried
-            self._failed(unexpected(error))
+            self.failures.failed(unexpected(error), *objects)
 
     def _claim(self, one: Wanted, claims: ExitStack) -> bool:
         """Whether it is for us to fetch this content; otherwise it is copied when it has come."""
@@ -191,10 +272,11 @@ class BucketFollower:
     # --- small objects ------------------------------------------------------------------------------------------------
 
     async def _small(self, batch: Sequence[Wanted]) -> None:
-        with self._reported(), ExitStack() as claims:
+        await self.audit.may_store.wait()
+        with self._reported(*batch), ExitStack() as claims:
             to_ask = []
             for one in batch:
-                with self._reported():
+                with self._reported(one):
                     if one.upload:
                         await self._fetch_of(one).clear_away()
                     is_ours = self._claim(one, claims)
@@ -217,8 +299,11 @@ class BucketFollower:
             try:
                 found, twin = (await self._pieces(pieces)) if pieces else ([], 0)
             except NotThere as error:
-                self._failed(str(error))
-                to_ask.remove(next(one for one in to_ask if one.size))
+                to_ask.remove(first := next(one for one in to_ask if one.size))
+                if isinstance(error, Archived):
+                    await self._leave_out(first, ARCHIVED)
+                else:
+                    self.failures.failed(str(error), first)
                 continue
             contents = iter(found)
             got = []
@@ -243,7 +328,7 @@ class BucketFollower:
     ) -> tuple[Wanted, str] | None:
         if root != one.root:
             self.sources.sent_wrong(twin)
-            self._failed(f"twin {twin} sent something else as the content of {one.key}")
+            self.failures.failed(f"twin {twin} sent something else as the content of {one.key}", one)
             return None
         key = self.subscription.prefix + one.key
         try:
@@ -251,7 +336,7 @@ class BucketFollower:
             if outboard:
                 await self._store.put(self.subscription.local, outboard_key(key), outboard)
         except StoreError as error:
-            self._failed(str(error))
+            self.failures.failed(str(error), one)
             return None
         self.rate.add(time.monotonic(), len(content))
         return one, etag
@@ -260,21 +345,15 @@ class BucketFollower:
 
     async def _settled_here(self, one: Wanted, fetch: LargeFetch | None = None) -> bool:
         """Whether nothing has to be fetched: it is not wanted, or its content is here already."""
-        policy = self.subscription
-        unsafe = unsafe_key(policy.prefix, one.key) or unsafe_headers(one.headers)
-        if unsafe:
-            self._count_unsafe(one, unsafe)
-        why = unsafe or policy.refusal(one.key, one.size)
-        key = policy.prefix + one.key
-        if not why and not policy.overwrite:
-            why = await self._other_there(one, key)
-        if why:
-            self.counts["left out"] += 1
-            await asyncio.to_thread(self.notes.left, one, why)
+        if why := await self._why_left_out(one):
+            await self._leave_out(one, why)
             return True
+        key = self.subscription.prefix + one.key
         if one.held_root is None and (known := await self.sidecars.taken_over(key)) and known[0].root == one.root:
             self.counts["taken over"] += 1
             await asyncio.to_thread(self.notes.held, [(one, known[1].etag)], needs_sidecar=False)
+            return True
+        if one.held_root is None and self._may_exist(one) and await self._adopt(one, fetch):
             return True
         there = await self._locate(one.root) if one.size else None
         if there is None or there[3] != one.size:
@@ -286,12 +365,37 @@ class BucketFollower:
         await self._held([(one, etag)], "copied")
         return True
 
-    def _count_unsafe(self, one: Wanted, why: str) -> None:
-        """Count by reason; only the first of each is a warning, so that an author cannot flood the log."""
-        name = f"left out: {why}"
-        self.counts[name] += 1
-        level = logging.WARNING if self.counts[name] == 1 else logging.DEBUG
-        event(_LOG, level, "an object is left out", bucket=self.subscription.remote, key=short(one.key), reason=why)
+    async def _why_left_out(self, one: Wanted) -> str:
+        policy = self.subscription
+        if unsafe := unsafe_key(policy.prefix, one.key) or unsafe_headers(one.headers):
+            self.failures.unsafe(one, unsafe)
+            return unsafe
+        return policy.refusal(one.key, one.size) or ("" if policy.overwrite else await self._other_there(one))
+
+    async def _leave_out(self, one: Wanted, why: str) -> None:
+        self.counts["left out"] += 1
+        await asyncio.to_thread(self.notes.left, one, why)
+
+    def _may_exist(self, one: Wanted) -> bool:
+        """False saves a request per object in a bucket that holds only what we stored."""
+        return one.held_etag is not None or self.audit.latest.has_unknown
+
+    async def _adopt(self, one: Wanted, fetch: LargeFetch | None) -> bool:
+        """Keep an object that is already there with the right content, and correct its metadata."""
+        policy = self.subscription
+        try:
+            there = await self.local.head(one.key, tags=policy.write.tags)
+            if there is None or not await self.local.has_content(
+                one.key, there[0], one.root, one.size, store_tree=True
+            ):
+                return False
+            etag = there[0].etag
+            if set(there[1]) != {header for header in one.headers if header[0] != TAGS or policy.write.tags}:
+                etag = await self._copy(one, (policy.local, policy.prefix + one.key), etag, fetch)
+        except StoreError:  # fetching replaces it, or reports what is wrong with the bucket
+            return False
+        await self._held([(one, etag)], "adopted")
+        return True
 
     async def _copy(self, one: Wanted, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
         bucket, key = self.subscription.local, self.subscription.prefix + one.key
@@ -308,21 +412,25 @@ class BucketFollower:
                 await self._store.copy(bucket, outboard_key(key), outboard, version.etag, ())
         return made
 
-    async def _other_there(self, one: Wanted, key: str) -> str:
-        try:
-            version, _ = await self._store.head(self.subscription.local, key)
-        except ObjectGone:
-            return ""
-        return "" if version.etag == one.held_etag else "another object has its key here, and is not overwritten"
+    async def _other_there(self, one: Wanted) -> str:
+        there = await self.local.head(one.key)
+        is_ours = there is None or there[0].etag == one.held_etag
+        return "" if is_ours else "another object has its key here, and is not overwritten"
+
+    async def _may_delete(self, one: Wanted) -> bool:
+        return self.subscription.deletes and one.held_etag is not None and not await self._other_there(one)
 
     async def _remove(self, one: Wanted) -> None:
         """The author has deleted it. What somebody else has put there since stays."""
         policy = self.subscription
         key = policy.prefix + one.key
-        if policy.deletes and one.held_etag is not None and not await self._other_there(one, key):
+        if await self._may_delete(one):
             await self._store.delete(policy.local, key)
+            event(_LOG, logging.INFO, "object deleted", bucket=policy.local, key=printable(key), source=policy.source)
             await self.sidecars.remove(key)
             self.counts["removed"] += 1
+        else:
+            self.counts["deletions not applied"] += 1
         await asyncio.to_thread(self.notes.removed, one)
 
     def _fetch_of(self, one: Wanted) -> LargeFetch:
@@ -331,14 +439,19 @@ class BucketFollower:
 
     async def _large(self, batch: Sequence[Wanted]) -> None:
         (one,) = batch
-        with self._reported(), ExitStack() as claims:
+        await self.audit.may_store.wait()
+        with self._reported(one), ExitStack() as claims:
             fetch = self._fetches[one] = self._fetch_of(one)
             claims.callback(self._fetches.pop, one)
             is_ours = self._claim(one, claims)
             if await self._settled_here(one, fetch):
                 await fetch.clear_away()
             elif is_ours:
-                etag = await fetch.run()
+                try:
+                    etag = await fetch.run()
+                except Archived:
+                    await self._leave_out(one, ARCHIVED)
+                    return
                 with fetch.outboard.open("rb") as file:
                     key = outboard_key(self.subscription.prefix + one.key)
                     await self._store.put(self.subscription.local, key, file)
@@ -350,15 +463,7 @@ class BucketFollower:
         self.counts[how] += len(objects)
         await asyncio.to_thread(self.notes.held, objects)
         self.sidecars.wake()
-        if self.last_error and self._has_author and not self.notes.totals().wanted:
-            self.last_error = ""
-
-    def _failed(self, why: str) -> None:
-        why = short(why)
-        self.counts["failed"] += 1
-        if why != self.last_error:
-            event(_LOG, logging.WARNING, "objects do not come", bucket=self.subscription.remote, reason=why)
-        self.last_error = why
+        self.failures.forget([one.id for one, _ in objects])
 
 
 def _trees(contents: Sequence[bytes]) -> list[tuple[bytes, bytes]]:

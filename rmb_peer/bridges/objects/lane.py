@@ -11,7 +11,7 @@ from contextlib import suppress
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
 from rmb_peer.protocol.backoff import Backoff
 
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 30.0
+RETRY_S_FIRST, RETRY_S_MAX = 0.25, 10.0
 
 
 class Lane:

@@ -9,7 +9,7 @@ import os
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -155,8 +155,7 @@ class LargeFetch:
     async def _in_parts(self, done: list[Part] | None, make: Callable[[int, range], Awaitable[Part]]) -> str:
         wanted = self._wanted
         if done is None:
-            for stale in await self._store.uploads(*self._target):  # begun, and never noted
-                await self._store.abort(*self._target, stale)
+            await self._store.abort_uploads(*self._target)  # begun, and never noted
             self._upload, self._is_upload_ours = await self._store.begin_upload(*self._target, wanted.headers), True
             await asyncio.to_thread(self._notes.uploads, wanted, f"{wanted.root.hex()} {self._upload}")
         cut = dict(enumerate(pieces(0, wanted.size, part_bytes(wanted.size)), 1))
@@ -180,11 +179,9 @@ class LargeFetch:
 
     async def _begun(self) -> list[Part] | None:
         """The parts of the upload that was begun for this version, if there is one."""
-        if not self._is_upload_ours:
-            await self.clear_away()
-        elif self._upload in await self._store.uploads(*self._target):  # some servers list no parts instead of refusing
-            with suppress(ObjectGone):
-                return await self._store.parts(*self._target, self._upload)
+        if self._is_upload_ours:
+            return await self._store.resumable_parts(*self._target, self._upload)
+        await self.clear_away()
         return None
 
     async def _finished_before(self) -> str | None:

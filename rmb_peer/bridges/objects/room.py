@@ -2,9 +2,10 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.bridges.authors import Authors
@@ -12,15 +13,17 @@ from rmb_peer.bridges.bucket_settings import BucketSettings, WantedBucket
 from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
 from rmb_peer.bridges.core.object_questions import BYTES, OBJECTS
 from rmb_peer.bridges.core.s3_events import changed_objects
+from rmb_peer.bridges.objects.dry_run import DryRun
 from rmb_peer.bridges.objects.following import BucketFollower
 from rmb_peer.bridges.objects.giving_way import GivingWay
+from rmb_peer.bridges.objects.operations import Operations
 from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.objects.published import PublishedBucket, open_published
 from rmb_peer.bridges.objects.publishing import Publisher
 from rmb_peer.bridges.objects.serving import ObjectServer, Offer
 from rmb_peer.bridges.objects.sources import Ask
 from rmb_peer.bridges.objects.status import of_follower, of_publisher, of_stopped, of_unknown
-from rmb_peer.bridges.objects.subscribed import open_subscribed
+from rmb_peer.bridges.objects.subscribed import FILE, open_subscribed
 from rmb_peer.bridges.restarts import keep_running
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.protocol.errors import BadRequest
@@ -51,9 +54,14 @@ class Buckets:
         """
         self._network, self._ask, self._is_direct, self._authors = network, ask, is_direct, authors
         self._folder = data / "objects"
+        self._scratch: TemporaryDirectory[str] | None = None
+        if settings.single_run is not None and settings.single_run.planned is not None:
+            self._scratch = _scratch_copy(self._folder, data)
+            self._folder = Path(self._scratch.name)
         self.settings = settings
         self._store = S3Store(settings.login)
         self._published, self._subscribed = open_published(self._folder), open_subscribed(self._folder)
+        self._operations = Operations(self._subscribed, self._store, self._folder)
         self._common_pace = GivingWay(messages) if settings.messages_first else None
         self.server = ObjectServer(network, key, self._store, self._common_pace)
         self._pace = Pace(settings.hash_bytes_per_s, self._common_pace)
@@ -66,6 +74,7 @@ class Buckets:
     async def apply(self, settings: BucketSettings, tasks: asyncio.TaskGroup) -> None:
         """Bring what runs in line with these settings."""
         self.settings = settings
+        self._store.use_login(settings.login)
         wanted = {*settings.publish, *settings.subscribe}
         gone = self._tasks.keys() - wanted
         await end_tasks([self._tasks.pop(one) for one in gone])
@@ -101,11 +110,13 @@ class Buckets:
         await keep_running(lambda: self._authors.follow(wanted.author, wanted.twin, stopped, follow), stopped)
 
     async def _follow(self, wanted: WantedBucket, author: bytes, peers: tuple[int, ...]) -> None:
-        follower = BucketFollower(
-            self._network, author, (*peers, *wanted.also), wanted, self._store, self._subscribed,
+        store = self._store.writing(wanted.write)
+        follower = (BucketFollower if self._scratch is None else DryRun)(
+            self._network, author, (*peers, *wanted.also), wanted, store, self._subscribed,
             self._folder / "fetching", self._ask, self._is_direct, self._locate, self._coming, self._common_pace,
+            self.settings.single_run,
         )  # fmt: skip
-        follower.last_error = self._troubles.pop(wanted, follower.last_error)  # until the author responds
+        follower.failures.feed = self._troubles.pop(wanted, follower.failures.feed)  # until the author responds
         self._followers[wanted] = follower
         self._offer()
         await follower.run()
@@ -151,7 +162,11 @@ class Buckets:
 
     async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
         """Execute an operator command; see `control.Handler`."""
-        raise BadRequest(f"unknown command {request['command']!r}")
+        if self._scratch is not None:
+            raise BadRequest("a dry run is in progress: repeat the command when it has ended")
+        return await self._operations.execute(
+            request, {one: self._followers.get(one) for one in self.settings.subscribe}
+        )
 
     def happened(self, event: bytes) -> None:
         """Take a notification of the S3 server: it only says where to look."""
@@ -185,3 +200,15 @@ class Buckets:
         await self._store.close()
         self._published.close()
         self._subscribed.close()
+        if self._scratch is not None:
+            self._scratch.cleanup()
+
+
+def _scratch_copy(directory: Path, parent: Path) -> TemporaryDirectory[str]:
+    """Return a temporary directory with a copy of the subscriptions' database."""
+    parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    scratch = TemporaryDirectory(prefix="dry-run-", dir=parent)
+    if (directory / FILE).exists():
+        with closing(open_subscribed(directory)) as database:
+            database.copy_to(Path(scratch.name) / FILE)
+    return scratch

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.object_questions import BYTES, BytesQuestion, Piece, read_bytes_answer
+from rmb_peer.bridges.core.object_questions import ARCHIVED, BYTES, BytesQuestion, Piece, read_bytes_answer
 from rmb_peer.protocol.errors import RmbError
 
 DIRECT_BYTES = 2 * 1024 * 1024
@@ -35,6 +35,10 @@ class NotFetched(Exception):
 
 class NotThere(NotFetched):
     """Somebody has answered, and nobody has this content: others may be had."""
+
+
+class Archived(NotThere):
+    """The author's copy is in an archive storage class, and no holder has the content."""
 
 
 @dataclass
@@ -88,7 +92,8 @@ class Sources:
             whole = []
             for data, piece in zip(found, wanted, strict=False):
                 if isinstance(data, str) or len(data) != piece.length:
-                    error_type = NotThere
+                    is_archived = error_type is Archived or (twin == self.twins[0] and data == ARCHIVED)
+                    error_type = Archived if is_archived else NotThere
                     said.append(f"twin {twin}: {data if isinstance(data, str) else 'a piece of another length'}")
                     break
                 whole.append(data)

@@ -4,12 +4,19 @@ import time
 from typing import Any
 
 from rmb_peer.bridges.bucket_settings import PublishedBucket, WantedBucket
+from rmb_peer.bridges.core.object_questions import Listing
 from rmb_peer.bridges.errors import Readers
+from rmb_peer.bridges.objects.audit import REPLACED
 from rmb_peer.bridges.objects.following import BucketFollower
 from rmb_peer.bridges.objects.publishing import Publisher
+from rmb_peer.bridges.objects.subscribed import LEFT, PENDING
 from rmb_peer.direct.core.peers import peer_name
+from rmb_peer.runtime.printable import printable
 
 Status = dict[str, Any]
+
+EXAMPLES, TEXT_BYTES_MAX = 10, 240
+"""Objects that a subscription names in each state, and the length of each key and reason."""
 
 
 def of_publisher(publisher: Publisher, readers: Readers) -> Status:
@@ -61,6 +68,11 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
     rate = follower.rate.per_s(time.monotonic())
     damaged = {f"damaged from {peer_name(twin)}": count for twin, count in follower.sources.wrong.items()}
     left = max(0, totals.wanted_bytes - on_its_way)
+    listing, listed_s_ago, verified_s = (
+        follower.feed.listing or Listing(),
+        follower.feed.listed_s_ago,
+        follower.audit.verified_s,
+    )
     return {
         "source": source,
         "bucket": follower.subscription.remote,
@@ -78,7 +90,40 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
         "carrier": "direct link" if follower.sources.has_direct else "relays",
         "last_error": follower.last_error,
         "counts": {**follower.counts, "sidecars": follower.sidecars.written, **damaged},
+        "is_settled": follower.is_settled,
+        "verified_s_ago": None if verified_s is None else round(time.monotonic() - verified_s, 1),
+        "listed_objects": follower.comparison.listed,
+        "hashed_bytes": follower.local.hashed_bytes,
+        "source_listed_s_ago": None if listed_s_ago is None else round(listed_s_ago, 1),
+        "source_hashing": listing.hashing,
+        "source_unreadable": listing.unreadable,
+        "source_archived": listing.archived,
+        "held_deletions": follower.deletions.held,
+        "replaced": follower.audit.latest.counts[REPLACED],
+        "problems": _problems(follower, listing),
     }
+
+
+def _problems(follower: BucketFollower, listing: Listing) -> list[dict[str, str]]:
+    held = follower.notes.examples(PENDING, EXAMPLES) if follower.deletions.held else []
+    by_state = {
+        "stuck": [(one.key, one.reason) for one in follower.stuck],
+        "unreadable": [(one.key, one.reason) for one in listing.problems if not one.is_archived],
+        "archived": [(one.key, one.reason) for one in listing.problems if one.is_archived],
+        "replaced": [(key, "it has other content in the local bucket") for key in follower.audit.latest.keys[REPLACED]],
+        "deletion held": [(key, "max-delete is exceeded") for key, _ in held],
+        "left out": follower.notes.examples(LEFT, EXAMPLES),
+    }
+    return [
+        {"key": _cut(key), "state": state, "reason": _cut(reason)}
+        for state, objects in by_state.items()
+        for key, reason in objects[:EXAMPLES]
+    ]
+
+
+def _cut(text: str) -> str:
+    data = printable(text).encode()
+    return data[:TEXT_BYTES_MAX].decode(errors="ignore") + ("…" if len(data) > TEXT_BYTES_MAX else "")
 
 
 def of_unknown(wanted: WantedBucket, why: str) -> Status:
@@ -100,4 +145,10 @@ def of_unknown(wanted: WantedBucket, why: str) -> Status:
         "carrier": "",
         "last_error": why,
         "counts": {},
+        "is_settled": False,
+        "verified_s_ago": None,
+        "source_listed_s_ago": None,
+        **dict.fromkeys(("listed_objects", "hashed_bytes", "held_deletions", "replaced"), 0),
+        **dict.fromkeys(("source_hashing", "source_unreadable", "source_archived"), 0),
+        "problems": [],
     }

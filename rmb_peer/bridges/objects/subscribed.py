@@ -6,7 +6,7 @@ The position moves together with the changes that were noted, in one transaction
 import json
 import sqlite3
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,6 +21,11 @@ FILE = "subscribed.sqlite"
 
 WANTED, HELD, LEFT = 0, 1, 2
 """States of an object: still to be brought here, here, left out on purpose."""
+
+PENDING = 3
+"""State of a deletion that `max-delete` has not released yet."""
+
+SCAN_ROWS = 1000
 
 _VERSION_1 = """
 CREATE TABLE subscriptions (
@@ -59,6 +64,11 @@ CREATE TRIGGER changed AFTER UPDATE OF state, size, root ON objects BEGIN
         WHERE subscription = new.subscription AND state = new.state; END;
 """
 MIGRATIONS = (_VERSION_1, _VERSION_2)
+
+_WANTED_ROWS = (
+    "SELECT id, key, number, size, root, headers, signature, held_root, held_etag, upload FROM objects"
+    " WHERE subscription = ?"
+)
 
 _UNCONFIRMED = 0
 """The round of what only a holder has told."""
@@ -100,6 +110,24 @@ class Held:
 
 
 @dataclass(frozen=True, slots=True)
+class Stored:
+    """An object that should be in the local bucket.
+
+    Attributes:
+        id, key, root, size: as in `Wanted`.
+        etag: with which it was stored.
+        other_etag: of a version that is known to have other content; empty if there is none.
+    """
+
+    id: int
+    key: str
+    root: bytes
+    size: int
+    etag: str
+    other_etag: str
+
+
+@dataclass(frozen=True, slots=True)
 class Totals:
     """Objects and bytes of a subscription, by state."""
 
@@ -118,10 +146,11 @@ class SubscribedBucket:
         incarnation_ns, number: the last change that was noted.
     """
 
-    def __init__(self, database: Database, author: bytes, wanted: WantedBucket) -> None:
-        """Go on with what is known."""
+    def __init__(self, database: Database, author: bytes, wanted: WantedBucket, *, reconsider: bool = True) -> None:
+        """Load the subscription. With `reconsider`, what was left out is wanted again: settings may have changed."""
         self._database, self._author, self._bucket = database, author, wanted.remote
-        name = " ".join((author.hex(), wanted.remote, wanted.local, wanted.prefix))
+        self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
+        name = author.hex() + _name_after_author(wanted)
         with database.change() as rows:
             rows.execute("INSERT OR IGNORE INTO subscriptions (name) VALUES (?)", (name,))
             self.id, self.incarnation_ns, self.number, self._round, self._compares = rows.execute(
@@ -129,8 +158,15 @@ class SubscribedBucket:
             ).fetchone()
             for state in (WANTED, HELD, LEFT):
                 rows.execute("INSERT OR IGNORE INTO totals VALUES (?, ?, 0, 0)", (self.id, state))
-            # What was left out may be wanted now: the settings can have changed.
-            rows.execute("UPDATE objects SET state = ? WHERE subscription = ? AND state = ?", (WANTED, self.id, LEFT))
+            if reconsider:
+                rows.execute(
+                    "UPDATE objects SET state = ? WHERE subscription = ? AND state = ?", (WANTED, self.id, LEFT)
+                )
+
+    @property
+    def is_comparing(self) -> bool:
+        """Whether objects that the author has not announced again are still to be deleted."""
+        return bool(self._compares)
 
     def begin_anew(self, incarnation_ns: int) -> None:
         """All of the bucket follows; what is not named then is gone."""
@@ -164,7 +200,7 @@ class SubscribedBucket:
                 rows.execute(
                     "UPDATE objects SET root = ?, size = 0, state = ?, reason = ''"
                     " WHERE subscription = ? AND round != ?",
-                    (GONE, WANTED, self.id, self._round),
+                    (GONE, self._deleted_state, self.id, self._round),
                 )
                 rows.execute(
                     "DELETE FROM changes WHERE subscription = :id AND gone_s IS NULL"
@@ -199,10 +235,10 @@ class SubscribedBucket:
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
             " ON CONFLICT (subscription, key) DO UPDATE SET number = excluded.number, round = excluded.round,"
             " size = excluded.size, signature = excluded.signature, reason = '',"
-            " state = iif(state = 1 AND root = excluded.root AND headers = excluded.headers, 1, 0),"
+            " state = iif(state = 1 AND root = excluded.root AND headers = excluded.headers, 1, excluded.state),"
             " root = excluded.root, headers = excluded.headers",
             (self.id, change.key, change.number, round_, change.size, change.root,
-             json.dumps(change.headers), signature, WANTED),
+             json.dumps(change.headers), signature, self._deleted_state if change.is_gone else WANTED),
         )  # fmt: skip
         gone_s = int(time.time()) if change.is_gone else None
         rows.execute(
@@ -221,6 +257,16 @@ class SubscribedBucket:
 
     def wanted(self, after: int, count: int, size_min: int, size_max: int) -> list[Wanted]:
         """The next objects to bring here, in the order of their changes."""
+        return self._select(
+            "state = ? AND number > ? AND size BETWEEN ? AND ? ORDER BY number LIMIT ?",
+            WANTED, after, size_min, size_max, count,
+        )  # fmt: skip
+
+    def outstanding(self, after_key: str) -> list[Wanted]:
+        """Return the next objects to fetch or delete, held deletions included, in key order."""
+        return self._select("+state IN (?, ?) AND key > ? ORDER BY key LIMIT 100", WANTED, PENDING, after_key)
+
+    def _select(self, condition: str, *values: int | str) -> list[Wanted]:
         with self._database.look() as rows:
             return [
                 Wanted(
@@ -228,10 +274,8 @@ class SubscribedBucket:
                     signature, held_root, held_etag, upload,
                 )
                 for id_, key, number, size, root, headers, signature, held_root, held_etag, upload in rows.execute(
-                    "SELECT id, key, number, size, root, headers, signature, held_root, held_etag, upload FROM objects"
-                    " WHERE subscription = ? AND state = ? AND number > ? AND size BETWEEN ? AND ?"
-                    " ORDER BY number LIMIT ?",
-                    (self.id, WANTED, after, size_min, size_max, count),
+                    f"{_WANTED_ROWS} AND {condition}",
+                    (self.id, *values),
                 )
             ]  # fmt: skip
 
@@ -246,6 +290,7 @@ class SubscribedBucket:
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET held_root = ?, held_etag = ?, held_size = ?, upload = NULL, needs_sidecar = ?,"
+                " reason = '',"
                 " state = iif(root = ? AND headers = ?, ?, state) WHERE id = ?",
                 [
                     (one.root, etag, one.size, needs_sidecar, one.root, json.dumps(one.headers), HELD, one.id)
@@ -287,6 +332,14 @@ class SubscribedBucket:
                 (LEFT, reason, one.id, one.number),
             )
 
+    def reconsider(self, reason: str) -> None:
+        """Make the objects wanted again that were left out for this reason."""
+        with self._database.change() as rows:
+            rows.execute(
+                "UPDATE objects SET state = ? WHERE subscription = ? AND state = ? AND reason = ?",
+                (WANTED, self.id, LEFT, reason),
+            )
+
     def uploads(self, one: Wanted, upload: str | None) -> None:
         """An upload was begun, or given up."""
         with self._database.change() as rows:
@@ -302,6 +355,57 @@ class SubscribedBucket:
             ).fetchone()
         return None if found is None else Held(*found)
 
+    def etags_of(self, keys: Sequence[str]) -> dict[str, tuple[int, str | None]]:
+        """Return the row id and stored ETag of each of these keys that is known."""
+        query = "SELECT id, held_etag FROM objects WHERE subscription = ? AND key = ?"
+        with self._database.look() as rows:
+            return {key: row for key in keys if (row := rows.execute(query, (self.id, key)).fetchone())}
+
+    def stored(self, after_key: str) -> tuple[list[Stored], str | None]:
+        """Return the stored objects among the next rows, and the key to continue after; `None` at the end."""
+        with self._database.look() as rows:
+            found = rows.execute(
+                "SELECT state, id, key, root, size, held_etag, reason FROM objects"
+                " WHERE subscription = ? AND key > ? ORDER BY key LIMIT ?",
+                (self.id, after_key, SCAN_ROWS),
+            ).fetchall()
+        return [Stored(*row[1:]) for row in found if row[0] == HELD], found[-1][2] if found else None
+
+    def note_difference(self, one: Stored, other_etag: str) -> bool:
+        """Record what is in the object's place; return false if another version has been stored or wanted since."""
+        query = "UPDATE objects SET reason = ? WHERE id = ? AND held_etag = ? AND state = ?"
+        with self._database.change() as rows:
+            return bool(rows.execute(query, (other_etag, one.id, one.etag, HELD)).rowcount)
+
+    def note_etag(self, one: Stored, etag: str) -> None:
+        """Record that the same content has another ETag now."""
+        query = "UPDATE objects SET held_etag = ?, reason = '' WHERE id = ? AND held_etag = ? AND state = ?"
+        with self._database.change() as rows:
+            rows.execute(query, (etag, one.id, one.etag, HELD))
+
+    def lost(self, objects: Sequence[Stored]) -> None:
+        """Make objects wanted again that the bucket no longer has."""
+        with self._database.change() as rows:
+            rows.executemany(
+                "UPDATE objects SET state = ?, held_root = NULL, held_etag = NULL, held_size = 0"
+                " WHERE id = ? AND held_etag = ? AND state = ?",
+                [(WANTED, one.id, one.etag, HELD) for one in objects],
+            )
+
+    def still_wanted(self, ids: Collection[int]) -> set[int]:
+        """Return those of these rows that are still to be fetched or deleted."""
+        query = "SELECT 1 FROM objects WHERE id = ? AND state = ?"
+        with self._database.look() as rows:
+            return {id_ for id_ in ids if rows.execute(query, (id_, WANTED)).fetchone()}
+
+    def examples(self, state: int, count: int) -> list[tuple[str, str]]:
+        """Return key and reason of the first objects in a state."""
+        with self._database.look() as rows:
+            return rows.execute(
+                "SELECT key, reason FROM objects WHERE subscription = ? AND state = ? ORDER BY number LIMIT ?",
+                (self.id, state, count),
+            ).fetchall()
+
     def totals(self) -> Totals:
         """How much is here, and how much is still to come."""
         with self._database.look() as rows:
@@ -312,6 +416,21 @@ class SubscribedBucket:
                 )
             }
         return Totals(*found[WANTED], *found[HELD], found[LEFT][0])
+
+
+def _name_after_author(wanted: WantedBucket) -> str:
+    return f" {wanted.remote} {wanted.local} {wanted.prefix}"
+
+
+def known_author(database: Database, wanted: WantedBucket) -> bytes | None:
+    """Return the author key with which a subscription has run, the newest of several; `None` if it never has."""
+    with database.look() as rows:
+        found = rows.execute(
+            "SELECT substr(name, 1, 64) FROM subscriptions WHERE substr(name, 65) = ? ORDER BY id DESC",
+            (_name_after_author(wanted),),
+        ).fetchall()
+    keys = (bytes.fromhex(text) for (text,) in found)
+    return next((key for key in keys if wanted.author in (None, key)), None)
 
 
 def open_subscribed(data: Path) -> Database:

@@ -1,0 +1,190 @@
+"""Compares the local bucket with what the database says is stored there.
+
+A listing only selects suspects. Each one is then requested by itself, because objects change during a listing and
+some servers omit keys from it.
+"""
+
+import asyncio
+import time
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import count
+
+from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.core.sidecars import PREFIX
+from rmb_peer.bridges.objects.local import LocalObjects
+from rmb_peer.bridges.objects.subscribed import Stored, SubscribedBucket
+from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
+
+EVERY_S, RETRY_S = 15.0, 3.0
+"""Pause between two listings, and after a failed one."""
+
+FREE_PAGES, PAGE_EVERY_S = 4, 5.0
+"""A periodic listing pauses after each page beyond the first few, which bounds its cost for any bucket size."""
+
+INSPECTORS = 8
+KEYS_MAX = 100
+"""Keys of each kind that a comparison names."""
+
+MISSING, REPLACED = "missing", "replaced"
+
+
+@dataclass
+class Differences:
+    """The result of one comparison.
+
+    Attributes:
+        counts, keys: how many objects are `MISSING` or `REPLACED`, and the first of their keys.
+        has_unknown: whether the bucket has objects that this subscription did not store.
+    """
+
+    counts: Counter[str] = field(default_factory=Counter)
+    keys: dict[str, list[str]] = field(default_factory=lambda: {MISSING: [], REPLACED: []})
+    has_unknown: bool = False
+
+    def add(self, kind: str, key: str) -> None:
+        """Count an object."""
+        self.counts[kind] += 1
+        if len(self.keys[kind]) < KEYS_MAX:
+            self.keys[kind].append(key)
+
+
+class Comparison:
+    """Compares on request.
+
+    Attributes:
+        listed: objects listed by all comparisons so far.
+    """
+
+    def __init__(
+        self, local: LocalObjects, notes: SubscribedBucket, busy: set[int], lost: Callable[[int], None]
+    ) -> None:
+        """`busy` has the rows being fetched; `lost` is told how many objects have become wanted again."""
+        self._local, self._notes, self._busy, self._lost = local, notes, busy, lost
+        self._inspecting = asyncio.Lock()
+        self.listed = 0
+
+    async def run(
+        self, refetch: tuple[str, ...], after_page: Callable[[int], Awaitable[None]] | None = None, *,
+        inspect: bool = True,
+    ) -> Differences:  # fmt: skip
+        """List the bucket and compare it.
+
+        Args:
+            refetch: the kinds of objects that become wanted again.
+            after_page: called with the number of each page.
+            inspect: if false, only look for unknown objects.
+
+        Raises:
+            StoreError, OSError: the bucket cannot be read.
+        """
+        wanted, found = self._local.wanted, Differences()
+        intact: defaultdict[int, int] = defaultdict(int)  # a bitmap of row ids, in blocks of 1024
+        numbers = count(1)
+        async for page in self._local.store.pages(wanted.local, wanted.prefix, leave_out=PREFIX):
+            busy = set(self._busy)
+            etags = {key.removeprefix(wanted.prefix): version.etag for key, version in page.items()}
+            known = await asyncio.to_thread(self._notes.etags_of, list(etags))
+            for key, etag in etags.items():
+                row, stored_etag = known.get(key, (0, None))
+                if stored_etag == etag:
+                    intact[row >> 10] |= 1 << (row & 1023)
+                elif row not in busy:
+                    found.has_unknown = True
+            self.listed += len(page)
+            if after_page is not None:
+                await after_page(next(numbers))
+        after: str | None = "" if inspect else None
+        while after is not None:
+            stored, after = await asyncio.to_thread(self._notes.stored, after)
+            suspects = [one for one in stored if not intact[one.id >> 10] >> (one.id & 1023) & 1]
+            for start in range(0, len(suspects), INSPECTORS):
+                async with self._inspecting:
+                    await self._inspect(suspects[start : start + INSPECTORS], refetch, found)
+        return found
+
+    async def _inspect(self, suspects: list[Stored], refetch: tuple[str, ...], found: Differences) -> None:
+        lost = []
+        for one, there in zip(
+            suspects, await asyncio.gather(*(self._local.head(one.key) for one in suspects)), strict=True
+        ):
+            if there is not None and not await self._differs(one, there[0]):
+                continue
+            kind = MISSING if there is None else REPLACED
+            if await asyncio.to_thread(self._notes.note_difference, one, "" if there is None else there[0].etag):
+                found.add(kind, one.key)
+                if kind in refetch:
+                    lost.append(one)
+        if lost:
+            await asyncio.to_thread(self._notes.lost, lost)
+            self._lost(len(lost))
+
+    async def _differs(self, one: Stored, version: Version) -> bool:
+        """Another ETag may be the same content, for example after a restore from a backup."""
+        if version.etag in (one.etag, one.other_etag):
+            return version.etag != one.etag
+        with suppress(ObjectChanged, ObjectGone, ObjectArchived):
+            if await self._local.has_content(one.key, version, one.root, one.size, store_tree=False):
+                await asyncio.to_thread(self._notes.note_etag, one, version.etag)
+                return False
+        return True
+
+
+class Audit:
+    """Compares periodically, and has missing objects fetched again.
+
+    Attributes:
+        error: why the local bucket cannot be verified.
+        latest: the result of the latest comparison.
+        verified_s: when it ended, on the monotonic clock; `None` before the first one.
+        is_bucket_missing: whether the latest attempt found no bucket.
+        may_store: set unless the bucket is missing or has not been looked at.
+    """
+
+    def __init__(self, comparison: Comparison, wanted: WantedBucket) -> None:
+        """Prepare to run."""
+        self._comparison, self._wanted = comparison, wanted
+        self.error = "the local bucket has not been listed yet"
+        self.latest = Differences(has_unknown=True)
+        self.verified_s: float | None = None
+        self.is_bucket_missing = False
+        self.may_store = asyncio.Event()
+        self._is_due = asyncio.Event()
+        self._is_paced = False
+
+    def soon(self) -> None:
+        """Compare again without the usual pauses."""
+        self._is_paced = False
+        self._is_due.set()
+
+    async def run(self) -> None:
+        """Compare until cancelled."""
+        wanted = self._wanted
+        refetch = (MISSING,) if wanted.overwrite else (MISSING, REPLACED)  # without `overwrite` they become left out
+        while True:
+            self._is_due.clear()
+            try:
+                found = await self._comparison.run(refetch, self._after_page, inspect=wanted.repair)
+            except (StoreError, OSError) as error:
+                self.error, self._is_paced = short(f"cannot verify the local bucket: {error}"), False
+                self.is_bucket_missing = isinstance(error, BucketMissing)
+                (self.may_store.clear if self.is_bucket_missing else self.may_store.set)()
+            else:
+                self.latest = Differences(has_unknown=found.has_unknown) if REPLACED in refetch else found
+                self.error, self.verified_s, self._is_paced = "", time.monotonic(), True
+                self.is_bucket_missing = False
+                self.may_store.set()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._is_due.wait(), RETRY_S if self.error else EVERY_S)
+
+    async def _after_page(self, number: int) -> None:
+        if number > 1:  # a small bucket is compared first, so that an empty one costs no lookup per object
+            self.is_bucket_missing = False
+            self.may_store.set()
+        if number > FREE_PAGES:
+            self.error = ""
+            if self._is_paced and not self._is_due.is_set():
+                await asyncio.sleep(PAGE_EVERY_S)

@@ -1,0 +1,99 @@
+"""Holds a mass deletion until an operator confirms it.
+
+With `max-delete`, a deletion is first stored as pending. All pending ones are released together if they and those of
+the last hour stay within the limit. Otherwise they are held, and so is every later one.
+"""
+
+import sqlite3
+
+from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.core.changes import GONE
+from rmb_peer.bridges.objects.database import Database
+from rmb_peer.bridges.objects.subscribed import HELD, PENDING, WANTED
+
+WINDOW_MINUTES = 60
+
+# Releases that do not know these tables ignore them, so the format version stays the same.
+_TABLES = (
+    "CREATE TABLE IF NOT EXISTS delete_limits (subscription INTEGER PRIMARY KEY, setting TEXT, is_holding INTEGER)",
+    "CREATE TABLE IF NOT EXISTS recent_deletions"
+    " (subscription INTEGER, minute INTEGER, count INTEGER, UNIQUE (subscription, minute))",
+)
+
+
+class Deletions:
+    """The pending deletions of one subscription.
+
+    Attributes:
+        limit: the one in force, if any.
+        held: how many deletions wait for `confirm`.
+    """
+
+    def __init__(self, database: Database, subscription: int, wanted: WantedBucket) -> None:
+        """Load the state. A changed limit applies to all deletions that have not been executed."""
+        self._database, self._id, self.limit = database, subscription, wanted.delete_limit
+        setting = "" if self.limit is None else str(self.limit)
+        with database.change() as rows:
+            for table in _TABLES:
+                rows.execute(table)
+            stored, is_holding = rows.execute(
+                "SELECT setting, is_holding FROM delete_limits WHERE subscription = ?", (self._id,)
+            ).fetchone() or ("", False)
+            if stored != setting:
+                rows.execute("INSERT OR REPLACE INTO delete_limits VALUES (?, ?, 0)", (self._id, setting))
+                self._move(rows, *((WANTED, PENDING) if setting else (PENDING, WANTED)))
+            self.held = self._pending(rows) if is_holding and stored == setting else 0
+
+    def review(self, now_s: float) -> None:
+        """Release or hold the pending deletions; called when no further changes are known to follow."""
+        if self.limit is None:
+            return
+        minute = int(now_s // 60)
+        with self._database.change() as rows:
+            pending = self._pending(rows)
+            rows.execute(
+                "DELETE FROM recent_deletions WHERE subscription = ? AND minute < ?",
+                (self._id, minute - WINDOW_MINUTES),
+            )
+            recent, kept = rows.execute(
+                "SELECT (SELECT coalesce(sum(count), 0) FROM recent_deletions WHERE subscription = :id),"
+                " count FROM totals WHERE subscription = :id AND state = :state",
+                {"id": self._id, "state": HELD},
+            ).fetchone()
+            if pending and (self.held or self.limit.is_exceeded(recent + pending, recent + pending + kept)):
+                self._hold(rows, pending)
+                return
+            if pending:
+                rows.execute(
+                    "INSERT INTO recent_deletions VALUES (?, ?, ?)"
+                    " ON CONFLICT (subscription, minute) DO UPDATE SET count = count + excluded.count",
+                    (self._id, minute, pending),
+                )
+            self._move(rows, PENDING, WANTED)
+            self._hold(rows, 0)
+
+    def confirm(self) -> int:
+        """Release the held deletions, and return how many there were."""
+        with self._database.change() as rows:
+            if not self.held:
+                return 0
+            released = self._pending(rows)
+            self._move(rows, PENDING, WANTED)
+            rows.execute("DELETE FROM recent_deletions WHERE subscription = ?", (self._id,))
+            self._hold(rows, 0)
+        return released
+
+    def _pending(self, rows: sqlite3.Connection) -> int:
+        """Only deletions of objects that are stored here count."""
+        query = "SELECT count(*) FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
+        return int(rows.execute(query, (self._id, PENDING)).fetchone()[0])
+
+    def _move(self, rows: sqlite3.Connection, old: int, new: int) -> None:
+        rows.execute(
+            "UPDATE objects SET state = ? WHERE subscription = ? AND state = ? AND root = ?", (new, self._id, old, GONE)
+        )
+
+    def _hold(self, rows: sqlite3.Connection, count: int) -> None:
+        if bool(count) != bool(self.held):
+            rows.execute("UPDATE delete_limits SET is_holding = ? WHERE subscription = ?", (bool(count), self._id))
+        self.held = count

@@ -1,0 +1,69 @@
+"""A subscription that reports what it would do. It works on a copy of the database and never writes to a bucket."""
+
+import asyncio
+
+from rmb_peer.bridges.core.changes import GONE
+from rmb_peer.bridges.objects.following import BucketFollower
+from rmb_peer.bridges.objects.subscribed import Wanted
+from rmb_peer.bridges.s3.store import ObjectArchived
+
+READY_EVERY_S = 0.1
+LOOKUPS = 8
+
+
+class DryRun(BucketFollower):
+    """Follows the changes once, and passes each action to `SingleRun.planned`."""
+
+    _is_planned = False
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether all actions have been reported, or there is no bucket to compare with."""
+        return self._is_planned or self.audit.is_bucket_missing
+
+    def _lost(self, count: int) -> None:
+        """They are reported as objects to fetch."""
+
+    def _stall(self) -> str:
+        return ""
+
+    async def run(self) -> None:
+        """Report the actions, then idle until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            workers = tasks.create_task(self._changes()), tasks.create_task(self.audit.run())
+            while not self.has_caught_up or self.audit.verified_s is None:  # noqa: ASYNC110 - two conditions
+                await asyncio.sleep(READY_EVERY_S)
+            for task in workers:
+                task.cancel()
+        after = ""
+        while batch := await asyncio.to_thread(self.notes.outstanding, after):
+            after = batch[-1].key
+            for start in range(0, len(batch), LOOKUPS):
+                some = batch[start : start + LOOKUPS]
+                for one, (action, reason) in zip(some, await asyncio.gather(*map(self._action, some)), strict=True):
+                    self._report(one, action, reason)
+        self._is_planned = True
+        await asyncio.Event().wait()
+
+    def _report(self, one: Wanted, action: str, reason: str) -> None:
+        assert self._single_run is not None
+        assert self._single_run.planned is not None
+        self.counts["planned"] += 1
+        if action:
+            bucket, key = self.subscription.local, self.subscription.prefix + one.key
+            size = one.size if one.root != GONE else None
+            self._single_run.planned({"action": action, "bucket": bucket, "key": key, "bytes": size, "reason": reason})
+
+    async def _action(self, one: Wanted) -> tuple[str, str]:
+        if one.root == GONE:
+            return ("delete" if await self._may_delete(one) else ""), ""
+        if why := await self._why_left_out(one):
+            return "leave out", why
+        there = await self.local.head(one.key) if self._may_exist(one) else None
+        if there is None:
+            return "fetch", ""
+        try:
+            is_same = await self.local.has_content(one.key, there[0], one.root, one.size, store_tree=False)
+        except ObjectArchived:
+            is_same = False
+        return ("adopt" if is_same else "replace"), ""

@@ -1,0 +1,86 @@
+"""What fails in a subscription: counted, logged once per reason, and kept until it works again."""
+
+import logging
+import time
+from collections import Counter
+from collections.abc import Hashable, Iterable
+from typing import NamedTuple
+
+from rmb_peer.bridges.objects.subscribed import Wanted
+from rmb_peer.bridges.restarts import short
+from rmb_peer.runtime.logs import event, get_logger
+
+STUCK_MAX = 100
+"""Failed objects that are remembered. Others are recorded at a later retry, when there is space."""
+
+STARTING = "not asked yet"
+
+_LOG = get_logger("bridge")
+
+
+class Failure(NamedTuple):
+    """The latest failure of an object, with its time on the monotonic clock."""
+
+    key: str
+    reason: str
+    time_s: float
+
+
+class Failures:
+    """Those of one subscription.
+
+    Attributes:
+        stuck: failed objects by row id.
+        feed: why changes cannot be read from the author.
+        sidecar: why the latest sidecar that failed could not be written.
+    """
+
+    def __init__(self, bucket: str, counts: Counter[str]) -> None:
+        """Count failures in `counts`."""
+        self._bucket, self._counts = bucket, counts
+        self.stuck: dict[int, Failure] = {}
+        self.feed, self.sidecar = STARTING, ""
+        self._progress: Hashable = None
+        self._moved_s = time.monotonic()
+
+    def failed(self, why: str, *objects: Wanted) -> None:
+        """Record that these objects could not be fetched or deleted."""
+        why = short(why)
+        is_news = len(self.stuck) < STUCK_MAX and all(one.reason != why for one in self.stuck.values())
+        for one in objects:
+            if one.id in self.stuck or len(self.stuck) < STUCK_MAX:
+                self.stuck[one.id] = Failure(one.key, why, time.monotonic())
+        self._count(why, is_news=is_news)
+
+    def feed_failed(self, why: str) -> None:
+        """Record that changes could not be read."""
+        before, self.feed = self.feed, short(why)
+        self._count(self.feed, is_news=self.feed != before)
+
+    def sidecar_failed(self, why: str) -> None:
+        """Record that a sidecar could not be written."""
+        before, self.sidecar = self.sidecar, short(why)
+        self._count(self.sidecar, is_news=self.sidecar != before)
+
+    def unsafe(self, one: Wanted, why: str) -> None:
+        """Count by reason; only the first of each is a warning, so that an author cannot flood the log."""
+        name = f"left out: {why}"
+        self._counts[name] += 1
+        level = logging.WARNING if self._counts[name] == 1 else logging.DEBUG
+        event(_LOG, level, "an object is left out", bucket=self._bucket, key=short(one.key), reason=why)
+
+    def forget(self, rows: Iterable[int]) -> None:
+        """Record that these objects are no longer stuck."""
+        for row in rows:
+            self.stuck.pop(row, None)
+
+    def stalled_s(self, progress: Hashable) -> float:
+        """Return for how long calls have had this value of `progress`; `None` means that there is nothing to do."""
+        if progress is None or progress != self._progress:
+            self._progress, self._moved_s = progress, time.monotonic()
+        return time.monotonic() - self._moved_s
+
+    def _count(self, why: str, *, is_news: bool) -> None:
+        self._counts["failed"] += 1
+        if is_news:
+            event(_LOG, logging.WARNING, "objects do not come", bucket=self._bucket, reason=why)

@@ -1,0 +1,58 @@
+"""The objects of a subscription in its local bucket, and whether they have the expected content."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.core.parts import GROUP_BYTES
+from rmb_peer.bridges.core.sidecars import outboard_key
+from rmb_peer.bridges.objects.hashing import Hashing
+from rmb_peer.bridges.objects.pace import Pace
+from rmb_peer.bridges.objects.sources import RELAYED_BYTES
+from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, Version
+
+
+class LocalObjects:
+    """Reads the local bucket. Keys are the publisher's, without the subscription's prefix."""
+
+    def __init__(self, store: S3Store, wanted: WantedBucket, directory: Path, pace: Pace | None = None) -> None:
+        """Keep temporary hash trees in `directory`."""
+        self.store, self.wanted, self._directory, self._pace = store, wanted, directory, pace or Pace()
+        self._one_large = asyncio.Lock()  # hashing a large object takes about 20 MiB
+        self._running: set[Hashing] = set()
+        self._hashed_bytes = 0
+
+    @property
+    def hashed_bytes(self) -> int:
+        """How much has been read to compare hashes."""
+        return self._hashed_bytes + sum(one.done_bytes for one in self._running)
+
+    async def head(self, key: str, *, tags: bool = False) -> tuple[Version, Headers] | None:
+        """Return the object's version and metadata, or `None` if it does not exist."""
+        try:
+            return await self.store.head(self.wanted.local, self.wanted.prefix + key, tags=tags)
+        except ObjectGone:
+            return None
+
+    async def has_content(self, key: str, version: Version, root: bytes, size: int, *, store_tree: bool) -> bool:
+        """Return whether this version has the given hash; if so, `store_tree` writes its hash tree to the bucket.
+
+        Raises:
+            StoreError, OSError: it cannot be read or hashed.
+        """
+        if version.size != size:
+            return False
+        bucket, key = self.wanted.local, self.wanted.prefix + key
+        hashing = Hashing(self.store, self._directory, self._pace)
+        async with AsyncExitStack() as stack:
+            if size > RELAYED_BYTES:
+                await stack.enter_async_context(self._one_large)
+            self._running.add(hashing)
+            stack.callback(self._running.discard, hashing)
+            found, tree = await hashing.run(bucket, key, version)
+            stack.callback(tree.unlink, missing_ok=True)
+            self._hashed_bytes += size
+            if found == root and store_tree and size > GROUP_BYTES:
+                await self.store.put(bucket, outboard_key(key), stack.enter_context(tree.open("rb")))
+        return found == root

@@ -1,0 +1,145 @@
+"""`bridge check` and `bridge confirm`, for running subscriptions and for those of a bridge that is stopped."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Any, Protocol
+
+from rmb_peer.bridges.bucket_settings import BucketSettings, WantedBucket
+from rmb_peer.bridges.objects.audit import MISSING, REPLACED, Comparison
+from rmb_peer.bridges.objects.database import Database
+from rmb_peer.bridges.objects.deletions import Deletions
+from rmb_peer.bridges.objects.local import LocalObjects
+from rmb_peer.bridges.objects.subscribed import FILE, SubscribedBucket, known_author, open_subscribed
+from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.s3.store import S3Store, StoreError
+from rmb_peer.protocol.errors import BadRequest, OtherError
+from rmb_peer.runtime.logs import event, get_logger
+
+_LOG = get_logger("bridge")
+
+
+class Subscription(Protocol):
+    """What the commands need of a subscription."""
+
+    notes: SubscribedBucket
+    comparison: Comparison
+    deletions: Deletions
+
+    def refresh(self) -> None:
+        """A command has changed its state."""
+        ...
+
+
+class Stopped:
+    """A subscription that is not running."""
+
+    def __init__(self, database: Database, author: bytes, local: LocalObjects) -> None:
+        """Load its state."""
+        self.notes = SubscribedBucket(database, author, local.wanted, reconsider=False)
+        self.comparison = Comparison(local, self.notes, set(), lambda _: None)
+        self.deletions = Deletions(database, self.notes.id, local.wanted)
+
+    def refresh(self) -> None:
+        """Do nothing: the state is read at the next start."""
+
+
+class Operations:
+    """Executes the commands."""
+
+    def __init__(self, database: Database, store: S3Store, directory: Path) -> None:
+        """`directory` holds the database."""
+        self._database, self._store, self._directory = database, store, directory
+        self._checking: list[tuple[Subscription, int]] = []
+
+    async def execute(
+        self, request: dict[str, Any], subscriptions: dict[WantedBucket, Subscription | None]
+    ) -> dict[str, Any]:
+        """Execute a command on the configured subscriptions; those that are not running map to `None`.
+
+        Raises:
+            BadRequest: the command or the bucket is unknown.
+        """
+        command = request["command"]
+        if command == "check-progress":
+            return self._progress()
+        if command not in ("check", "confirm"):
+            raise BadRequest(f"unknown command {command!r}")
+        chosen = {one: subscriptions[one] or self._stopped(one) for one in select(subscriptions, request.get("bucket"))}
+        if command == "confirm":
+            return await _confirm(chosen)
+        self._checking = [(one, one.comparison.listed) for one in chosen.values() if one is not None]
+        is_repair = bool(request.get("repair"))
+        results = [await _check(wanted, one, is_repair) for wanted, one in chosen.items()]
+        return {"message": f"checked {len(results)} subscriptions", "subscriptions": results}
+
+    def _progress(self) -> dict[str, Any]:
+        listed = sum(one.comparison.listed - before for one, before in self._checking)
+        expected = sum(one.notes.totals().held for one, _ in self._checking)
+        return {"message": f"listed {listed} of {expected} objects", "listed": listed, "expected": expected}
+
+    def _stopped(self, wanted: WantedBucket) -> Stopped | None:
+        author = known_author(self._database, wanted)
+        local = LocalObjects(self._store, wanted, self._directory / "fetching")
+        return None if author is None else Stopped(self._database, author, local)
+
+
+def select(subscriptions: Iterable[WantedBucket], bucket: str | None) -> Sequence[WantedBucket]:
+    """Return the subscriptions with this remote or local bucket; all of them without a name.
+
+    Raises:
+        BadRequest: there is none.
+    """
+    chosen = [one for one in subscriptions if bucket in (None, one.remote, one.local)]
+    if not chosen:
+        named = "a bucket" if bucket is None else f"the bucket {bucket!r}"
+        raise BadRequest(f"no entry of [[bridge.subscribe.buckets]] names {named}")
+    return chosen
+
+
+@asynccontextmanager
+async def without_bridge(settings: BucketSettings, data: Path) -> AsyncIterator[Operations]:
+    """Open the state of a bridge that is not running.
+
+    Raises:
+        OtherError: there is none, or it cannot be used.
+    """
+    directory = data / "objects"
+    if not (directory / FILE).exists():
+        raise OtherError(f"{directory / FILE} does not exist: run `rmb-peer bridge sync` first, as the bridge's user")
+    store = S3Store(settings.login)
+    try:
+        with closing(open_subscribed(directory)) as database:
+            yield Operations(database, store, directory)
+    finally:
+        await store.close()
+
+
+async def _confirm(chosen: dict[WantedBucket, Subscription | None]) -> dict[str, Any]:
+    total = 0
+    for wanted, one in chosen.items():
+        if one is not None and (count := await asyncio.to_thread(one.deletions.confirm)):
+            event(_LOG, logging.WARNING, "deletions confirmed", bucket=wanted.local, count=count)
+            total += count
+            one.refresh()
+    return {"message": f"confirmed {total} deletions" if total else "no deletion is held", "confirmed": total}
+
+
+async def _check(wanted: WantedBucket, one: Subscription | None, is_repair: bool) -> dict[str, Any]:
+    result: dict[str, Any] = {"source": wanted.source, "bucket": wanted.remote, "local_bucket": wanted.local}
+    result |= dict.fromkeys(("objects", MISSING, REPLACED, "wanted", "left_out", "held_deletions"), 0)
+    result |= {"differences": [], "error": ""}
+    if one is None:
+        return result | {"error": "this subscription has not reached its publisher yet: run `rmb-peer bridge sync`"}
+    totals = one.notes.totals()
+    result |= {"wanted": totals.wanted, "left_out": totals.left, "held_deletions": one.deletions.held}
+    try:
+        found = await one.comparison.run((MISSING, REPLACED) if is_repair else ())
+    except (StoreError, OSError) as error:
+        return result | {"error": short(str(error))}
+    one.refresh()
+    differences = [{"key": wanted.prefix + key, "state": kind} for kind, keys in found.keys.items() for key in keys]
+    intact = max(0, totals.held - found.counts.total())
+    return result | found.counts | {"objects": intact, "differences": differences}

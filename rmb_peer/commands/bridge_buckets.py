@@ -1,0 +1,73 @@
+"""Prints the buckets of a bridge's status: a table, and the objects that are stuck or left out."""
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Any
+
+from rmb_peer.commands.shared.amounts import bytes_text, seconds_text
+from rmb_peer.commands.shared.command_line import print_table
+from rmb_peer.commands.shared.payload_text import printable
+
+_COUNTS = {
+    "left_out": "left out",
+    "replaced": "replaced",
+    "held_deletions": "deletions held",
+    "source_unreadable": "unreadable at the source",
+    "source_archived": "archived at the source",
+}
+
+
+def print_buckets(buckets: dict[str, Any]) -> None:
+    """Print published and subscribed buckets, if there are any. A bridge of an earlier release lacks some keys."""
+    rows = [*map(_published, buckets["published"]), *map(_subscribed, buckets["subscribed"])]
+    print_rows(("", "bucket", "with", "over", "here", "to come", "speed", "verified", "trouble"), rows)
+    problems = [
+        (one["bucket"], problem["key"], problem["state"], problem["reason"])
+        for one in (*buckets["published"], *buckets["subscribed"])
+        for problem in one.get("problems", ())
+    ]
+    if problems:
+        print()
+    print_rows(("bucket", "object", "state", "reason"), problems)
+
+
+def print_rows(heads: Sequence[str], rows: Iterable[Sequence[object]], numbers: Collection[int] = ()) -> None:
+    """Print a table of untrusted text, unless it is empty."""
+    if cells := [[printable(str(cell)) for cell in row] for row in rows]:
+        print_table(heads, cells, numbers)
+
+
+def readers_text(readers: Any) -> str:
+    """Describe who may read a publication."""
+    if readers == "everybody":
+        return "everybody"
+    return f"twins {', '.join(map(str, readers))}" if readers else "nobody"
+
+
+def _published(one: dict[str, Any]) -> tuple[str, ...]:
+    hashing = f"{_amount(one['hashing'], one['hashing_bytes'])} to hash" if one["hashing"] else "nothing"
+    here = [_amount(one["objects"], one["bytes"])]
+    here += [f"{one[name]} {name}" for name in ("unreadable", "archived") if one.get(name)]
+    readers, listed = readers_text(one["readers"]), _ago(one.get("listed_s_ago"))
+    return "offers", one["bucket"], readers, "", ", ".join(here), hashing, "", listed, one["last_error"]
+
+
+def _subscribed(one: dict[str, Any]) -> tuple[str, ...]:
+    left = "" if one["remaining_s"] is None else f", {seconds_text(one['remaining_s'])} left"
+    speed = f"{bytes_text(one['bytes_per_s'])}/s{left}" if one["bytes_per_s"] else ""
+    here = [_amount(one["objects"], one["bytes"]), f"{one['percent']:g} %"]
+    here += [f"{one[name]} {text}" for name, text in _COUNTS.items() if one.get(name)]
+    to_come = _amount(one["wanted"], one["wanted_bytes"]) if one["wanted"] else "nothing"
+    if one.get("source_hashing"):
+        to_come = f"{_amount(one['wanted'], one['wanted_bytes'])}, {one['source_hashing']} being hashed at the source"
+    ages = {"source": one.get("source_listed_s_ago"), "copy": one.get("verified_s_ago")}
+    verified = ", ".join(f"{side} {_ago(age_s)}" for side, age_s in ages.items() if age_s is not None)
+    place, source = f"{one['bucket']} → {one['local_bucket']}", f"from {one['source'][:20]}"
+    return "wants", place, source, one["carrier"], ", ".join(here), to_come, speed, verified, one["last_error"]
+
+
+def _ago(age_s: float | None) -> str:
+    return "" if age_s is None else f"{seconds_text(age_s)} ago"
+
+
+def _amount(count: int, size: int) -> str:
+    return f"{count} ({bytes_text(size)})"

@@ -1,0 +1,133 @@
+"""`rmb-peer bridge check` and `confirm`: executed by the running bridge, or on its stored state if none runs."""
+
+import asyncio
+import json
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from rmb_peer.commands.bridge_buckets import print_rows
+from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status
+from rmb_peer.commands.bridge_sync import LOOK_EVERY_S, Waiting, bars, run_once
+from rmb_peer.commands.shared.command_line import EXIT_OK
+
+if TYPE_CHECKING:
+    from rmb_peer.bridges.settings import BridgeSettings
+    from rmb_peer.protocol.identity import Identity
+
+_Execute = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
+
+_FAULTS = ("missing", "replaced", "wanted", "held_deletions", "error")
+
+
+def confirm(settings: "BridgeSettings", bucket: str | None, as_json: bool) -> int:
+    """Release held deletions, and return the exit code.
+
+    Raises:
+        LocalError: the bucket is unknown, or the state cannot be read.
+    """
+
+    async def send() -> dict[str, Any]:
+        async with _executor(settings) as execute:
+            return await execute({"command": "confirm", "bucket": bucket})
+
+    response = asyncio.run(send())
+    if response["confirmed"] and running_status(settings) is None:
+        response["message"] += ": `rmb-peer bridge sync`, or the next start of the bridge, executes them"
+    print(json.dumps(response) if as_json else response["message"])
+    return EXIT_OK
+
+
+def check(
+    settings: "BridgeSettings", identity: Callable[[], "Identity"], bucket: str | None, *, repair: bool, as_json: bool
+) -> int:
+    """Compare the local buckets with what should be in them, and return the exit code.
+
+    Raises:
+        LocalError: the bucket is unknown, or the state cannot be read.
+    """
+    own = identity() if repair and running_status(settings) is None else None  # fail before anything is changed
+    results = asyncio.run(_compare(settings, bucket, repair=repair))
+    lost = [one["missing"] + one["replaced"] for one in results]
+    if repair and (any(lost) or any(one["wanted"] for one in results)):
+        if own is None:
+            _wait_for_bridge(settings, bucket)
+        else:
+            run_once(settings, own, bucket)
+        results = asyncio.run(_compare(settings, bucket, repair=False))
+    for one, count in zip(results, lost, strict=True):
+        one["repaired"] = max(0, count - one["missing"] - one["replaced"] - one["wanted"])
+    if as_json:
+        print(json.dumps(results))
+    else:
+        _print(results)
+    return EXIT_TROUBLE if any(one[name] for one in results for name in _FAULTS) else EXIT_OK
+
+
+@asynccontextmanager
+async def _executor(settings: "BridgeSettings") -> AsyncIterator[_Execute]:
+    from rmb_peer.bridges.control import NotRunning, send_command
+    from rmb_peer.bridges.objects.operations import select, without_bridge
+
+    try:
+        await send_command(settings.data, {"command": "check-progress"})
+    except NotRunning:
+        if await asyncio.to_thread(running_status, settings) is not None:
+            raise
+    else:
+        yield partial(send_command, settings.data, timeout_s=None)
+        return
+    stopped = dict.fromkeys(select(() if settings.buckets is None else settings.buckets.subscribe, None))
+    assert settings.buckets is not None
+    async with without_bridge(settings.buckets, settings.data) as operations:
+        yield lambda request: operations.execute(request, stopped)
+
+
+async def _compare(settings: "BridgeSettings", bucket: str | None, *, repair: bool) -> list[dict[str, Any]]:
+    async with _executor(settings) as execute:
+        checking = asyncio.ensure_future(execute({"command": "check", "bucket": bucket, "repair": repair}))
+        if sys.stderr.isatty():
+            from rich.console import Console
+            from rich.progress import MofNCompleteColumn, Progress
+
+            columns = *Progress.get_default_columns(), MofNCompleteColumn()
+            with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
+                task = progress.add_task("checking", total=None)
+                while not (await asyncio.wait([checking], timeout=LOOK_EVERY_S))[0]:
+                    done = await execute({"command": "check-progress"})
+                    progress.update(task, completed=done["listed"], total=max(done["listed"], done["expected"]))
+        results: list[dict[str, Any]] = (await checking)["subscriptions"]
+        return results
+
+
+def _wait_for_bridge(settings: "BridgeSettings", bucket: str | None) -> None:
+    """Wait until the running bridge has fetched what it can."""
+    began_s, waiting = time.time(), Waiting()
+    with bars() as show:
+        while (text := running_status(settings)) is not None:
+            status = json.loads(text)
+            entries = status["buckets"]["subscribed"]
+            entries = [one for one in entries if bucket in (None, one["bucket"], one["local_bucket"])]
+            show(entries)
+            if status["time_s"] > began_s and waiting.is_over(entries):
+                return
+            time.sleep(2 * LOOK_EVERY_S)
+
+
+def _print(results: list[dict[str, Any]]) -> None:
+    numbers = ("objects", "missing", "replaced", "repaired", "wanted", "left_out", "held_deletions")
+    print_rows(
+        ("bucket", "intact", "missing", "replaced", "repaired", "to fetch", "left out", "deletions held", "error"),
+        [(f"{one['bucket']} → {one['local_bucket']}", *map(one.get, numbers), one["error"]) for one in results],
+        range(1, len(numbers) + 1),
+    )
+    rows = [(one["local_bucket"], entry["key"], entry["state"]) for one in results for entry in one["differences"]]
+    if rows:
+        print()
+        print_rows(("bucket", "object", "state"), rows)
+        if more := sum(one["missing"] + one["replaced"] for one in results) - len(rows):
+            print(f"and {more} more")
+        print("`rmb-peer bridge check --repair` fetches them again")
