@@ -16,8 +16,12 @@ __all__ = ["relay"]
 
 
 def settings(relay, server, folder, more):
+    return toml_settings.read(tomllib.loads(settings_text(relay, server, folder, more)))
+
+
+def settings_text(relay, server, folder, more):
     """As a file of a gateway says it."""
-    text = f"""
+    return f"""
         relay = "{relay.url}"
         data = "{folder}"
         [bridge.s3]
@@ -27,7 +31,6 @@ def settings(relay, server, folder, more):
         poll-s = 1
         {more}
     """
-    return toml_settings.read(tomllib.loads(text))
 
 
 @pytest.mark.slow

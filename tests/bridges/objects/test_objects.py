@@ -176,14 +176,14 @@ async def test_the_last_of_many_versions_stays(pair):
 
 
 async def test_deletions_follow_where_they_are_wanted(pair):
-    """What is deleted at the target stays deleted until the author changes it."""
+    """With `repair` off, what is deleted at the target stays deleted until the author changes it."""
     author, reader, out, into = pair
     for key in ("a", "b"):
         await author.store.put(out, key, b"1")
     await reader.store.make_bucket(f"{into}-kept")
     async with (
         author.publishing(out),
-        reader.following(author, out, into) as follower,
+        reader.following(author, out, into, repair=False) as follower,
         reader.following(author, out, f"{into}-kept", deletes=False) as keeping,
     ):
         await until(lambda: follower.notes.totals().held == keeping.notes.totals().held == 2)

@@ -1,0 +1,96 @@
+"""`max-delete` over time, and the settings of a subscription that select and store objects."""
+
+import tomllib
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+from nacl.signing import SigningKey
+
+from rmb_peer.bridges import toml_settings
+from rmb_peer.bridges.bucket_settings import DeleteLimit, WantedBucket
+from rmb_peer.bridges.core.changes import GONE
+from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.bridges.objects.deletions import Deletions
+from rmb_peer.bridges.objects.subscribed import SubscribedBucket, open_subscribed
+from rmb_peer.bridges.s3.headers import WriteOptions
+from tests.bridges.objects.test_subscribed import AUTHOR, NEW, change, wanted
+
+LIMITED = WantedBucket("out", "in", max_delete=DeleteLimit(2))
+
+
+@pytest.fixture
+def database(tmp_path):
+    """With ten stored objects, 0 to 9."""
+    with closing(open_subscribed(tmp_path)) as database:
+        notes = SubscribedBucket(database, AUTHOR, LIMITED)
+        notes.note([change(number + 1, str(number), NEW) for number in range(10)], 10, is_all=True)
+        notes.held([(one, "etag") for one in wanted(notes)])
+        yield database
+
+
+def after(database, keys, time_s=0, subscription=LIMITED, root=GONE):
+    """Restart, receive changes, and return the deletions that are released and the number of held ones."""
+    notes = SubscribedBucket(database, AUTHOR, subscription)
+    deletions = Deletions(database, notes.id, subscription)
+    for key in keys:
+        notes.note([change(notes.number + 1, key, root)], notes.number + 1, is_all=True)
+    deletions.review(time_s)
+    return "".join(one.key for one in wanted(notes) if one.root == GONE), deletions.held
+
+
+def test_deletions_that_trickle_in_count_together_and_stay_held(database):
+    assert after(database, "0") == ("0", 0)
+    assert after(database, "1", 600) == ("01", 0)
+    assert after(database, "2", 1200) == ("01", 1)
+    assert after(database, "3", 100_000) == ("01", 2)
+
+
+def test_deletions_of_more_than_an_hour_ago_do_not_count(database):
+    assert after(database, "01") == ("01", 0)
+    assert after(database, "23", 3700) == ("0123", 0)
+
+
+def test_objects_that_were_never_stored_do_not_count(database):
+    assert after(database, "xyz") == ("xyz", 0)
+
+
+def test_restoring_the_source_ends_the_hold(database):
+    assert after(database, "012") == ("", 3)
+    assert after(database, "012", root=NEW) == ("", 0)
+
+
+@pytest.mark.parametrize("limit", [None, DeleteLimit(30, is_percent=True)])
+def test_a_higher_limit_releases_what_is_held(database, limit):
+    assert after(database, "012") == ("", 3)
+    assert after(database, "", subscription=replace(LIMITED, max_delete=limit)) == ("012", 0)
+
+
+def test_a_new_limit_holds_deletions_that_were_not_executed_yet(database):
+    assert after(database, "012", subscription=replace(LIMITED, max_delete=None)) == ("012", 0)
+    assert after(database, "") == ("", 3)
+
+
+def subscription(text):
+    entry = f'relay = "ws://localhost"\n[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "aaa"\n{text}'
+    return toml_settings.read(tomllib.loads(entry)).buckets.subscribe[0]
+
+
+def test_each_element_is_one_pattern_with_two_wildcards():
+    one = subscription('keys = ["Annual Report*", "a,b", "scan[1].?df"]\nexclude = ["* draft.pdf"]')
+    keys = ["Annual Report 1.pdf", "a,b", "scan[1].pdf", "Report.pdf", "a", "scan1.pdf", "Annual Report draft.pdf"]
+    assert [key for key in keys if not one.refusal(key, 1)] == keys[:3]
+
+
+def test_settings_are_read():
+    key = bytes(SigningKey(bytes(32)).verify_key)
+    one = subscription(f'author = "{key.hex()}"\nmax-delete = 0\nstorage-class = "GLACIER_IR"\nencryption = "AES256"')
+    assert (one.twin, one.author, one.max_delete) == (1, key, DeleteLimit(0))
+    assert one.write == WriteOptions("GLACIER_IR", "AES256")
+    assert subscription('max-delete = "2.5 %"').max_delete == DeleteLimit(2.5, is_percent=True)
+
+
+@pytest.mark.parametrize("text", ["max-delete = -1", 'max-delete = "101%"', "max-delete = 0.5", 'encryption = "yes"'])
+def test_wrong_settings_are_rejected(text):
+    with pytest.raises(BadSetting, match="expected"):
+        subscription(text)

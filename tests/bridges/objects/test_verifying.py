@@ -1,0 +1,190 @@
+"""A subscription is healthy only for what it has verified, and deletes no more than it may. On a real S3 server."""
+
+import asyncio
+import logging
+import random
+
+import pytest
+import pytest_asyncio
+
+from rmb_peer.bridges.bucket_settings import DeleteLimit
+from rmb_peer.bridges.core.object_questions import ARCHIVED
+from rmb_peer.bridges.core.sidecars import outboard_key
+from rmb_peer.bridges.objects import audit, change_feed, following, serving
+from rmb_peer.bridges.objects.status import of_follower
+from rmb_peer.bridges.s3.store import StoreError
+from tests.support.objects import becomes, sides, until
+from tests.support.s3 import contents, s3_server, s3_store
+
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+
+OBJECTS = {"a": b"1", "b": b"22", "dir/c": b"333", "empty": b""}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def server(tmp_path_factory):
+    async with s3_server(tmp_path_factory.mktemp("s3")) as server, s3_store(server, "out", "into") as store:
+        yield server, store
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def pair(server, tmp_path, monkeypatch):
+    """A publisher of `OBJECTS` in the bucket `out`, and a subscriber whose bucket `into` is empty."""
+    monkeypatch.setattr(audit, "EVERY_S", 0.05)
+    monkeypatch.setattr(audit, "RETRY_S", 0.05)
+    store = server[1]
+    for bucket in ("out", "into"):
+        for key in [key async for page in store.pages(bucket) for key in page]:
+            await store.delete(bucket, key)
+    for key, content in OBJECTS.items():
+        await store.put("out", key, content)
+    async with s3_store(server[0]) as own, sides([store, own], tmp_path) as made:
+        yield made
+
+
+def problems(follower):
+    return {one["key"]: one["state"] for one in of_follower("", follower)["problems"]}
+
+
+async def test_a_lost_bucket_is_reported_and_filled_again(pair):
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+        await b.store._call(lambda s3: s3.delete_bucket(Bucket="into"), "into")
+        await until(lambda: "there is no bucket into" in follower.last_error)
+        assert not follower.is_complete
+        await b.store.make_bucket("into")
+        await until(lambda: follower.counts["lost"] == 4 and follower.is_complete)
+    assert await contents(b.store, "into") == OBJECTS
+
+
+async def test_a_lost_object_is_an_error_until_it_is_back(pair):
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into", prefix="p/") as follower:
+        await until(lambda: follower.is_complete)
+        a.is_reachable = False
+        await b.store.delete("into", "p/a")
+        await until(lambda: "1 objects were lost" in follower.last_error and problems(follower) == {"a": "stuck"})
+        a.is_reachable = True
+        await until(lambda: follower.is_complete)
+    assert (await contents(b.store, "into"))["p/a"] == b"1"
+
+
+async def test_without_repair_a_deleted_object_stays_deleted(pair):
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into", repair=False) as follower:
+        await until(lambda: follower.is_complete)
+        await b.store.delete("into", "a")
+        for _ in range(2):
+            await until(lambda before=follower.audit.verified_s: follower.audit.verified_s > before)
+        assert follower.is_complete
+    assert "a" not in await contents(b.store, "into")
+
+
+async def test_a_replaced_object_is_reported_and_kept_unless_only_its_etag_differs(pair):
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+        upload = await b.store.begin_upload("into", "b", ())
+        await b.store.complete("into", "b", upload, [await b.store.upload_part("into", "b", upload, 1, b"22")])
+        await b.store.put("into", "a", b"x")
+        await until(lambda: "1 objects were replaced" in follower.last_error)
+        assert problems(follower) == {"a": "replaced"}
+        assert await contents(b.store, "into") == OBJECTS | {"a": b"x"}
+
+
+async def test_identical_objects_are_adopted_and_others_fetched(pair):
+    a, b = pair
+    large, headers = random.Random(1).randbytes(400_000), (("content-type", "text/csv"),)
+    await a.store.put("out", "large", large, headers)
+    for key, content in (OBJECTS | {"large": large, "b": b"xx"}).items():
+        await b.store.put("into", key, content)
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+    assert (follower.counts["adopted"], follower.counts["fetched"]) == (4, 1)
+    assert a.sent_bytes < 100
+    assert await contents(b.store, "into") == OBJECTS | {"large": large}
+    assert (await b.store.head("into", "large"))[1] == headers
+    await b.store.head("into", outboard_key("large"))
+
+
+async def test_an_unreadable_source_is_an_error_at_the_subscriber(pair, monkeypatch):
+    a, b = pair
+
+    async def denied(*_, **__):
+        raise StoreError("denied")
+        yield
+
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+        with monkeypatch.context() as patch:
+            patch.setattr(a.store, "pages", denied)
+            await until(lambda: "cannot list its bucket: denied" in follower.last_error and follower.is_settled)
+        await until(lambda: follower.is_complete)
+
+
+async def test_a_silent_publisher_is_noticed_within_the_promised_time(pair):
+    a, b = pair
+    timeouts, ask = [], b.ask
+    b.ask = lambda *arguments: timeouts.append(arguments[3]) or ask(*arguments)
+    async with a.publishing("out"), b.following(a, "out", "into", exclude=("*",)) as follower:
+        await until(lambda: follower.is_complete and len(timeouts) > 1)
+        assert set(problems(follower).values()) == {"left out"}
+    assert change_feed.WAIT_S + max(timeouts) < 30
+
+
+async def test_a_backlog_that_does_not_move_is_an_error(pair, monkeypatch):
+    a, b = pair
+    monkeypatch.setattr(following, "STALL_S", 0.1)
+    is_free, respond = asyncio.Event(), a.server.contents
+
+    async def hanging(*arguments):
+        await is_free.wait()
+        return await respond(*arguments)
+
+    a.server.contents = hanging
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: "no progress" in follower.last_error)
+        is_free.set()
+        await until(lambda: follower.is_complete)
+
+
+async def test_an_object_archived_after_its_announcement_is_left_out(pair):
+    a, b = pair
+    own = a.server._own
+
+    async def archived(publisher, piece):
+        return ARCHIVED if piece.length == 2 else await own(publisher, piece)
+
+    a.server._own = archived
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+        assert problems(follower) == {"b": "left out"}
+
+
+@pytest.mark.parametrize(("limit", "loses_state"), [("2", False), ("50%", True)])
+async def test_a_mass_deletion_is_held_until_it_is_confirmed(pair, monkeypatch, caplog, limit, loses_state):
+    """In several responses, or found by comparing with a publisher that has started again; also after a restart."""
+    a, b = pair
+    caplog.set_level(logging.INFO)
+    monkeypatch.setattr(serving, "CHANGES", 1)
+    subscription = lambda: b.following(a, "out", "into", max_delete=DeleteLimit.parse(limit))  # noqa: E731
+    async with a.publishing("out"), subscription() as follower:
+        await until(lambda: follower.is_complete)
+    for key in ("a", "b", "dir/c"):
+        await a.store.delete("out", key)
+    for path in a.folder.glob("*.sqlite*") if loses_state else ():
+        path.unlink()
+    async with a.publishing("out") as publisher:
+        await until(lambda: publisher.bucket.totals()[0] == 1)
+        async with subscription() as follower:
+            await until(lambda: "3 deletions exceed max-delete" in follower.last_error and follower.is_settled)
+        async with subscription() as follower:
+            await until(lambda: follower.is_settled)
+            assert problems(follower) == dict.fromkeys(("a", "b", "dir/c"), "deletion held")
+            assert await contents(b.store, "into") == OBJECTS
+            assert follower.deletions.confirm() == 3
+            follower.refresh()
+            await becomes(b.store, "into", {"empty": b""})
+            await until(lambda: follower.is_complete)
+    assert [record.getMessage() for record in caplog.records].count("object deleted") == 3
