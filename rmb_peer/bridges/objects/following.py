@@ -175,9 +175,11 @@ class BucketFollower:
         progress = (*done, sum(fetch.done_bytes for fetch in self._fetches.values())) if self._has_backlog() else None
         limit = self.subscription.bytes_per_s
         allowed_s = STALL_S + (BATCHES_UNDER_WAY * BATCH_BYTES / limit if limit else 0)
-        if self.failures.stalled_s(progress) <= allowed_s:
-            return ""
-        return f"no progress for more than {allowed_s:.0f} s: the publisher or the S3 server does not respond"
+        if self.failures.stalled_s(progress) > allowed_s:
+            return f"no progress for more than {allowed_s:.0f} s: the publisher or the S3 server does not respond"
+        if progress is not None and self.sources.longest_wait_s > STALL_S:
+            return f"a request for objects has had no response for more than {STALL_S:.0f} s"
+        return ""
 
     @property
     def has_caught_up(self) -> bool:

@@ -1,6 +1,7 @@
 """Asks for contents: the author, or others who hold them, whoever answers."""
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -62,6 +63,12 @@ class Sources:
     wrong: Counter[int] = field(default_factory=Counter)
     _rests_until_s: dict[int, float] = field(default_factory=dict)
     _turn: int = 0
+    _open_since_s: list[float] = field(default_factory=list)
+
+    @property
+    def longest_wait_s(self) -> float:
+        """The age of the oldest request that has no response yet."""
+        return time.monotonic() - self._open_since_s[0] if self._open_since_s else 0.0
 
     @property
     def has_direct(self) -> bool:
@@ -105,11 +112,14 @@ class Sources:
         """See `Ask`; one that fails is let rest."""
         clock = asyncio.get_running_loop().time
         began_s = clock()
+        self._open_since_s.append(since_s := time.monotonic())
         try:
             return await self.ask(twin, command, question, timeout_s)
         except (RmbError, TimeoutError):
             self.rest(twin, max(REST_S, REST_SHARE * (clock() - began_s)))
             raise
+        finally:
+            self._open_since_s.remove(since_s)
 
     def rest(self, twin: int, for_s: float = REST_S) -> None:
         """Ask others first for a while."""

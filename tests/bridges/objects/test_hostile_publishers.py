@@ -20,6 +20,7 @@ from rmb_peer.bridges.core.object_questions import OBJECTS, BytesQuestion, Objec
 from rmb_peer.bridges.objects import published, subscribed
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.room import Buckets
+from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import CONNECTIONS
 from rmb_peer.commands.bridge_buckets import print_buckets
@@ -95,7 +96,8 @@ async def subscriber(store, directory, respond, publish=()):
     )
     settings = BucketSettings(store.login, subscribe=wanted, publish=publish, messages_first=False)
     own = SigningKey(bytes(32))
-    buckets = Buckets(NETWORK, own, settings, directory, ask, lambda _: True, Authors(Directory(), None))
+    authors = Authors(Directory(), FilePositions(directory / "positions.json"))
+    buckets = Buckets(NETWORK, own, settings, directory, ask, lambda _: True, authors)
     async with asyncio.TaskGroup() as tasks:
         try:
             await buckets.apply(settings, tasks)
