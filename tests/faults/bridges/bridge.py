@@ -93,7 +93,10 @@ class Bridge:
         finally:
             connection.close()
         error = _entry(health[section], field, name).get("last_error", "/health does not list the subscription")
-        return error or ("" if health["status"] == "Running" else health["msg"] or health["status"])
+        if error or health["status"] == "Running":
+            return error or ""
+        saved = self._saved_status()
+        return "no relay is connected" if saved.get("relay") is False else saved.get("nats", "")
 
     def _saved_status(self) -> dict[str, Any]:
         """What `bridge status --json` prints, without starting a process."""
