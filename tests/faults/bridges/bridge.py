@@ -4,6 +4,7 @@ import http.client
 import json
 import secrets
 import subprocess
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,8 @@ class Bridge:
     def __init__(self, host: Host, name: str, programs: Path, nats: NatsServer, s3: S3Server) -> None:
         self.name, self.nats, self.s3 = name, nats, s3
         self.twin = 0
+        self.nats_password, self.s3_secret = PASSWORD, SECRET_KEY
+        self._configuring = threading.Lock()
         self._host = host
         self._program = programs / "rmb-peer"
         self._port = host.reserve_port()
@@ -40,25 +43,30 @@ class Bridge:
     def start(self, entries: list[tuple[str, dict[str, object]]]) -> None:
         """Start it with these publications or subscriptions, each a table's name and its settings."""
         self._entries = entries
-        self.configure(SECRET_KEY)
+        self.configure()
         self.process = self._host.start(self.name, self._program, "bridge", "--config", self._file)
 
-    def configure(self, s3_secret: str) -> None:
+    def configure(self) -> None:
         """Write the configuration file, which a running bridge reloads."""
-        self.s3_secret = s3_secret
+        with self._configuring:
+            draft = self._file.with_suffix(".new")
+            draft.write_text(self._configuration())
+            draft.replace(self._file)
+
+    def _configuration(self) -> str:
+        nats = {"server": f"nats://127.0.0.1:{self.nats.port}", "user": "bridge", "password": self.nats_password}
+        s3 = {"endpoint": self.s3.url, "access-key": ACCESS_KEY, "secret-key": self.s3_secret, "poll-s": 3}
         tables = [
             ("", {"relay": self._relay, "redis": "embedded", "data": str(self._data), "mnemonic-file": str(self._key)}),
             ("[bridge]", {"http": f"127.0.0.1:{self._port}"}),
-            ("[bridge.nats]", {"server": f"nats://127.0.0.1:{self.nats.port}", "user": "bridge", "password": PASSWORD}),
-            ("[bridge.s3]", {"endpoint": self.s3.url, "access-key": ACCESS_KEY, "secret-key": s3_secret, "poll-s": 3}),
+            ("[bridge.nats]", nats),
+            ("[bridge.s3]", s3),
             *((f"[[bridge.{name}]]", settings) for name, settings in self._entries),
         ]
         lines = []
         for head, settings in tables:
             lines += [head, *(f"{name} = {json.dumps(value)}" for name, value in settings.items())]
-        draft = self._file.with_suffix(".new")
-        draft.write_text("\n".join(lines) + "\n")
-        draft.replace(self._file)
+        return "\n".join(lines) + "\n"
 
     def command(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run `rmb-peer bridge WORDS`."""

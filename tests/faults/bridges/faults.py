@@ -55,9 +55,18 @@ def _pause_publisher(turn: Turn) -> None:
 
 
 def _change_nats_user(turn: Turn, side: Bridge, **settings: object) -> None:
-    retry(lambda: side.nats.change_bridge_user(**settings))
+    usual = {"password": side.nats_password}
+    side.nats.change_bridge_user(usual | settings)
     turn.hold()
-    retry(side.nats.change_bridge_user)
+    side.nats.change_bridge_user(usual)
+
+
+def _rotate_nats_password(turn: Turn) -> None:
+    side, password = turn.random.choice((turn.origin, turn.target)), turn.random.randbytes(8).hex()
+    side.nats.change_bridge_user({"password": password})
+    turn.hold()
+    side.nats_password = password
+    side.configure()
 
 
 def _recreate(turn: Turn, side: Bridge) -> None:
@@ -91,12 +100,9 @@ def _restore_stream(turn: Turn) -> None:
 
 
 def _fill_stream(turn: Turn) -> None:
-    state = retry(lambda: turn.target.nats.api(f"STREAM.INFO.{turn.flow.name}"))["state"]
-    # The margin is for messages in flight: a limit below the stream's size would remove its oldest ones.
-    is_idle = turn.flow.is_settled
     with turn.flow.writing:
-        backlog = 0 if is_idle else len(turn.flow.checker.missing)
-        turn.flow.update(turn.target, discard="new", max_msgs=state["messages"] + backlog + 20)
+        # The limit is above all that can arrive meanwhile: a lower one would remove the stream's oldest messages.
+        turn.flow.update(turn.target, discard="new", max_msgs=retry(turn.flow.count_messages) + 20)
     turn.burst(40)
     turn.hold()
     turn.flow.update(turn.target)
@@ -161,7 +167,8 @@ def _rotate_s3_key(turn: Turn) -> None:
     side, secret = turn.random.choice((turn.origin, turn.target)), turn.random.randbytes(8).hex()
     side.s3.set_secret(secret)
     turn.hold()
-    side.configure(secret)
+    side.s3_secret = secret
+    side.configure()
 
 
 Fault = Callable[[Turn], None]
@@ -175,6 +182,7 @@ SHARED: dict[str, Fault] = {
     "pause-publisher": _pause_publisher,
     "revoke-origin-nats": lambda turn: _change_nats_user(turn, turn.origin, password="revoked"),
     "revoke-target-nats": lambda turn: _change_nats_user(turn, turn.target, password="revoked"),
+    "rotate-nats-password": _rotate_nats_password,
     "deny-origin-nats": lambda turn: _change_nats_user(turn, turn.origin, permissions={"publish": {"deny": ">"}}),
     "deny-target-nats": lambda turn: _change_nats_user(turn, turn.target, permissions={"publish": "$JS.API.>"}),
 }

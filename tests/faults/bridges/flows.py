@@ -84,6 +84,11 @@ class StreamFlow(Flow):
 
         retry(attempt)
 
+    def count_messages(self) -> int:
+        """How many different messages origin and target hold together."""
+        with self.lock:
+            return len({one.serial for side in self.contents for one in self._read(side, use_cache=True)})
+
     def write(self, payload: bytes | None = None) -> None:
         """Publish the next message, once. Only the origin's contents tell whether it was stored."""
         with self.writing, suppress(Unavailable):

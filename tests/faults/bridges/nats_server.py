@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from tests.faults.bridges.checker import Message
-from tests.faults.bridges.processes import Host, Unavailable
+from tests.faults.bridges.processes import Host, Unavailable, retry
 
 PASSWORD = "secret"
 STREAM_NOT_FOUND = 10059
@@ -56,10 +56,10 @@ class NatsServer:
     def stream_directory(self, stream: str) -> Path:
         return self._store / "jetstream" / "$G" / "streams" / stream
 
-    def change_bridge_user(self, **settings: object) -> None:
+    def change_bridge_user(self, settings: dict[str, object]) -> None:
         """Give the bridge's user these settings instead of the usual ones; the server applies them at once."""
         self._write_configuration(settings)
-        self.request(b"$JS.API.INFO")  # a server that is still starting would be ended by the signal
+        retry(lambda: self.api("INFO"))  # a server that is still starting would be ended by the signal
         self.process.send_signal(signal.SIGHUP)
 
     def _write_configuration(self, settings: dict[str, object]) -> None:
