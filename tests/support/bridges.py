@@ -16,6 +16,7 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.bridges.serving import MessageServer, Publication
+from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.embedded.nats import EmbeddedNats
 from rmb_peer.protocol.errors import NoAnswer, PeerError, RefusedByRelay
 from tests.support.nats import connected, nats_server
@@ -53,12 +54,12 @@ class Side:
 
     @asynccontextmanager
     async def following(
-        self, other: "Side", subject: str, also: tuple[int, ...] = (), readers=frozenset()
+        self, other: "Side", subject: str, also: tuple[int, ...] = (), readers=frozenset(), **options
     ) -> AsyncIterator[Follower]:
         """Follow another side's subjects; leaving is a crash: nothing is said or saved."""
         follower = Follower(
             NETWORK,
-            Subscription(other.author, (other.twin, *also), subject, readers),
+            Subscription(other.author, (other.twin, *also), subject, readers, options=CopyOptions(**options)),
             self.ask,
             Target(self.connection),
             FilePositions(self.folder / "positions.json"),
