@@ -404,7 +404,7 @@ class Follower:
 
         # After an error the author responds at once, so that the status of an idle stream recovers.
         first = replace(question, wait_s=0) if is_author and stream in self._errors else question
-        requests = [asyncio.create_task(request(one)) for one in (first, *[question] * (UNDER_WAY - 1))]
+        requests = [asyncio.create_task(request(first))]  # alone, so that no other request can overtake it
         is_first = True
         try:
             while True:
@@ -415,7 +415,7 @@ class Follower:
                 if max(reply.incarnation_ns, reply.through) > NUMBER_MAX:
                     raise BadRecord(f"{peer_name(twin)} sent a sequence or incarnation above {NUMBER_MAX}")
                 if is_author and reply.moved:
-                    if is_first:  # later requests were sent before the position was known
+                    if is_first:  # later requests name a position that is not stored yet
                         await copy.move(Position(reply.incarnation_ns, reply.through, reply.through_time_ns))
                     return
                 if copy.progress.start != ALL:
@@ -430,7 +430,8 @@ class Follower:
                     after_time_ns=reply.through_time_ns,
                     confirmed=copy.confirmed,
                 )
-                requests.append(asyncio.create_task(request(question, is_idle=not reply.records)))
+                while len(requests) < UNDER_WAY:
+                    requests.append(asyncio.create_task(request(question, is_idle=not reply.records)))
                 records = [record for record, _ in reply.records]
                 answer, signatures = await in_thread_unless_few(partial(reply.verified, question), records)
                 if answer.incarnation_ns < cursor.incarnation_ns:

@@ -184,14 +184,16 @@ class MessageServer:
         clock = asyncio.get_running_loop().time
         until = clock() + question.wait_s
         key = (twin, question.stream, question.author, question.flow)
-        flow = self._flows.get(key)
+        flow, abandoned = self._flows.get(key), []
         if flow is None or flow.filters != filters:
-            flow = await self._new_flow(key, filters)
+            flow, abandoned = self._new_flow(key, filters)
         else:
             self._flows.move_to_end(key)
             flow.used_s = time.monotonic()
             self._confirm(twin, question, flow)
         async with flow.busy:  # questions of one flow are answered one after the other
+            for other in abandoned:  # within the lock, or the flow's second request would overtake this one
+                await other.close()
             try:
                 cursor, source = await self._opened(flow, question)
                 if self._flows.get(key) is not flow:
@@ -238,19 +240,17 @@ class MessageServer:
             if publication.stream == question.stream and question.incarnation_ns == flow.source.incarnation_ns:
                 durable.confirm(twin, flow.filters, question.confirmed, flow.cursor)
 
-    async def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> _Flow:
-        evicted = self._flows.pop(key, None)
+    def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> tuple[_Flow, list[_Flow]]:
+        """Return a new flow, and those that it evicts; the caller closes them."""
+        evicted = [self._flows.pop(key)] if key in self._flows else []
         flow = self._flows[key] = _Flow(filters)
-        if len(self._flows) > FLOWS_MAX:
-            ((largest, _),) = Counter(twin for twin, *_ in self._flows).most_common(1)
-            evicted = self._flows.pop(next(one for one in self._flows if one[0] == largest))
-        if evicted is not None:
-            await evicted.close()
         alike = [one for one, other in self._flows.items() if one[:3] == key[:3] and other.filters == filters]
         unused = [one for one, other in self._flows.items() if flow.used_s - other.used_s > UNUSED_S_MAX]
-        for abandoned in [self._flows.pop(one) for one in {*alike[:-ALIKE_FLOWS_MAX], *unused}]:
-            await abandoned.close()
-        return flow
+        evicted += [self._flows.pop(one) for one in {*alike[:-ALIKE_FLOWS_MAX], *unused}]
+        if len(self._flows) > FLOWS_MAX:
+            ((largest, _),) = Counter(twin for twin, *_ in self._flows).most_common(1)
+            evicted.append(self._flows.pop(next(one for one in self._flows if one[0] == largest)))
+        return flow, evicted
 
     async def _opened(self, flow: _Flow, question: Question) -> tuple[Cursor | Peeker, Source]:
         if flow.cursor is None or flow.source is None:

@@ -7,11 +7,11 @@ from contextlib import asynccontextmanager
 import pytest
 
 from rmb_peer.bridges import following, publications
-from rmb_peer.bridges.core.questions import Question
+from rmb_peer.bridges.core.questions import Question, Reply
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.publications import PublicationChecks
-from rmb_peer.bridges.serving import Publication
+from rmb_peer.bridges.serving import ALIKE_FLOWS_MAX, Publication
 from rmb_peer.bridges.sources import LOOPS
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.tasks import end_tasks
@@ -168,7 +168,7 @@ async def test_nothing_overtakes_a_rejected_message(pair, limit):
     await write(a, [1], "s.b", padding=9000)
     await write(a, range(2, 30))
     async with b.following(a, "s.>") as follower:
-        await until(lambda: follower.counts["failed"] > 1)
+        await until(lambda: follower.counts["failed"] > ALIKE_FLOWS_MAX + 1)
         assert (await numbers(b), follower.pending) == ([0], {"S": 29})
         assert [one["sequence"] for one in follower.blocked()] == [2]
         await update(b)
@@ -269,6 +269,16 @@ async def test_a_response_with_copied_headers_is_no_loop(pair):
         del headers["Nats-Msg-Id"]
         await (await b.connection.client()).publish("s.response", b"1", headers=headers)
         await holds(a, [0, 1])
+
+
+async def test_requests_keep_their_order_while_abandoned_flows_are_closed(pair):
+    a, _ = pair
+    await write(a, [0])
+    for flow in range(ALIKE_FLOWS_MAX + 2):
+        request = Question(NETWORK, a.author, ("s.>",), "S", flow=bytes([flow])).to_bytes()
+        responses = await asyncio.gather(a.server.answer(2, request), a.server.answer(2, request))
+        assert [Reply.from_bytes(one).after for one in responses] == [0, 1]
+    assert (await a.connection.api("STREAM.INFO.S"))["state"]["consumer_count"] == ALIKE_FLOWS_MAX
 
 
 async def test_a_silent_publisher_is_reported(pair, monkeypatch):
