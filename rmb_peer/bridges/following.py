@@ -21,7 +21,7 @@ from rmb_peer.bridges.copying import StreamCopy
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step, step
 from rmb_peer.bridges.core.questions import MESSAGES, NUMBER_MAX, Question, Reply
-from rmb_peer.bridges.core.start import ALL, Start
+from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.subjects import is_stream_name
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
@@ -47,8 +47,8 @@ WAIT_S = 15.0
 PATIENCE_S = 20.0
 """How much longer than that an answer may take, crossing and signing included."""
 
-SILENCE_S = 25.0
-"""An author that has not responded for so long is reported."""
+OVERDUE_S, SILENCE_S = 3.0, 25.0
+"""The author is probed when a response is this late, and reported when it has not responded for this long."""
 
 CHECK_TARGET_EVERY_S = 5.0
 """How often the target streams are checked while nothing is stored."""
@@ -114,6 +114,7 @@ class Follower:
         self._target_error = ""
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._changing = asyncio.Lock()
+        self._gave_up: set[str] = set()
         self._buffered_bytes = 0
 
     @property
@@ -156,41 +157,13 @@ class Follower:
             if copy.blocked is not None
         ]
 
-    async def rewind(self, stream: str, start: Start) -> None:
-        """Copy one of `copies` from this start on.
-
-        Raises:
-            BadRequest: the target is unreachable.
-        """
-        async with self._paused(stream) as copy:
-            try:
-                await copy.load()
-                await copy.rewind(start)
-            except _TARGET_ERRORS as error:
-                raise BadRequest(f"cannot rewind while the target is unavailable: {error}") from None
-
-    async def skip(self, stream: str, sequence: int | None) -> int | None:
-        """Skip the message that blocks one of `copies`, and return its sequence; else accept a loss at the target.
-
-        Raises:
-            BadRequest: none blocks, or another one than `sequence`.
-        """
-        async with self._paused(stream) as copy:
-            if copy.blocked is None and copy.progress.lost and sequence is None:
-                copy.progress.lost = ""
-                await copy.save()
-                return None
-            if copy.blocked is None:
-                raise BadRequest(f"no message blocks stream {stream}: use `bridge rewind --to` to move the position")
-            record, reason = copy.blocked
-            if sequence not in (None, record.sequence):
-                raise BadRequest(f"message {record.sequence} blocks stream {stream}, not message {sequence}")
-            copy.skip(record, f"skipped by the operator: {reason}")
-            await copy.save()
-            return record.sequence
-
     @asynccontextmanager
-    async def _paused(self, stream: str) -> AsyncIterator[StreamCopy]:
+    async def paused(self, stream: str) -> AsyncIterator[StreamCopy]:
+        """Stop reading a stream while its state is changed.
+
+        Raises:
+            BadRequest: the stream is not read.
+        """
         async with self._changing:
             if stream not in self._tasks:
                 raise BadRequest(f"the publisher no longer offers stream {stream}")
@@ -268,6 +241,7 @@ class Follower:
             for name in names:
                 del self._tasks[name]
                 self.pending.pop(name, None)
+                self._gave_up.discard(name)
                 self._errors.pop(name, None)
                 self.copies[name].blocked = None
                 if not self.copies[name].progress.is_used:
@@ -408,9 +382,10 @@ class Follower:
         is_first = True
         try:
             while True:
-                if is_author and not (await asyncio.wait(requests[:1], timeout=SILENCE_S))[0]:
-                    self._report(stream, f"{peer_name(twin)} has not responded for {SILENCE_S:.0f} s")
+                if is_author and await self._is_lost(stream, requests[0]):
+                    return
                 size_bytes = len(await requests[0])
+                self._gave_up.discard(stream)
                 reply = Reply.from_bytes(requests.pop(0).result())
                 if max(reply.incarnation_ns, reply.through) > NUMBER_MAX:
                     raise BadRecord(f"{peer_name(twin)} sent a sequence or incarnation above {NUMBER_MAX}")
@@ -420,7 +395,9 @@ class Follower:
                     return
                 if copy.progress.start != ALL:
                     raise BadRecord(f"{peer_name(twin)} runs a release that can only start at `all`: upgrade it")
-                if is_author and reply.through_time_ns and reply.after != cursor.sequence:
+                if is_first and reply.after > cursor.sequence:
+                    raise BadRecord(f"{peer_name(twin)} responded from sequence {reply.after}, not {cursor.sequence}")
+                if is_author and not is_first and reply.through_time_ns and reply.after != cursor.sequence:
                     return  # the author has checked an earlier position than ours
                 is_first = False
                 question = replace(
@@ -457,6 +434,25 @@ class Follower:
                 await asyncio.gather(*requests, return_exceptions=True)
             finally:
                 self._buffered_bytes -= reserved_bytes
+
+    async def _is_lost(self, stream: str, request: "asyncio.Task[bytes]") -> bool:
+        """Wait for the author's response; return true if it is overdue although the author responds to a new request.
+
+        That happens after a restart. It could also be a slow link, so two requests in a row are never given up.
+        """
+        if (await asyncio.wait([request], timeout=WAIT_S + OVERDUE_S))[0]:
+            return False
+        probes = [] if stream in self._gave_up else [asyncio.create_task(self._probe_author(stream))]
+        try:
+            for timeout_s in (SILENCE_S - WAIT_S - OVERDUE_S, None):
+                if (await asyncio.wait([request, *probes], timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED))[0]:
+                    break
+                self._report(stream, f"{peer_name(self.subscription.twins[0])} has not responded for {SILENCE_S:.0f} s")
+        finally:
+            await end_tasks(probes)
+        if not request.done():
+            self._gave_up.add(stream)
+        return not request.done()
 
     def _failed(self, stream: str, error: Exception) -> None:
         self.counts["failed"] += 1

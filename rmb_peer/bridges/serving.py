@@ -184,7 +184,7 @@ class MessageServer:
         clock = asyncio.get_running_loop().time
         until = clock() + question.wait_s
         key = (twin, question.stream, question.author, question.flow)
-        flow, abandoned = self._flows.get(key), []
+        flow, abandoned = self._flows.get(key), list[_Flow]()
         if flow is None or flow.filters != filters:
             flow, abandoned = self._new_flow(key, filters)
         else:

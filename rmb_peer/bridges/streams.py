@@ -19,6 +19,7 @@ from rmb_peer.bridges.publications import PublicationChecks
 from rmb_peer.bridges.restarts import keep_running
 from rmb_peer.bridges.serving import MessageServer, Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.bridges.stream_commands import rewind, skip
 from rmb_peer.bridges.subscription import Subscription, parse_start
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.tasks import end_tasks
@@ -112,14 +113,14 @@ class Streams:
             raise BadRequest(f"unknown command {command!r}")
         follower, stream = self._selected(request)
         if command == "skip":
-            sequence = await follower.skip(stream, request.get("sequence"))
+            sequence = await skip(follower, stream, request.get("sequence"))
             what = "the messages that the target has lost" if sequence is None else f"message {sequence}"
             return {"message": f"stream {stream}: skipped {what}", "stream": stream, "sequence": sequence}
         try:
             start = parse_start(str(request.get("to") or ""))
         except ValueError as error:
             raise BadRequest(f"--to: {error}") from None
-        await follower.rewind(stream, start)
+        await rewind(follower, stream, start)
         return {"message": f"stream {stream} is now copied from: {request['to']}", "stream": stream}
 
     def _selected(self, request: dict[str, Any]) -> tuple[Follower, str]:

@@ -13,6 +13,7 @@ from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.publications import PublicationChecks
 from rmb_peer.bridges.serving import ALIKE_FLOWS_MAX, Publication
 from rmb_peer.bridges.sources import LOOPS
+from rmb_peer.bridges.stream_commands import rewind, skip
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
@@ -184,8 +185,8 @@ async def test_an_oversized_message_is_skipped_by_command_or_setting(pair):
     async with b.following(a, "s.>") as follower:
         await until(follower.blocked)
         with pytest.raises(BadRequest, match="message 1 blocks"):
-            await follower.skip("S", 2)
-        assert await follower.skip("S", None) == 1
+            await skip(follower, "S", 2)
+        assert await skip(follower, "S", None) == 1
         await holds(b, [1])
     await write(a, [2], padding=3000)
     await write(a, [3])
@@ -205,7 +206,7 @@ async def test_start_and_rewind(pair):
         await holds(b, [6])
         expected = [6]
         for start, first in ((Start(sequence=5), 5), (Start(time_ns=time_ns), 4), (ALL, 1)):
-            await follower.rewind("S", start)
+            await rewind(follower, "S", start)
             expected += range(first, 7)
             await b.until_stored("S", len(expected))
             assert await numbers(b) == expected
@@ -234,7 +235,7 @@ async def test_a_recreated_work_queue_gets_no_finished_jobs(pair):
         await until(lambda: follower.counts["stored"] == 3)
         await recreate(b, retention="workqueue")
         await until(lambda: "bridge rewind" in follower.last_error)
-        await follower.skip("S", None)
+        await skip(follower, "S", None)
         await write(a, [3])
         await until(lambda: follower.counts["stored"] == 4 and not follower.last_error)
     assert (await b.connection.api("STREAM.INFO.S"))["state"]["messages"] == 1
@@ -281,12 +282,23 @@ async def test_requests_keep_their_order_while_abandoned_flows_are_closed(pair):
     assert (await a.connection.api("STREAM.INFO.S"))["state"]["consumer_count"] == ALIKE_FLOWS_MAX
 
 
-async def test_a_silent_publisher_is_reported(pair, monkeypatch):
+async def test_a_silent_publisher_is_reported_and_a_lost_request_is_repeated(pair, monkeypatch):
     a, b = pair
-    monkeypatch.setattr(following, "WAIT_S", 30)
-    monkeypatch.setattr(following, "SILENCE_S", 0.2)
+    monkeypatch.setattr(following, "OVERDUE_S", 0.2)
+    monkeypatch.setattr(following, "SILENCE_S", 0.3)
+
+    async def silent(twin, data):
+        if Question.from_bytes(data).bytes_max == 1:  # a probe
+            raise OriginAway("starting")
+        await asyncio.Event().wait()
+
     async with b.following(a, "s.>") as follower:
+        await until(lambda: not follower.last_error)
+        a.server.answer = silent
         await until(lambda: "has not responded" in follower.last_error)
+        del a.server.answer
+        await write(a, [0])
+        await holds(b, [0])
 
 
 async def test_publications_are_checked_without_a_reader(pair):

@@ -1,0 +1,34 @@
+"""`bridge rewind` and `bridge skip`. Each raises `BadRequest` if it cannot be done."""
+
+from rmb_peer.bridges.core.start import Start
+from rmb_peer.bridges.following import Follower
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
+from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.protocol.errors import BadRequest
+
+
+async def rewind(follower: Follower, stream: str, start: Start) -> None:
+    """Copy a stream from this start on."""
+    async with follower.paused(stream) as copy:
+        try:
+            await copy.load()
+            await copy.rewind(start)
+        except (NatsUnavailable, StreamGone, JetStreamRefused) as error:
+            raise BadRequest(f"cannot rewind while the target is unavailable: {error}") from None
+
+
+async def skip(follower: Follower, stream: str, sequence: int | None) -> int | None:
+    """Skip the message that blocks a stream and return its sequence; without one, accept a loss at the target."""
+    async with follower.paused(stream) as copy:
+        if copy.blocked is not None:
+            record, reason = copy.blocked
+            if sequence not in (None, record.sequence):
+                raise BadRequest(f"message {record.sequence} blocks stream {stream}, not message {sequence}")
+            sequence = record.sequence
+            copy.skip(record, f"skipped by the operator: {reason}")
+        elif copy.progress.lost and sequence is None:
+            copy.progress.lost = ""
+        else:
+            raise BadRequest(f"no message blocks stream {stream}: use `bridge rewind --to` to move the position")
+        await copy.save()
+        return sequence
