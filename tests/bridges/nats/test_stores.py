@@ -1,0 +1,45 @@
+"""Object metadata from an author frees only chunks that the author replaced, within the subscription."""
+
+import json
+
+from nats.protocol.command import hpub_cmd
+
+from rmb_peer.bridges.core.headers import serialize
+from rmb_peer.bridges.core.records import Record, headers_at_target
+from rmb_peer.bridges.core.stores import ROLLUP, control_headers
+from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.nats.stores import free_replaced
+from tests.support.nats import connected, make_stream, nats_server
+
+CONFIG = {"allow_rollup_hdrs": True}
+
+
+async def test_which_chunks_are_freed(tmp_path):
+    async with nats_server(tmp_path) as server, connected(NatsLogin((server.url,))) as connection:
+        await make_stream(connection, "O", "$O.>", **CONFIG)
+        client = await connection.client()
+
+        async def store(sequence, name, nuid, author=1, filter_="$O.b.>"):
+            subject, payload = f"$O.b.M.{name}", json.dumps({"nuid": nuid}).encode()
+            record = Record("n", bytes([author]) * 32, "O", 1, sequence, sequence, subject, ((ROLLUP, b"sub"),), payload)
+            await free_replaced(connection, "O", CONFIG, filter_, subject, record)
+            headers = control_headers(subject, record.headers, CONFIG) + headers_at_target(record, bytes(64))
+            await client.write(hpub_cmd(subject, "", serialize(headers), payload))
+            await connection.request("$O.barrier", b"")
+
+        kept = ["foreign", "outside", "renamed", "current", "updated"]
+        for nuid in ("replaced", *kept):
+            await connection.request(f"$O.b.C.{nuid}", b"chunk")
+        for arguments in [
+            (1, "a", "replaced"), (2, "a", "new"),
+            (3, "b", "foreign", 2), (4, "b", "new"),
+            (5, "c", "outside"), (6, "c", "new", 1, "$O.b.M.>"),
+            (7, "d", "renamed"), (8, "e", "renamed"), (9, "d", "new"),
+            (11, "f", "current"), (10, "f", "older"),
+            (12, "g", "updated"), (13, "g", "updated"),
+            (14, "h", ">"), (15, "h", "new"),
+        ]:  # fmt: skip
+            await store(*arguments)
+        state = (await connection.api("STREAM.INFO.O", {"subjects_filter": "$O.b.C.>"}))["state"]
+        assert set(state["subjects"]) == {f"$O.b.C.{nuid}" for nuid in kept}
+        assert state["consumer_count"] == 0

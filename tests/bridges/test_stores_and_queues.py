@@ -1,0 +1,161 @@
+"""Two bridges carry KV buckets, object stores and work queues, as NATS users with only the documented permissions."""
+
+import asyncio
+import json
+import re
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import nats
+import pytest
+from nats.js.errors import NotFoundError
+
+from rmb_peer.bridges.nats.connection import NatsUnavailable
+from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.serving import Publication
+from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.embedded.folder import free_port
+from tests.support.bridge_programs import running
+from tests.support.nats import PATIENCE_S, connected, make_stream, nats_server
+from tests.support.relay_process import RelayProcess
+
+pytestmark = pytest.mark.slow
+
+PAGE = Path(__file__).parents[2] / "docs" / "nats-bridge-sources.md"
+KV = {"max_msgs_per_subject": 5, "allow_rollup_hdrs": True, "allow_msg_ttl": True, "subject_delete_marker_ttl": 10**11}
+
+
+def documented_user(roles, stream, subject, api):
+    """Return the user `bridge` with the permissions that the manual lists for these roles."""
+    rows = re.findall(r"^\| `(\$JS\.\S+|SUBJECT)` \| (.+) \|$", PAGE.read_text(), re.MULTILINE)
+    allowed = [
+        re.sub(r"STREAM(?=\.\*$|$)", stream, name).replace("$JS.API", api).replace("SUBJECT", subject)
+        for name, needed_by in rows
+        if roles & set(needed_by.partition(":")[0].split(", "))
+    ]
+    permissions = {"publish": allowed, "subscribe": ["_INBOX_bridge.>"]}
+    return json.dumps({"user": "bridge", "password": "p", "permissions": permissions})
+
+
+def account(*users):
+    return f"accounts {{ A {{ jetstream: enabled, users: [{', '.join(['{user: admin, password: p}', *users])}] }} }}\n"
+
+
+async def eventually(look, expected):
+    found = None
+    try:
+        async with asyncio.timeout(PATIENCE_S):
+            while (found := await look()) != expected:
+                await asyncio.sleep(0.02)  # polls a real server
+    except TimeoutError:
+        assert found == expected
+
+
+async def start_side(stack, folder, roles, stream, subject, behind_leaf):
+    """Return the admin's connections to the server with the stream, and the login of the bridge."""
+    user = documented_user(roles, stream, subject, "$JS.hub.API" if behind_leaf else "$JS.API")
+    port = free_port()
+    settings = account(user) + f"leafnodes {{ host: 127.0.0.1, port: {port} }}"
+    entrance = hub = await stack.enter_async_context(nats_server(folder / "hub", settings, domain="hub"))
+    if behind_leaf:
+        remote = f'leafnodes {{ remotes: [{{ url: "nats://admin:p@127.0.0.1:{port}", account: A }}] }}'
+        entrance = await stack.enter_async_context(nats_server(folder / "leaf", account(user) + remote, domain="leaf"))
+    domain = "hub" if behind_leaf else None
+    client = await nats.connect(hub.url, user="admin", password="p", allow_reconnect=False)
+    stack.push_async_callback(client.close)
+    admin = await stack.enter_async_context(connected(NatsLogin((entrance.url,), "admin", "p", domain=domain)))
+
+    async def is_linked():
+        try:
+            return bool(await admin.api("INFO"))
+        except NatsUnavailable:
+            return False
+
+    await eventually(is_linked, True)
+
+    async def subjects():
+        return (await admin.api(f"STREAM.INFO.{stream}", {"subjects_filter": ">"}))["state"].get("subjects", {})
+
+    login = NatsLogin((entrance.url,), "bridge", "p", domain=domain, inbox_prefix="_INBOX_bridge")
+    return SimpleNamespace(admin=admin, js=client.jetstream(), subjects=subjects, login=login)
+
+
+@asynccontextmanager
+async def bridged(folder, stream, subject, origin, target, *, durable=False, behind_leaf=False):
+    """Yield both sides with a running publisher, and a function that starts the subscriber."""
+    async with AsyncExitStack() as stack:
+        relay = await RelayProcess.start(folder / "relay")
+        stack.push_async_callback(relay.end)
+        publisher = {"publisher", "publisher with `durable`"} if durable else {"publisher"}
+        subscriber = {"subscriber", "subscriber of an object store"} if stream.startswith("OBJ_") else {"subscriber"}
+        there = await start_side(stack, folder / "there", publisher, stream, subject, behind_leaf)
+        here = await start_side(stack, folder / "here", subscriber, stream, subject, behind_leaf)
+        await make_stream(there.admin, stream, subject, **origin)
+        await make_stream(here.admin, stream, subject, **target)
+        common = {"relays": (relay.url,), "register": True}
+        publication = Publication(subject, stream, frozenset({2}), durable=durable)
+        offers = BridgeSettings(nats=there.login, data=folder / "1", publish=(publication,), **common)
+        there.bridge = await stack.enter_async_context(running(offers, 1))
+
+        async def is_ready():
+            status = there.bridge.status()
+            return status["relay"] and [one["last_error"] for one in status["published"]]
+
+        await eventually(is_ready, [""])
+        wanted = Wanted(subject, stream, twin=1)
+        wants = BridgeSettings(nats=here.login, data=folder / "2", subscribe=(wanted,), **common)
+        yield there, here, lambda: running(wants, 2)
+    assert not [log for log in folder.glob("*/*/*.log") if "Violation" in log.read_text()]
+
+
+async def test_a_kv_bucket_behind_leaf_nodes(tmp_path):
+    async with bridged(tmp_path, "KV_b", "$KV.b.>", KV, KV, behind_leaf=True) as (there, here, subscriber):
+        origin, copy = [await side.js.key_value("b") for side in (there, here)]
+        for key in ("purged", "purged", "deleted", "stays"):
+            await origin.put(key, b"secret")
+        async with subscriber():
+            await eventually(here.subjects, {"$KV.b.purged": 2, "$KV.b.deleted": 1, "$KV.b.stays": 1})
+        async with subscriber():
+            await copy.put("local", b"")
+            await origin.purge("purged")
+            await origin.delete("deleted")
+            await eventually(here.subjects, await there.subjects() | {"$KV.b.local": 1})
+            assert sorted(await copy.keys()) == ["local", "stays"]
+            await there.js.publish("$KV.b.all", b"", headers={"Nats-Rollup": "all"})
+            await there.js.publish("$KV.b.session", b"token", headers={"Nats-TTL": "1s"})
+
+            async def has_expired():
+                try:
+                    return "Nats-Marker-Reason" in (await here.js.get_last_msg("KV_b", "$KV.b.session")).headers
+                except NotFoundError:
+                    return False
+
+            await eventually(has_expired, True)
+            assert {"local", "stays"} <= set(await copy.keys())
+
+
+async def test_replaced_and_deleted_objects_free_their_chunks(tmp_path):
+    config = {"allow_rollup_hdrs": True}
+    async with bridged(tmp_path, "OBJ_b", "$O.b.>", config, config) as (there, here, subscriber), subscriber():
+        origin, copy = [await side.js.object_store("b") for side in (there, here)]
+        for content in (b"1" * 300_000, b"2" * 200_000):
+            await origin.put("a", content)
+            await eventually(here.subjects, await there.subjects())
+            assert (await copy.get("a")).data == content
+        await origin.delete("a")
+        await eventually(here.subjects, {"$O.b.M.YQ==": 1})
+
+
+@pytest.mark.parametrize("behind_leaf", [False, True])
+async def test_a_durable_publication_holds_messages_until_they_are_stored(tmp_path, behind_leaf):
+    origin, full = {"retention": "interest"}, {"max_msgs": 3, "discard": "new"}
+    setup = bridged(tmp_path, "S", "s.>", origin, full, durable=True, behind_leaf=behind_leaf)
+    async with setup as (there, here, subscriber):
+        for number in range(5):
+            await there.js.publish(f"s.{number}", b"")
+        async with subscriber():
+            await eventually(there.subjects, {"s.3": 1, "s.4": 1})
+            await here.admin.api("STREAM.UPDATE.S", {"name": "S", "subjects": ["s.>"]})
+            await eventually(here.subjects, {f"s.{number}": 1 for number in range(5)})
+            await eventually(there.subjects, {})
