@@ -9,6 +9,7 @@ from collections.abc import Callable
 from rmb_peer.bridges import author_search
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.carrier import PREFIX, UnknownAccount
+from rmb_peer.bridges.nats.budget import UNSENT_BYTES
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.errors import NoDirectLink
@@ -175,9 +176,13 @@ class RelayCarrier:
         if self.twin is None or request.source.twin != self.twin.id:
             self._admission.check(request.source.twin, request.envelope.request.command, request.size_bytes)
 
+    def _unsent_bytes(self) -> int:
+        return 0 if self._endpoint is None else self._endpoint.unsent_response_bytes
+
     async def _asked(self, arrival: Arrival) -> Answer:
         """Answer. The question is settled at once: it may be held for long, and whoever misses an answer asks again."""
         arrival.settle()
+        UNSENT_BYTES.set(self._unsent_bytes)
         twin, command = arrival.source.twin, arrival.envelope.request.command
         with self._admission.held(twin, arrival.size_bytes):
             return Answer(await self._answer(twin, command, arrival.payload))

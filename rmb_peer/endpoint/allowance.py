@@ -6,6 +6,12 @@ class Allowance:
 
     def __init__(self, items_max: int, bytes_max: int) -> None:
         self._items, self._bytes = items_max, bytes_max
+        self._bytes_max = bytes_max
+
+    @property
+    def used_bytes(self) -> int:
+        """The bytes in flight."""
+        return self._bytes_max - self._bytes
 
     def enter(self, size_bytes: int) -> bool:
         """Whether one more may begin; the last one may exceed the bytes."""

@@ -375,6 +375,11 @@ class Endpoint:
             # Not when the answer has arrived: a requester that takes no answers could fill our window at the relay.
             arrival.settle()
 
+    @property
+    def unsent_response_bytes(self) -> int:
+        """The bytes of handlers' responses that no relay has accepted yet."""
+        return self._answers_left.used_bytes
+
     def _send_answer(self, answer: Answer, request: Envelope) -> None:
         if not self._send_back(answer.envelope(request), self._answers_left):
             self.refuse(ErrorAnswer(TOO_MANY, "too many answers wait to leave: try again later"), request)

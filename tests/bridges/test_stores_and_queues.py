@@ -11,6 +11,7 @@ import nats
 import pytest
 from nats.js.errors import NotFoundError
 
+from rmb_peer.bridges import following
 from rmb_peer.bridges.nats.connection import NatsUnavailable
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.serving import Publication
@@ -29,12 +30,15 @@ KV = {"max_msgs_per_subject": 5, "allow_rollup_hdrs": True, "allow_msg_ttl": Tru
 def documented_user(roles, stream, subject, api):
     """Return the user `bridge` with the permissions that the manual lists for these roles."""
     rows = re.findall(r"^\| `(\$JS\.\S+|SUBJECT)` \| (.+) \|$", PAGE.read_text(), re.MULTILINE)
+    if api != "$JS.API" and subject.startswith("$KV."):
+        subject = f"{api}.{subject}"
     allowed = [
         re.sub(r"STREAM(?=\.\*$|$)", stream, name).replace("$JS.API", api).replace("SUBJECT", subject)
         for name, needed_by in rows
         if roles & set(needed_by.partition(":")[0].split(", "))
     ]
-    permissions = {"publish": allowed, "subscribe": ["_INBOX_bridge.>"]}
+    advisories = re.findall(r"`(\$JS\.EVENT\.\S+)`", PAGE.read_text()) if "subscriber" in roles else []
+    permissions = {"publish": allowed, "subscribe": ["_INBOX_bridge.>", *advisories]}
     return json.dumps({"user": "bridge", "password": "p", "permissions": permissions})
 
 
@@ -148,7 +152,8 @@ async def test_replaced_and_deleted_objects_free_their_chunks(tmp_path):
 
 
 @pytest.mark.parametrize("behind_leaf", [False, True])
-async def test_a_durable_publication_holds_messages_until_they_are_stored(tmp_path, behind_leaf):
+async def test_a_durable_publication_holds_messages_until_they_are_stored(tmp_path, behind_leaf, monkeypatch):
+    monkeypatch.setattr(following, "WAIT_S", 0.5)
     origin, full = {"retention": "interest"}, {"max_msgs": 3, "discard": "new"}
     setup = bridged(tmp_path, "S", "s.>", origin, full, durable=True, behind_leaf=behind_leaf)
     async with setup as (there, here, subscriber):

@@ -1,11 +1,14 @@
 """Limits the bytes that all readers of one NATS connection hold at a time.
 
 Bytes belong to the task that read them until it reads again, closes its reader or ends. A task that serves a request
-therefore holds them while the response is signed, encrypted and sent.
+therefore holds them while the response is signed and handed over. A carrier that then queues the response sets
+`UNSENT_BYTES`, and its requests read nothing while that queue is long.
 """
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 BUDGET_BYTES = 8 * 1024 * 1024
@@ -13,6 +16,11 @@ BUDGET_BYTES = 8 * 1024 * 1024
 
 HOLD_S_MAX = 5.0
 """Bytes that were handed out are released after this time, so that a stalled peer cannot block the others."""
+
+UNSENT_BYTES: ContextVar[Callable[[], int] | None] = ContextVar("unsent_bytes", default=None)
+"""Returns the size of the send queue that the current task's response will join."""
+
+_POLL_S = 0.01
 
 
 class Budget:
@@ -23,11 +31,25 @@ class Budget:
         self._held: dict[asyncio.Task[Any], int] = {}
         self._timers: dict[asyncio.Task[Any], asyncio.TimerHandle] = {}
         self._waiting: deque[tuple[asyncio.Task[Any], int, asyncio.Future[None]]] = deque()
+        self._queueing = asyncio.Lock()
 
     async def reserve(self, size_bytes: int) -> None:
         """Release what the current task holds, and wait until it holds this much."""
-        task = _current_task()
+        task, unsent_bytes = _current_task(), UNSENT_BYTES.get()
         self._release(task)
+        if unsent_bytes is None:
+            await self._acquire(task, size_bytes)
+            return
+        async with self._queueing:
+            while True:
+                if unsent_bytes() < self._total_bytes:
+                    await self._acquire(task, size_bytes)
+                    if unsent_bytes() < self._total_bytes:
+                        return
+                    self._release(task)
+                await asyncio.sleep(_POLL_S)
+
+    async def _acquire(self, task: "asyncio.Task[Any]", size_bytes: int) -> None:
         granted = asyncio.get_running_loop().create_future()
         self._waiting.append((task, min(size_bytes, self._total_bytes), granted))
         self._grant()

@@ -84,6 +84,12 @@ class NatsConnection:
         """The subject prefix of the JetStream API, without a trailing dot."""
         return self._login.jetstream_prefix
 
+    def publish_subject(self, subject: str) -> str:
+        """Return where to publish a message for a stream. `$KV.` subjects do not cross into another domain."""
+        if subject.startswith("$KV.") and self._login.domain is not None:
+            return f"{self.api_prefix}.{subject}"
+        return subject
+
     def use_login(self, login: NatsLogin) -> None:
         """Use these settings from now on. Reconnects if they, or the contents of their files, have changed."""
         if login == self._login and login.files_digest() == self._files_digest:

@@ -284,6 +284,7 @@ class Target:
         commands, batch.sent = [], indexes.stop
         for index in indexes:
             record, subject, block, _, _ = batch.messages[index]
+            subject = self.connection.publish_subject(subject)
             commands.append(hpub_cmd(subject, f"{self._inbox}.{batch.number}-{index}", block, record.payload))
         await self.connection.calling(lambda _: client.write(b"".join(commands)))
 
@@ -320,10 +321,11 @@ class Target:
 
     def _denied(self, denial: Denial) -> None:
         """Fail the first unconfirmed message on a subject that the NATS user may not publish to."""
+        subject = denial.subject.removeprefix(f"{self.connection.api_prefix}.")
         for batch in self._batches.values():
-            if denial.is_publish and denial.subject in batch.streams:
+            if denial.is_publish and subject in batch.streams:
                 for index in range(batch.sent):
-                    if batch.messages[index].subject == denial.subject and index not in batch.results:
+                    if batch.messages[index].subject == subject and index not in batch.results:
                         batch.results[index] = _rejected(batch.messages[index], str(denial))
                         batch.changed.set()
                         break

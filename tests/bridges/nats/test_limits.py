@@ -6,7 +6,7 @@ import pytest
 from nats.protocol.command import hpub_cmd
 
 from rmb_peer.bridges.core.records import Record, decode, encode, why_unstorable
-from rmb_peer.bridges.nats.budget import BUDGET_BYTES, Budget
+from rmb_peer.bridges.nats.budget import BUDGET_BYTES, UNSENT_BYTES, Budget
 from rmb_peer.bridges.nats.connection import NatsDenied, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import WAITING_BYTES, Cursor, StreamGone
 from rmb_peer.bridges.nats.login import NatsLogin
@@ -85,6 +85,20 @@ async def test_many_cursors_share_one_budget(nats):
         return peak
 
     assert max(await asyncio.gather(*(serve() for _ in range(24)))) <= BUDGET_BYTES
+
+
+async def test_a_long_send_queue_pauses_only_the_requests_that_would_join_it():
+    budget, queue = Budget(10), [10]
+
+    async def serve():
+        UNSENT_BYTES.set(lambda: sum(queue))
+        await budget.reserve(1)
+
+    serving = asyncio.create_task(serve())
+    await asyncio.create_task(budget.reserve(10))
+    assert not serving.done()
+    queue.clear()
+    await asyncio.wait_for(serving, PATIENCE_S)
 
 
 async def test_a_cancelled_reservation_does_not_block_the_others():

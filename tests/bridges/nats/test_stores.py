@@ -21,7 +21,9 @@ async def test_which_chunks_are_freed(tmp_path):
 
         async def store(sequence, name, nuid, author=1, filter_="$O.b.>"):
             subject, payload = f"$O.b.M.{name}", json.dumps({"nuid": nuid}).encode()
-            record = Record("n", bytes([author]) * 32, "O", 1, sequence, sequence, subject, ((ROLLUP, b"sub"),), payload)
+            record = Record(
+                "n", bytes([author]) * 32, "O", 1, sequence, sequence, subject, ((ROLLUP, b"sub"),), payload
+            )
             await free_replaced(connection, "O", CONFIG, filter_, subject, record)
             headers = control_headers(subject, record.headers, CONFIG) + headers_at_target(record, bytes(64))
             await client.write(hpub_cmd(subject, "", serialize(headers), payload))
