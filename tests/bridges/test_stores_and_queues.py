@@ -9,7 +9,6 @@ from types import SimpleNamespace
 
 import nats
 import pytest
-from nats.js.errors import NotFoundError
 
 from rmb_peer.bridges import following
 from rmb_peer.bridges.nats.connection import NatsUnavailable
@@ -24,7 +23,7 @@ from tests.support.relay_process import RelayProcess
 pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).parents[2] / "docs" / "nats-bridge-sources.md"
-KV = {"max_msgs_per_subject": 5, "allow_rollup_hdrs": True, "allow_msg_ttl": True, "subject_delete_marker_ttl": 10**11}
+KV = {"max_msgs_per_subject": 5, "allow_rollup_hdrs": True, "allow_msg_ttl": True, "subject_delete_marker_ttl": 10**9}
 
 
 def documented_user(roles, stream, subject, api):
@@ -129,14 +128,14 @@ async def test_a_kv_bucket_behind_leaf_nodes(tmp_path):
             await there.js.publish("$KV.b.all", b"", headers={"Nats-Rollup": "all"})
             await there.js.publish("$KV.b.session", b"token", headers={"Nats-TTL": "1s"})
 
-            async def has_expired():
-                try:
-                    return "Nats-Marker-Reason" in (await here.js.get_last_msg("KV_b", "$KV.b.session")).headers
-                except NotFoundError:
-                    return False
+            await origin.put("last", b"")
 
-            await eventually(has_expired, True)
-            assert {"local", "stays"} <= set(await copy.keys())
+            async def keys():
+                return set(await copy.keys()) - {"all"}
+
+            await eventually(keys, {"local", "stays", "last"})
+            await there.js.publish("$KV.b.last", b"", headers={"Nats-Marker-Reason": "MaxAge", "Nats-Rollup": "sub"})
+            await eventually(keys, {"local", "stays"})
 
 
 async def test_replaced_and_deleted_objects_free_their_chunks(tmp_path):
