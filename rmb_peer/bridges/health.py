@@ -7,6 +7,11 @@ from rmb_peer.monitoring.prometheus import Sample, family, text_of
 Status = dict[str, Any]
 """As `Bridge.status` returns it."""
 
+NOT_SENT = "not sent: "
+"""Prefix of the counts of published messages that were withheld from readers."""
+
+_OBJECT_STATES = ("left_out", "replaced", "held_deletions", "source_unreadable", "source_archived")
+
 
 def problems(status: Status) -> list[str]:
     """Return everything that makes a bridge unhealthy, each reason once."""
@@ -101,6 +106,16 @@ def metrics(status: Status) -> bytes:
         for name, count in sorted(counts.items())
         if name.startswith("refused: ")
     ]
+    withheld: list[Sample] = [
+        ({"reason": name.removeprefix(NOT_SENT)}, count)
+        for name, count in sorted(counts.items())
+        if name.startswith(NOT_SENT)
+    ]
+    problem_objects: list[Sample] = [
+        ({"bucket": one["bucket"], "state": state}, one.get(state) or 0)
+        for one in status["buckets"]["published"]
+        for state in ("unreadable", "archived")
+    ]
     downloads: list[Sample] = []
     wanted: list[Sample] = []
     for one in status["buckets"]["subscribed"]:
@@ -111,14 +126,17 @@ def metrics(status: Status) -> bytes:
             (names | {"msg_type": "error"}, one["counts"].get("failed", 0)),
         ]
         wanted.append((names, one["wanted_bytes"]))
+        problem_objects += [(names | {"state": state}, one.get(state) or 0) for state in _OBJECT_STATES]
     relay: list[Sample] = [] if status["relay"] is None else [({}, status["relay"])]
     lines = [
         *family("message_receive_total", "counter", "Messages of others that are stored here.", received),
         *family("message_send_total", "counter", "Messages handed to others.", [({}, counts.get("messages sent", 0))]),
         *family("message_failure_total", "counter", "What kept messages of others away, by reason.", dropped),
+        *family("message_withheld_total", "counter", "Published messages that were not sent, by reason.", withheld),
         *family("message_behind", "gauge", "Messages that wait at their author.", behind),
         *family("blobs_download_total", "counter", "Objects of others that came here, or did not.", downloads),
         *family("blobs_wanted_bytes", "gauge", "Bytes of objects that are still to come.", wanted),
+        *family("blobs_not_replicated", "gauge", "Objects that are not replicated, by state.", problem_objects),
         *family("question_refused_total", "counter", "Questions that were not answered, by reason.", refused),
         *family("bridge_healthy", "gauge", "Whether every entry is verified and works.", [({}, not problems(status))]),
         *family("nats_connected", "gauge", "Whether the NATS server is connected.", [({}, not status["nats"])]),

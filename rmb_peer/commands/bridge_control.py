@@ -1,4 +1,4 @@
-"""`rmb-peer bridge rewind`, `skip` and `confirm`: commands that the running bridge executes."""
+"""`rmb-peer bridge rewind` and `skip`: commands that the running bridge executes."""
 
 import argparse
 import asyncio
@@ -11,13 +11,12 @@ from rmb_peer.commands.shared.payload_text import printable
 FLAGS = {
     "rewind": ("subject", "stream", "source", "to"),
     "skip": ("subject", "stream", "source", "sequence"),
-    "confirm": ("bucket",),
 }
 """The flags that each command passes on."""
 
 
 def add_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags of these commands."""
+    """Add the flags that select a subscription and a position."""
     add = parser.add_argument_group("rewind and skip").add_argument
     add("--subject", metavar="FILTER", help="the subscription's subject filter; needed if there are several")
     add("--source", metavar="TWIN|KEY", help="the subscription's publisher; needed if several have that filter")

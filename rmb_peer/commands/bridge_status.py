@@ -5,8 +5,9 @@ import json
 import time
 from typing import TYPE_CHECKING, Any
 
-from rmb_peer.commands.shared.amounts import bytes_text, seconds_text
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, print_table, redis_unreachable
+from rmb_peer.commands.bridge_buckets import print_buckets, print_rows, readers_text
+from rmb_peer.commands.shared.amounts import seconds_text
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, redis_unreachable
 from rmb_peer.commands.shared.payload_text import printable
 
 if TYPE_CHECKING:
@@ -63,6 +64,8 @@ def show_status(settings: "BridgeSettings", as_json: bool) -> int:
 
 
 def _print(status: dict[str, Any]) -> None:
+    from rmb_peer.bridges.health import NOT_SENT
+
     print(f"twin {status['twin']}, author {status['author']}")
     relay = {True: "connected", False: "NOT connected", None: "none"}[status["relay"]]
     print(
@@ -70,7 +73,7 @@ def _print(status: dict[str, Any]) -> None:
         + (f", NATS {status['nats'] or 'connected'}" if status["published"] + status["subscribed"] else "")
     )
     rows = [
-        ("offers", one["subject"], one["stream"], _readers(one["readers"]), "", "", "", "", one["last_error"])
+        ("offers", one["subject"], one["stream"], readers_text(one["readers"]), "", "", "", "", one["last_error"])
         for one in status["published"]
     ]
     for one in status["subscribed"]:
@@ -81,10 +84,15 @@ def _print(status: dict[str, Any]) -> None:
         way = _way(one.get("direct_link"), status["relay"])
         rows.append(("wants", one["subject"], one["stream"], source, way, position, behind, last, one["last_error"]))
     head = ("", "subject", "stream", "with", "over", "position", "behind", "last message", "trouble")
-    if rows:
-        print_table(head, [tuple(printable(str(cell)) for cell in row) for row in rows])
+    print_rows(head, rows)
     for one in status["subscribed"]:
+        for blocked in one.get("blocked", ()):
+            where = f"{one['subject']} is blocked at {blocked['stream']}:{blocked['sequence']}"
+            print(printable(f"{where}: {blocked['reason']}; fix the cause, or run `rmb-peer bridge skip`"))
         _print_skipped(one)
+    for name, count in sorted(status["counts"].items()):
+        if name.startswith(NOT_SENT):
+            print(printable(f"{count} messages {name}"))
     print_buckets(status["buckets"])
 
 
@@ -97,43 +105,7 @@ def _print_skipped(subscription: dict[str, Any]) -> None:
         print(printable(f"  {one['stream']}:{one['sequence']}  {one['reason']}"))
 
 
-def print_buckets(buckets: dict[str, Any]) -> None:
-    """Buckets that are offered and wanted, if there are any."""
-    rows = [
-        ("offers", one["bucket"], _readers(one["readers"]), "", _amount(one["objects"], one["bytes"]),
-         _hashing(one), "", one["last_error"])
-        for one in buckets["published"]
-    ]  # fmt: skip
-    for one in buckets["subscribed"]:
-        source = f"from {one['source'][:20]}"
-        place = f"{one['bucket']} → {one['local_bucket']}"
-        left = "" if one["remaining_s"] is None else f", {seconds_text(one['remaining_s'])} left"
-        pace = f"{bytes_text(one['bytes_per_s'])}/s{left}" if one["bytes_per_s"] else ""
-        here = f"{_amount(one['objects'], one['bytes'])}, {one['percent']:g} %"
-        if one["left_out"]:
-            here += f", {one['left_out']} left out"
-        to_come = _amount(one["wanted"], one["wanted_bytes"]) if one["wanted"] else "nothing"
-        rows.append(("wants", place, source, one["carrier"], here, to_come, pace, one["last_error"]))
-    if rows:
-        head = ("", "bucket", "with", "over", "here", "to come", "speed", "trouble")
-        print_table(head, [tuple(printable(str(cell)) for cell in row) for row in rows])
-
-
-def _amount(count: int, size: int) -> str:
-    return f"{count} ({bytes_text(size)})"
-
-
-def _hashing(one: dict[str, Any]) -> str:
-    return f"{_amount(one['hashing'], one['hashing_bytes'])} to hash" if one["hashing"] else "nothing"
-
-
 def _way(direct: dict[str, Any] | None, relay: bool | None) -> str:
     if direct is not None and direct["is_open"]:
         return f"direct link, {direct['round_trip_ms']} ms"
     return "no link" if relay is None else "relay"
-
-
-def _readers(readers: Any) -> str:
-    if readers == "everybody":
-        return "everybody"
-    return f"twins {', '.join(map(str, readers))}" if readers else "nobody"

@@ -8,6 +8,8 @@ import asyncio
 import hashlib
 import os
 from collections import deque
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
 from pathlib import Path
 from typing import BinaryIO
@@ -31,8 +33,16 @@ STEP_BYTES = 256 * 1024 * 1024
 class Hashing:
     """One version of one object."""
 
-    def __init__(self, store: S3Store, folder: Path, pace: Pace, step_bytes: int = STEP_BYTES) -> None:
-        """Keep unfinished work in `folder`."""
+    def __init__(
+        self,
+        store: S3Store,
+        folder: Path,
+        pace: Pace,
+        step_bytes: int = STEP_BYTES,
+        watch: Callable[[], AbstractContextManager[None]] = nullcontext,
+    ) -> None:
+        """Keep unfinished work in `folder`. Each read runs inside `watch`."""
+        self._watch = watch
         self._store, self._folder, self._pace, self._step_bytes = store, folder, pace, step_bytes
         self.done_bytes = 0
 
@@ -93,7 +103,8 @@ class Hashing:
 
         async def read(begin: int, length: int) -> bytes:
             await self._pace.take(length)
-            return await ahead.read(bucket, key, version.etag, begin, length, version.size)
+            with self._watch():
+                return await ahead.read(bucket, key, version.etag, begin, length, version.size)
 
         async def levels(begin: int, length: int) -> bytes:
             return await asyncio.to_thread(small_engine().levels, await read(begin, length), begin // 1024, CHUNK_LOG)

@@ -16,6 +16,16 @@ STALLED_S = 15.0
 """A page that takes longer is reported; the client gives up only after minutes."""
 
 
+@contextmanager
+def stall_alarm(report: Callable[[str], None]) -> Iterator[None]:
+    """Report an S3 request that takes `STALLED_S`. The client's own timeouts and retries take minutes."""
+    alarm = asyncio.get_running_loop().call_later(STALLED_S, report, f"S3 has not responded for {STALLED_S:g} s")
+    try:
+        yield
+    finally:
+        alarm.cancel()
+
+
 class Listings:
     """The listings of one bucket. Times are those of `time.monotonic` at which a listing began.
 
@@ -51,11 +61,10 @@ class Listings:
     def page(self) -> Iterator[None]:
         """Time the request for a page. An error is cleared once a listing gets further than the one that failed."""
         start_s = time.monotonic()
-        alarm = asyncio.get_running_loop().call_later(STALLED_S, self.fail, f"S3 has not responded for {STALLED_S:g} s")
         try:
-            yield
+            with stall_alarm(self.fail):
+                yield
         finally:
-            alarm.cancel()
             self._took_s += time.monotonic() - start_s
         self._pages += 1
         if self._pages > self._failed_page:

@@ -12,8 +12,10 @@ import time
 import zlib
 from array import array
 from collections import Counter, OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +25,7 @@ from rmb_peer.bridges.core.object_questions import PROBLEMS_MAX, Listing, Proble
 from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import Hashing
-from rmb_peer.bridges.objects.listings import Listings
+from rmb_peer.bridges.objects.listings import Listings, stall_alarm
 from rmb_peer.bridges.objects.notes import Sidecars
 from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.objects.problems import Problems
@@ -199,7 +201,8 @@ class Publisher:
             self._has_progress.set()
             if is_unknown:  # what rhio, or an earlier life of this bridge, has noted is taken over
                 is_unknown = False
-                await self._sidecars.find()
+                with stall_alarm(listings.fail):
+                    await self._sidecars.find()
             page = {key: version for key, version in listed.items() if publication.publishes(key)}
             excluded += len(listed) - len(page)
             changed, unchanged = await asyncio.to_thread(bucket.compare, page)
@@ -310,7 +313,8 @@ class Publisher:
         if version.size > SMALL_BYTES:
             return await self._large_noted(key, version)
         await self._pace.take(version.size)
-        read, headers, content = await self._store.read_whole(self.bucket.name, key, SMALL_BYTES, tags=True)
+        with self._reading(key):
+            read, headers, content = await self._store.read_whole(self.bucket.name, key, SMALL_BYTES, tags=True)
         if read.etag == version.etag:
             if read.size != version.size:
                 raise StoreError(f"S3 lists {version.size} bytes and sends {read.size}: turn its decompression off")
@@ -322,8 +326,10 @@ class Publisher:
         return Noted(key, read, root, headers)
 
     async def _large_noted(self, key: str, version: Version) -> Noted:
-        _, headers = await self._store.head(self.bucket.name, key, tags=True)
-        root, outboard = await Hashing(self._store, self._folder, self._pace).run(self.bucket.name, key, version)
+        with self._reading(key):
+            _, headers = await self._store.head(self.bucket.name, key, tags=True)
+        hashing = Hashing(self._store, self._folder, self._pace, watch=partial(self._reading, key))
+        root, outboard = await hashing.run(self.bucket.name, key, version)
         try:
             with outboard.open("rb") as file:
                 is_in_bucket = outboard.stat().st_size <= PUT_BYTES_MAX and await self._sidecars.put_tree(key, file)
@@ -389,6 +395,21 @@ class Publisher:
             level = logging.WARNING if count <= PROBLEMS_MAX else logging.DEBUG
             event(_LOG, level, "a published object cannot be read", bucket=self.bucket.name, key=key, reason=str(error))
         self._has_progress.set()
+
+    @contextmanager
+    def _reading(self, key: str) -> Iterator[None]:
+        """Show an object as stuck while a request for it hangs."""
+        stalled = False
+
+        def report(why: str) -> None:
+            nonlocal stalled
+            stalled = True
+            self._unreadable(key, None, StoreError(why))
+
+        with stall_alarm(report):
+            yield
+        if stalled:
+            self.served(key, None)
 
     def _listing_failed(self, why: str) -> None:
         self._failed(why)

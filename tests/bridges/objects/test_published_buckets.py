@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import threading
 from contextlib import closing
 
 import pytest
@@ -224,6 +225,26 @@ async def test_a_stalled_listing_is_an_error_until_it_gets_further(monkeypatch):
         with schedule.page():
             pass
         assert schedule.error == expected
+
+
+@pytest.mark.parametrize("size", [1, 2_000_000])
+async def test_a_hanging_read_is_shown_until_it_returns(store, pair, monkeypatch, size):
+    monkeypatch.setattr(listings, "STALLED_S", 0.2)
+    a, released = pair[0], threading.Event()
+    await store.put(a.bucket, "k", noise(size))
+
+    def hang(request):
+        if request.method == "GET" and request.url.endswith("/k"):
+            released.wait(60)
+
+    a.rule = hang
+    async with a.publishing(a.bucket, poll_s=3600) as publisher:
+        try:
+            await until(lambda: any("not responded" in one["reason"] for one in publisher.details()["problems"]))
+            assert publisher.last_error
+        finally:
+            released.set()
+        await until(lambda: publisher.bucket.is_whole and not publisher.last_error)
 
 
 async def test_a_rounded_time_is_no_change(store, pair):
