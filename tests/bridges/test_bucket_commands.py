@@ -45,11 +45,14 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
         async with running(offers, 1) as author:
             await until(lambda: author.twin is not None)
             entry = f'twin = {author.twin.id}\nbucket = "out"\nlocal-bucket = "into"\nmax-delete = 1'
+            entry += '\nstorage-class = "STANDARD_IA"'
             text = settings_text(relay, server, tmp_path / "2", f"[[bridge.subscribe.buckets]]\n{entry}")
             config.write_text(f'key-type = "ed25519"\n{text}')
             wants = replace(toml_settings.read(tomllib.loads(text)), register=True)
             async with running(wants, 2) as reader:
                 await until(lambda: any(one["is_complete"] for one in reader.status()["buckets"]["subscribed"]))
+                stored = await store._call(lambda s3: s3.head_object(Bucket="into", Key="a"), "into")
+                assert stored["StorageClass"] == "STANDARD_IA"
                 await store.put("into", "a", b"x")
                 code, (result,) = await command("check")
                 assert (code, result["objects"], result["differences"]) == (3, 4, [{"key": "a", "state": "replaced"}])

@@ -6,11 +6,12 @@ some servers omit keys from it.
 
 import asyncio
 import time
-from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
+from weakref import WeakSet
 
 from rmb_peer.bridges.bucket_settings import WantedBucket
 from rmb_peer.bridges.core.sidecars import PREFIX
@@ -52,6 +53,19 @@ class Differences:
             self.keys[kind].append(key)
 
 
+class _RowSet:
+    """A set of row ids as a bitmap, so that millions of them take little memory."""
+
+    def __init__(self) -> None:
+        self._blocks: dict[int, int] = {}
+
+    def add(self, row: int) -> None:
+        self._blocks[row >> 10] = self._blocks.get(row >> 10, 0) | 1 << (row & 1023)
+
+    def __contains__(self, row: int) -> bool:
+        return bool(self._blocks.get(row >> 10, 0) >> (row & 1023) & 1)
+
+
 class Comparison:
     """Compares on request.
 
@@ -65,7 +79,14 @@ class Comparison:
         """`busy` has the rows being fetched; `lost` is told how many objects have become wanted again."""
         self._local, self._notes, self._busy, self._lost = local, notes, busy, lost
         self._inspecting = asyncio.Lock()
+        self._intact: WeakSet[_RowSet] = WeakSet()  # one for each comparison in progress
         self.listed = 0
+
+    def just_stored(self, rows: Sequence[int]) -> None:
+        """Spare these objects a lookup if a listing in progress has already passed their keys."""
+        for intact in self._intact:
+            for row in rows:
+                intact.add(row)
 
     async def run(
         self, refetch: tuple[str, ...], after_page: Callable[[int], Awaitable[None]] | None = None, *,
@@ -82,7 +103,7 @@ class Comparison:
             StoreError, OSError: the bucket cannot be read.
         """
         wanted, found = self._local.wanted, Differences()
-        intact: defaultdict[int, int] = defaultdict(int)  # a bitmap of row ids, in blocks of 1024
+        self._intact.add(intact := _RowSet())
         numbers = count(1)
         async for page in self._local.store.pages(wanted.local, wanted.prefix, leave_out=PREFIX):
             busy = set(self._busy)
@@ -91,7 +112,7 @@ class Comparison:
             for key, etag in etags.items():
                 row, stored_etag = known.get(key, (0, None))
                 if stored_etag == etag:
-                    intact[row >> 10] |= 1 << (row & 1023)
+                    intact.add(row)
                 elif row not in busy:
                     found.has_unknown = True
             self.listed += len(page)
@@ -100,7 +121,7 @@ class Comparison:
         after: str | None = "" if inspect else None
         while after is not None:
             stored, after = await asyncio.to_thread(self._notes.stored, after)
-            suspects = [one for one in stored if not intact[one.id >> 10] >> (one.id & 1023) & 1]
+            suspects = [one for one in stored if one.id not in intact]
             for start in range(0, len(suspects), INSPECTORS):
                 async with self._inspecting:
                     await self._inspect(suspects[start : start + INSPECTORS], refetch, found)

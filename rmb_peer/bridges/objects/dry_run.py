@@ -55,6 +55,11 @@ class DryRun(BucketFollower):
             self._single_run.planned({"action": action, "bucket": bucket, "key": key, "bytes": size, "reason": reason})
 
     async def _action(self, one: Wanted) -> tuple[str, str]:
+        with self._reported(one):
+            return await self._decide(one)
+        return "", ""
+
+    async def _decide(self, one: Wanted) -> tuple[str, str]:
         if one.root == GONE:
             return ("delete" if await self._may_delete(one) else ""), ""
         if why := await self._why_left_out(one):

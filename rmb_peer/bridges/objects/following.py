@@ -61,6 +61,9 @@ COPY_BYTES_MAX = 256 * 1024**2
 RETRY_S_MAX = 5.0
 """Longest pause between two requests to an author that fails."""
 
+SIDECARS_MAX = 100_000
+"""Existing sidecars that a new subscription keeps in memory; other objects are adopted by hashing them."""
+
 STALL_S = 20.0
 """A backlog that does not move for this long is an error."""
 
@@ -157,7 +160,9 @@ class BucketFollower:
             errors.append(f"{held} deletions exceed max-delete = {self.deletions.limit}: run `rmb-peer bridge confirm`")
         if replaced:
             errors.append(f"{replaced} objects were replaced in the local bucket: run `rmb-peer bridge check --repair`")
-        return STARTING if self.failures.feed == STARTING else short("; ".join(filter(None, errors)))
+        if self.failures.feed == STARTING:
+            return self.audit.error if self.audit.is_bucket_missing else STARTING
+        return short("; ".join(filter(None, errors)))
 
     @property
     def stuck(self) -> list[Failure]:
@@ -218,7 +223,7 @@ class BucketFollower:
         while True:
             try:
                 if not has_looked:
-                    await self.sidecars.find()
+                    await self.sidecars.find(SIDECARS_MAX)
                     has_looked = True
                 while True:
                     await self.feed.ask_author(wait=self._has_author)
@@ -465,7 +470,8 @@ class BucketFollower:
         self.counts[how] += len(objects)
         await asyncio.to_thread(self.notes.held, objects)
         self.sidecars.wake()
-        self.failures.forget([one.id for one, _ in objects])
+        self.failures.forget(rows := [one.id for one, _ in objects])
+        self.comparison.just_stored(rows)
 
 
 def _trees(contents: Sequence[bytes]) -> list[tuple[bytes, bytes]]:

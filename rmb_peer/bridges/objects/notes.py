@@ -145,11 +145,13 @@ class Sidecars:
             with suppress(StoreError):  # not every server accepts the name
                 await self._store.delete(self._bucket, sidecar)
 
-    async def find(self) -> None:
-        """See which ones there are, for `taken_over`."""
+    async def find(self, limit: int | None = None) -> None:
+        """See which ones there are, for `taken_over`; stop after about `limit` of them."""
         try:
             async for page in self._store.pages(self._bucket, PREFIX):
                 self._found.update(key for key in page if key.endswith(META))
+                if limit is not None and len(self._found) >= limit:
+                    return
         except AccessDenied:  # a login may be limited to the published prefix
             if not self._is_optional:
                 raise
