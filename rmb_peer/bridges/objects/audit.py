@@ -40,11 +40,13 @@ class Differences:
     Attributes:
         counts, keys: how many objects are `MISSING` or `REPLACED`, and the first of their keys.
         has_unknown: whether the bucket has objects that this subscription did not store.
+        has_uncertain: whether it has objects that are either unknown or were being stored during the listing.
     """
 
     counts: Counter[str] = field(default_factory=Counter)
     keys: dict[str, list[str]] = field(default_factory=lambda: {MISSING: [], REPLACED: []})
     has_unknown: bool = False
+    has_uncertain: bool = False
 
     def add(self, kind: str, key: str) -> None:
         """Count an object."""
@@ -113,7 +115,9 @@ class Comparison:
                 row, stored_etag = known.get(key, (0, None))
                 if stored_etag == etag:
                     intact.add(row)
-                elif row not in busy:
+                elif row in busy:
+                    found.has_uncertain = True
+                else:
                     found.has_unknown = True
             self.listed += len(page)
             if after_page is not None:
@@ -194,6 +198,7 @@ class Audit:
                 self.is_bucket_missing = isinstance(error, BucketMissing)
                 (self.may_store.clear if self.is_bucket_missing else self.may_store.set)()
             else:
+                found.has_unknown |= found.has_uncertain and self.latest.has_unknown
                 self.latest = Differences(has_unknown=found.has_unknown) if REPLACED in refetch else found
                 self.error, self.verified_s, self._is_paced = "", time.monotonic(), True
                 self.is_bucket_missing = False

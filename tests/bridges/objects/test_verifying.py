@@ -93,14 +93,24 @@ async def test_a_replaced_object_is_reported_and_kept_unless_only_its_etag_diffe
         assert await contents(b.store, "into") == OBJECTS | {"a": b"x"}
 
 
-async def test_identical_objects_are_adopted_and_others_fetched(pair):
+async def test_identical_objects_are_adopted_and_others_fetched(pair, monkeypatch):
+    """Also if they are all queued before the first listing of the local bucket."""
     a, b = pair
+    run = audit.Comparison.run
+
+    async def late(self, *arguments, **more):
+        await until(lambda: self.listed or len(self._busy) == 5)
+        return await run(self, *arguments, **more)
+
+    monkeypatch.setattr(audit.Comparison, "run", late)
     large, headers = random.Random(1).randbytes(400_000), (("content-type", "text/csv"),)
     await a.store.put("out", "large", large, headers)
     for key, content in (OBJECTS | {"large": large, "b": b"xx"}).items():
         await b.store.put("into", key, content)
-    async with a.publishing("out"), b.following(a, "out", "into") as follower:
-        await until(lambda: follower.is_complete)
+    async with a.publishing("out") as publisher:
+        await until(lambda: publisher.bucket.is_whole)
+        async with b.following(a, "out", "into") as follower:
+            await until(lambda: follower.is_complete)
     assert (follower.counts["adopted"], follower.counts["fetched"]) == (4, 1)
     assert a.sent_bytes < 100
     assert await contents(b.store, "into") == OBJECTS | {"large": large}
