@@ -227,6 +227,9 @@ class BucketFollower:
                     has_looked = True
                 while True:
                     await self.feed.ask_author(wait=self._has_author)
+                    if not self._has_author:
+                        self.sources.abandon(self.sources.twins[0], STALL_S)
+                        self._wake()
                     self._has_author, self.failures.feed = True, ""
                     pauses.reset()
             except StoreError as error:

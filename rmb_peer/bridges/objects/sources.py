@@ -63,12 +63,18 @@ class Sources:
     wrong: Counter[int] = field(default_factory=Counter)
     _rests_until_s: dict[int, float] = field(default_factory=dict)
     _turn: int = 0
-    _open_since_s: list[float] = field(default_factory=list)
+    _open: dict[asyncio.Timeout, tuple[int, float]] = field(default_factory=dict)  # twin and start, oldest first
 
     @property
     def longest_wait_s(self) -> float:
         """The age of the oldest request that has no response yet."""
-        return time.monotonic() - self._open_since_s[0] if self._open_since_s else 0.0
+        return next((time.monotonic() - since_s for _, since_s in self._open.values()), 0.0)
+
+    def abandon(self, twin: int, older_than_s: float) -> None:
+        """Make old requests to a twin time out now, because it was offline and has probably lost them."""
+        for timeout, (asked, since_s) in self._open.items():
+            if asked == twin and time.monotonic() - since_s > older_than_s and not timeout.expired():
+                timeout.reschedule(0)
 
     @property
     def has_direct(self) -> bool:
@@ -94,7 +100,7 @@ class Sources:
                 if not found:
                     raise BadRecord("the response contains no piece")
             except (RmbError, TimeoutError) as error:
-                said.append(f"twin {twin}: {error or 'no answer'}")
+                said.append(f"twin {twin}: {str(error) or 'no answer'}")
                 continue
             whole = []
             for data, piece in zip(found, wanted, strict=False):
@@ -112,14 +118,16 @@ class Sources:
         """See `Ask`; one that fails is let rest."""
         clock = asyncio.get_running_loop().time
         began_s = clock()
-        self._open_since_s.append(since_s := time.monotonic())
+        timeout = asyncio.timeout(None)
+        self._open[timeout] = twin, time.monotonic()
         try:
-            return await self.ask(twin, command, question, timeout_s)
+            async with timeout:
+                return await self.ask(twin, command, question, timeout_s)
         except (RmbError, TimeoutError):
             self.rest(twin, max(REST_S, REST_SHARE * (clock() - began_s)))
             raise
         finally:
-            self._open_since_s.remove(since_s)
+            del self._open[timeout]
 
     def rest(self, twin: int, for_s: float = REST_S) -> None:
         """Ask others first for a while."""

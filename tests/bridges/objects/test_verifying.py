@@ -143,19 +143,16 @@ async def test_a_silent_publisher_is_noticed_within_the_promised_time(pair):
     assert change_feed.WAIT_S + max(timeouts) < 30
 
 
-async def test_a_backlog_that_does_not_move_is_an_error(pair, monkeypatch):
+async def test_a_lost_request_is_an_error_and_is_repeated_when_the_publisher_is_back(pair, monkeypatch):
     a, b = pair
     monkeypatch.setattr(following, "STALL_S", 0.1)
-    is_free, respond = asyncio.Event(), a.server.contents
-
-    async def hanging(*arguments):
-        await is_free.wait()
-        return await respond(*arguments)
-
-    a.server.contents = hanging
+    monkeypatch.setattr(change_feed, "WAIT_S", 0.1)
+    respond, a.server.contents = a.server.contents, lambda *_: asyncio.Event().wait()
     async with a.publishing("out"), b.following(a, "out", "into") as follower:
         await until(lambda: "no progress" in follower.last_error)
-        is_free.set()
+        a.is_reachable, a.server.contents = False, respond
+        await until(lambda: "no answer from twin 1" in follower.last_error and follower.sources.longest_wait_s > 0.1)
+        a.is_reachable = True
         await until(lambda: follower.is_complete)
 
 
