@@ -108,7 +108,8 @@ class Campaign:
             self._start_s, self.phase = time.monotonic(), "faults"
             self._log("the faults begin")
             workers = [threads.submit(self._write, flow) for flow in self.flows]
-            workers += [threads.submit(self._inject, *lane) for lane in enumerate([*self.flows, None])]
+            workers += [threads.submit(self._inject, flow, at) for at, flow in enumerate(self.flows)]
+            workers.append(threads.submit(self._inject, None, 1))
             self._watchers += workers
             self._wait_until(lambda: False, self.plan.duration_s)
             self.phase = "catching up"
@@ -193,17 +194,20 @@ class Campaign:
         self.report.commands[words[0]] += 1
         self._log(f"bridge {' '.join(words)}: exit {done.returncode}: {(done.stdout + done.stderr).strip()[-300:]!r}")
 
-    def _inject(self, lane: int, flow: Flow | None) -> None:
-        """Inject one sequence of faults. Every selected fault occurs once before any occurs again."""
+    def _inject(self, flow: Flow | None, first_number: int) -> None:
+        """Inject one sequence of faults. Every selected fault occurs once before any occurs again.
+
+        The faults are numbered, and a number that is divisible by 3 gives a long one.
+        """
         table = faults.SHARED if flow is None else faults.STREAM if isinstance(flow, StreamFlow) else faults.BUCKET
         names = [name for name in table if name in self.plan.faults]
         label, pause_s = ("all", (10, 50)) if flow is None else (flow.name, (3, 8))
         random, deck, sleep = Random(f"{self.plan.seed} faults {label}"), [], self._faults_end.wait
-        for number in count(lane):
+        for number in count(first_number):
             if not names or sleep(random.uniform(*pause_s)):
                 return
             deck = deck or random.sample(names, len(names))
-            name, is_long = deck.pop(), number % 3 == 0 and number != len(self.flows)
+            name, is_long = deck.pop(), number % 3 == 0
             seconds = random.uniform(*(LONG_FAULT_S if is_long else SHORT_FAULT_S))
             self._log(f"{label}: {name} begins")
             began_s = self.now_s()
@@ -228,6 +232,7 @@ class Campaign:
             flow.write()  # a subscription that has stopped for good must not pass as complete
             flow.sample(self.now_s)
         self._wait_until(lambda: all(flow.is_settled for flow in self.flows), self.plan.settle_s)
+        statuses = {flow: flow.status for flow in self.flows}
         self.phase = "checking"
         self._show(self)
         self._end.set()
@@ -237,7 +242,7 @@ class Campaign:
             flow.sample(self.now_s, use_cache=False)
             if not flow.is_current:
                 raise SetupFailed(f"cannot read {flow.name} from its servers after the faults")
-            flow.checker.finish(self.now_s(), flow.status)
+            flow.checker.finish(self.now_s(), statuses[flow])
             self.report.violations += flow.checker.violations
             self.report.flows[flow.name] = {
                 "written": flow.written,

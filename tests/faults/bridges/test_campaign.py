@@ -10,11 +10,13 @@ from tests.faults.bridges.__main__ import main
 @pytest.mark.slow
 def test_a_short_campaign(tmp_path, capsys):
     """No rule is broken, and a fault keeps the target behind for long enough to test the second rule."""
-    code = main(["--seed", "1", "--duration", "55", "--json", "--data", str(tmp_path / "run")])
+    code = main(["--seed", "235", "--duration", "55", "--json", "--data", str(tmp_path / "run")])
     output = capsys.readouterr()
     assert code == 0, (output, (tmp_path / "run" / "timeline.log").read_text())
     result = json.loads(output.out)
-    assert sum(result["faults"].values()) >= 4
+    assert {"limit-message-size", "restore-origin-stream", "recreate-target-bucket", "kill-subscriber"} <= set(
+        result["faults"]
+    ), "choose a seed that begins with these faults"
     assert all(flow["at_target"] for flow in result["flows"].values())
     assert result["flows"]["ORDERS"]["overdue_samples"] > 0
 
