@@ -17,6 +17,14 @@ from tests.faults.bridges.processes import Host, Unavailable, retry
 PASSWORD = "secret"
 STREAM_NOT_FOUND = 10059
 MESSAGE_NOT_FOUND = 10037
+_OPTIONS = {
+    "user": "admin",
+    "pass": PASSWORD,
+    "verbose": False,
+    "pedantic": False,
+    "headers": True,
+    "no_responders": True,
+}
 
 
 class Rejected(Unavailable):
@@ -74,14 +82,13 @@ class NatsServer:
 
     @contextmanager
     def _subscribed(self, subject: bytes) -> Iterator[tuple[socket.socket, BinaryIO]]:
-        login = {"user": "admin", "pass": PASSWORD, "verbose": False, "headers": True, "no_responders": True}
         try:
             with (
                 socket.create_connection(("127.0.0.1", self.port), 20) as connection,
                 connection.makefile("rb") as reader,
             ):
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                connection.sendall(b"CONNECT %b\r\nSUB %b 1\r\n" % (json.dumps(login).encode(), subject))
+                connection.sendall(b"CONNECT %b\r\nSUB %b 1\r\n" % (json.dumps(_OPTIONS).encode(), subject))
                 yield connection, reader
         except (OSError, ValueError) as error:
             raise Unavailable(f"{self.process.name}: {error}") from None
