@@ -12,6 +12,7 @@ import pytest
 
 from rmb_peer.bridges import following
 from rmb_peer.bridges.nats.connection import NatsUnavailable
+from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
@@ -81,7 +82,7 @@ async def start_side(stack, folder, roles, stream, subject, behind_leaf):
         return (await admin.api(f"STREAM.INFO.{stream}", {"subjects_filter": ">"}))["state"].get("subjects", {})
 
     login = NatsLogin((entrance.url,), "bridge", "p", domain=domain, inbox_prefix="_INBOX_bridge")
-    return SimpleNamespace(admin=admin, js=client.jetstream(), subjects=subjects, login=login)
+    return SimpleNamespace(admin=admin, js=client.jetstream(), subjects=subjects, login=login, hub=hub)
 
 
 @asynccontextmanager
@@ -163,3 +164,15 @@ async def test_a_durable_publication_holds_messages_until_they_are_stored(tmp_pa
             await here.admin.api("STREAM.UPDATE.S", {"name": "S", "subjects": ["s.>"]})
             await eventually(here.subjects, {f"s.{number}": 1 for number in range(5)})
             await eventually(there.subjects, {})
+
+
+async def test_a_cursor_behind_a_leaf_node_notices_that_the_hub_restarted(tmp_path):
+    async with AsyncExitStack() as stack:
+        side = await start_side(stack, tmp_path, {"publisher"}, "S", "s", behind_leaf=True)
+        await make_stream(side.admin, "S", "s")
+        cursor = Cursor(side.admin, "S", (), 0)
+        await cursor.open()
+        reading = asyncio.create_task(cursor.read(1, 10 * PATIENCE_S))
+        await side.hub.restart()
+        with pytest.raises(StreamGone):
+            await asyncio.wait_for(reading, PATIENCE_S)

@@ -88,10 +88,7 @@ class Peeker:
         """Return the state of the stream, if it still is the one that was opened."""
         if self._client is not None and not self._connection.is_current(self._client):
             raise NatsUnavailable(self._connection.last_error or "the connection to NATS was interrupted")
-        try:
-            info = await self._connection.api(f"STREAM.INFO.{self._stream}")
-        except JetStreamRefused as error:
-            raise StreamGone(f"stream {self._stream}: {error.text}") from None
+        info = await self._info()
         state: dict[str, Any] = info["state"]
         if self._created not in ("", info["created"]) or state["last_seq"] < self._last:
             raise StreamGone(f"stream {self._stream} was recreated or restored")
@@ -100,6 +97,12 @@ class Peeker:
         subjects = info["config"].get("subjects") or (">",)
         self._reads_all_subjects = all(any(covers(one, subject) for one in self._filters) for subject in subjects)
         return state
+
+    async def _info(self) -> dict[str, Any]:
+        try:
+            return await self._connection.api(f"STREAM.INFO.{self._stream}")
+        except JetStreamRefused as error:
+            raise StreamGone(f"stream {self._stream}: {error.text}") from None
 
     async def _read_stored(self, bytes_max: int) -> list[Stored]:
         budget = self._connection.budget
@@ -133,6 +136,9 @@ class Peeker:
         at = max(self.position, self._counted_through)
         if self._reads_all_subjects:
             self._missed += max(0, before - at - 1)
+            return
+        if at + 1 < before and not (state := (await self._info())["state"]).get("num_deleted"):
+            self._missed += max(0, min(before, state["first_seq"]) - at - 1)  # no gaps after the first message
             return
         while at + 1 < before and self._probes_left:
             self._probes_left -= 1

@@ -174,14 +174,14 @@ async def test_a_permissions_error_belongs_to_its_request(tmp_path):
                     await stream_facts(connection, "S")
 
 
-@pytest.mark.parametrize(("filters", "wanted"), [((), [1, 3, 5]), (("s.a",), [1, 5])])
+@pytest.mark.parametrize(("filters", "wanted"), [((), [1, 3, 5]), (("s.a",), [1, 5]), (("s.a",), [4, 5, 6])])
 async def test_gaps_in_a_work_queue_are_counted(nats, filters, wanted):
     _, connection = nats
     await make_stream(connection, "S", "s.>", retention="workqueue")
     cursor = await opened(connection, "S", filters)
     for subject in ("s.a", "s.a", "s.b", "s.a", "s.a", "s.a"):
         await connection.request(subject, b"")
-    for sequence in (2, 4, 6):
+    for sequence in (2, 4, 6) if 1 in wanted else (1, 2, 3):
         await connection.api("STREAM.MSG.DELETE.S", {"seq": sequence})
     assert [one.sequence for one in await read_all(cursor)] == wanted
     assert (cursor.take_missed(), cursor.take_missed(), cursor.position) == (3, 0, 6)

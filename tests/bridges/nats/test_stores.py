@@ -45,3 +45,17 @@ async def test_which_chunks_are_freed(tmp_path):
         state = (await connection.api("STREAM.INFO.O", {"subjects_filter": "$O.b.C.>"}))["state"]
         assert set(state["subjects"]) == {f"$O.b.C.{nuid}" for nuid in kept}
         assert state["consumer_count"] == 0
+
+
+async def test_no_header_of_an_author_rolls_up_the_stream(tmp_path):
+    """Older servers find a header by its text anywhere in the block, also inside another name or a value."""
+    async with nats_server(tmp_path) as server, connected(NatsLogin((server.url,))) as connection:
+        await make_stream(connection, "K", "$KV.b.>", **CONFIG)
+        await connection.request("$KV.b.local", b"")
+        client = await connection.client()
+        for sequence, header in enumerate([(ROLLUP, b"all"), (b"My-Nats-Rollup", b"all"), (b"A", b"Nats-Rollup: all")]):
+            record = Record("n", bytes(32), "K", 1, sequence, 1, "$KV.b.k", (header,), b"")
+            headers = control_headers(record.subject, record.headers, CONFIG) + headers_at_target(record, bytes(64))
+            await client.write(hpub_cmd(record.subject, "", serialize(headers), b""))
+        await connection.request("$KV.b.last", b"")
+        assert (await connection.api("STREAM.INFO.K"))["state"]["messages"] == 5
