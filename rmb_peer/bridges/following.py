@@ -28,6 +28,7 @@ from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import NotStored, Target
 from rmb_peer.bridges.positions import Positions
+from rmb_peer.bridges.receive_window import UNKNOWN_BYTES, ReceiveWindow, Slot
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.signing_work import in_thread_unless_few
 from rmb_peer.bridges.sources import REMOVED
@@ -68,9 +69,6 @@ IDLE_S = 0.05
 STREAMS_MAX = 256
 """Streams of one subscription."""
 
-BUFFER_BYTES_MAX = 64 * 1024 * 1024
-"""Responses of one subscription that wait to be stored. Further ones are dropped and requested again."""
-
 _PEER_ERRORS = (RmbError, TimeoutError)
 _TARGET_ERRORS = (NotStored, NatsUnavailable, StreamGone, JetStreamRefused)
 _LISTING = ""
@@ -99,8 +97,9 @@ class Follower:
         target: Target,
         positions: Positions,
         wall_clock: Callable[[], float],
+        windows: dict[int, ReceiveWindow] | None = None,
     ) -> None:
-        """Follow `subscription`, and store what it brings in `target`."""
+        """Follow `subscription`, and store what it brings in `target`. `windows`, by peer, are shared with others."""
         self._network = network
         self.subscription = subscription
         self._ask = ask
@@ -115,7 +114,8 @@ class Follower:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._changing = asyncio.Lock()
         self._gave_up: set[str] = set()
-        self._buffered_bytes = 0
+        self._windows = {} if windows is None else windows
+        self._response_bytes: dict[str, int] = {}
 
     @property
     def streams(self) -> dict[str, Position]:
@@ -241,6 +241,7 @@ class Follower:
             for name in names:
                 del self._tasks[name]
                 self.pending.pop(name, None)
+                self._response_bytes.pop(name, None)
                 self._gave_up.discard(name)
                 self._errors.pop(name, None)
                 self.copies[name].blocked = None
@@ -282,6 +283,7 @@ class Follower:
                 except NotStored:
                     self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
                     raise
+                del made  # or every idle stream would keep its last response in memory
                 self.pending[stream] = pending
                 self._report(stream, "")
                 pauses.reset()
@@ -332,6 +334,7 @@ class Follower:
                             pauses.reset()
                             if not made.records and len(cursors) > 1:
                                 break
+                            del made
                 except _PEER_ERRORS as error:
                     self.counts["failed"] += 1
                     event(_LOG, logging.INFO, "cannot read a holder", holder=peer_name(holder), reason=_reason(error))
@@ -364,21 +367,25 @@ class Follower:
         """
         copy, is_author = self.copies[stream], twin == self.subscription.twins[0]
         question = self._question(stream, cursor)
-        reserved_bytes = 0
+        window = self._windows.setdefault(twin, ReceiveWindow())
+        requests: list[asyncio.Task[bytes]] = []
+        slots: list[Slot] = []
 
-        async def request(question: Question, *, is_idle: bool = False) -> bytes:
-            nonlocal reserved_bytes
+        async def request(question: Question, slot: Slot, is_idle: bool) -> bytes:
             timeout_s = (WAIT_S + PATIENCE_S) * (1 if is_idle else 1.5)  # a backlog may fill a slow link
             data = await self._ask(twin, MESSAGES, question.to_bytes(), timeout_s)
-            if self._buffered_bytes and self._buffered_bytes + len(data) > BUFFER_BYTES_MAX:
-                raise BadRecord(f"responses arrive faster than they are stored: over {BUFFER_BYTES_MAX} bytes wait")
-            self._buffered_bytes += len(data)
-            reserved_bytes += len(data)
+            self._response_bytes[stream] = len(data)
+            slot.fill(len(data))
             return data
+
+        def send(question: Question, slot: Slot, is_idle: bool) -> None:
+            slots.append(slot)
+            requests.append(asyncio.create_task(request(question, slot, is_idle)))
 
         # After an error the author responds at once, so that the status of an idle stream recovers.
         first = replace(question, wait_s=0) if is_author and stream in self._errors else question
-        requests = [asyncio.create_task(request(first))]  # alone, so that no other request can overtake it
+        # The first request goes alone, so that no other can overtake it.
+        send(first, await window.reserve(self._response_bytes.get(stream, UNKNOWN_BYTES)), False)
         is_first = True
         try:
             while True:
@@ -407,8 +414,9 @@ class Follower:
                     after_time_ns=reply.through_time_ns,
                     confirmed=copy.confirmed,
                 )
-                while len(requests) < UNDER_WAY:
-                    requests.append(asyncio.create_task(request(question, is_idle=not reply.records)))
+                expected_bytes = size_bytes if reply.pending else 0
+                while len(requests) < UNDER_WAY and (slot := window.try_reserve(expected_bytes)):
+                    send(question, slot, not reply.records)
                 records = [record for record, _ in reply.records]
                 answer, signatures = await in_thread_unless_few(partial(reply.verified, question), records)
                 if answer.incarnation_ns < cursor.incarnation_ns:
@@ -423,8 +431,9 @@ class Follower:
                     self.counts[REMOVED] += reply.removed
                 cursor, is_idle = made.end, not made.records
                 del reply, records, answer, signatures, made
-                self._buffered_bytes -= size_bytes
-                reserved_bytes -= size_bytes
+                slots.pop(0).release()
+                if not requests:
+                    send(question, await window.reserve(expected_bytes), is_idle)
                 if is_idle:
                     await asyncio.sleep(IDLE_S)
         finally:
@@ -433,7 +442,8 @@ class Follower:
                     task.cancel()
                 await asyncio.gather(*requests, return_exceptions=True)
             finally:
-                self._buffered_bytes -= reserved_bytes
+                for slot in slots:
+                    slot.release()
 
     async def _is_lost(self, stream: str, request: "asyncio.Task[bytes]") -> bool:
         """Wait for the author's response; return true if it is overdue although the author responds to a new request.

@@ -16,6 +16,7 @@ from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.publications import PublicationChecks
+from rmb_peer.bridges.receive_window import ReceiveWindow
 from rmb_peer.bridges.restarts import keep_running
 from rmb_peer.bridges.serving import MessageServer, Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
@@ -68,6 +69,7 @@ class Streams:
         self._settings = settings
         self._nats, self._carrier, self._authors, self._positions = nats, carrier, authors, positions
         self._server = MessageServer(settings.network, key, nats, settings.publish)
+        self._windows: dict[int, ReceiveWindow] = {}
         self._following: dict[_Entry, _Following] = {}
         self._checks = PublicationChecks(nats)
         self._publishing: list[asyncio.Task[None]] = []
@@ -166,7 +168,13 @@ class Streams:
                 author, (*peers, *wanted.also), wanted.subject, wanted.readers, left_to_others, wanted.options
             )
             following.follower = Follower(
-                self._settings.network, subscription, self._carrier.ask, Target(self._nats), self._positions, time.time
+                self._settings.network,
+                subscription,
+                self._carrier.ask,
+                Target(self._nats),
+                self._positions,
+                time.time,
+                self._windows,
             )
             self._serve()
             await following.follower.run()

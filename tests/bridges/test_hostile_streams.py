@@ -12,6 +12,7 @@ from rmb_peer.bridges import following, restarts
 from rmb_peer.bridges.core.progress import RANGES_MAX, SKIPPED_MAX
 from rmb_peer.bridges.core.questions import Reply
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.receive_window import BUFFER_BYTES_MAX
 from rmb_peer.protocol.errors import RefusedByRelay
 from rmb_peer.protocol.pb.bridge_pb2 import MessagesAnswer
 from tests.support import hostile
@@ -88,7 +89,7 @@ def assert_bounded(follower, positions):
     assert len(follower.last_error) <= 10 * restarts.REASON_CHARACTERS_MAX
     assert follower.last_error.isprintable()
     assert not any("Error: " in why for why in follower._errors.values()), "an unexpected exception"
-    assert 0 <= follower._buffered_bytes <= following.BUFFER_BYTES_MAX
+    assert all(0 <= window.buffered_bytes <= BUFFER_BYTES_MAX for window in follower._windows.values())
     assert len(asyncio.all_tasks()) < 20 + 10 * following.STREAMS_MAX
     assert len(positions) <= following.STREAMS_MAX
     for saved in map(json.loads, positions.values()):
@@ -127,7 +128,7 @@ async def test_a_hostile_author_affects_only_its_own_subscription(nats):
             good.add("good.a")
             await until(lambda: honest.counts["stored"] == 2)
             assert (await stored_count(nats, "GOOD"), honest.counts["failed"], leaked) == (2, 0, [])
-        assert attacked._buffered_bytes == 0
+        assert not any(window.buffered_bytes for window in attacked._windows.values())
 
     for rng in hostile.rounds(4):
         await one_round(rng)

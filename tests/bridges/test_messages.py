@@ -1,10 +1,12 @@
 """Messages from one cluster's stream to another's: live, from history, once, in order, whatever fails."""
 
 import asyncio
+import gc
 import time
 
 import pytest
 
+from rmb_peer.bridges.core.positions import Step
 from rmb_peer.bridges.serving import Publication
 from tests.support.bridges import sides
 from tests.support.nats import make_stream
@@ -40,6 +42,15 @@ async def test_live(pair):
         ("plant.berlin.energy", str(number).encode()) for number in range(1, 12)
     ]
     assert [one.author for one in await b.records("PLANT")] == [a.author] * 11
+
+
+async def test_an_idle_subscription_keeps_no_response_in_memory(pair):
+    a, b = pair
+    await a.say("plant.large", bytes(500_000))
+    async with b.following(a, "plant.>") as follower, asyncio.timeout(10):
+        while not follower.counts["stored"] or any(type(one) is Step and one.records for one in gc.get_objects()):
+            await asyncio.sleep(0.05)  # polls the heap
+            gc.collect()
 
 
 async def test_history_comes_once_and_in_order_over_crashes(pair):

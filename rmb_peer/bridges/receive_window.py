@@ -1,0 +1,95 @@
+"""Limits the responses of one peer that wait to be stored, for all stream subscriptions together.
+
+A request that is expected to return a backlog reserves the size of its response before it is sent. A long poll reserves
+nothing, so live messages are not delayed; its response counts from its arrival.
+"""
+
+import asyncio
+from collections import deque
+
+from rmb_peer.bridges.core.errors import BadRecord
+
+WINDOW_BYTES = 12 * 1024 * 1024
+"""Requests wait while this much is reserved or buffered."""
+
+BUFFER_BYTES_MAX = 24 * 1024 * 1024
+"""Responses beyond this are dropped and requested again. A larger response is accepted alone."""
+
+UNKNOWN_BYTES = 2 * 1024 * 1024
+"""Reserved for the first response of a stream."""
+
+RESERVE_S_MAX = 2.0
+"""A reservation without a response lapses: the request has become a long poll, or the link is the bottleneck."""
+
+
+class ReceiveWindow:
+    """The bytes of one peer.
+
+    Attributes:
+        buffered_bytes: responses that have arrived and are not stored yet.
+    """
+
+    def __init__(self) -> None:
+        self.buffered_bytes = self._reserved_bytes = 0
+        self._waiting: deque[tuple[int, asyncio.Future[Slot]]] = deque()
+
+    def try_reserve(self, size_bytes: int) -> "Slot | None":
+        """Return a slot if the window has capacity and no other request is waiting."""
+        return Slot(self, size_bytes) if not size_bytes or (not self._waiting and self._fits(size_bytes)) else None
+
+    async def reserve(self, size_bytes: int) -> "Slot":
+        """Wait for a slot, in the order of the calls."""
+        if (slot := self.try_reserve(size_bytes)) is not None:
+            return slot
+        granted: asyncio.Future[Slot] = asyncio.get_running_loop().create_future()
+        self._waiting.append((size_bytes, granted))
+        try:
+            return await granted
+        except asyncio.CancelledError:
+            if not granted.cancelled():
+                granted.result().release()
+            self._change(0, 0)
+            raise
+
+    def _fits(self, size_bytes: int) -> bool:
+        used_bytes = self.buffered_bytes + self._reserved_bytes
+        return not used_bytes or used_bytes + size_bytes <= WINDOW_BYTES
+
+    def _change(self, reserved_bytes: int, buffered_bytes: int) -> None:
+        self._reserved_bytes += reserved_bytes
+        self.buffered_bytes += buffered_bytes
+        while self._waiting and (self._waiting[0][1].cancelled() or self._fits(self._waiting[0][0])):
+            size_bytes, granted = self._waiting.popleft()
+            if not granted.cancelled():
+                granted.set_result(Slot(self, size_bytes))
+
+
+class Slot:
+    """The place of one response in a window, from its request until it is stored."""
+
+    def __init__(self, window: ReceiveWindow, reserved_bytes: int) -> None:
+        self._window, self._reserved_bytes, self._buffered_bytes = window, reserved_bytes, 0
+        self._lapse = asyncio.get_running_loop().call_later(RESERVE_S_MAX, self.release) if reserved_bytes else None
+        window._reserved_bytes += reserved_bytes
+
+    def fill(self, size_bytes: int) -> None:
+        """Replace the reservation with the response that has arrived.
+
+        Raises:
+            BadRecord: the buffer is full.
+        """
+        buffered_bytes = self._window.buffered_bytes
+        if buffered_bytes and buffered_bytes + size_bytes > BUFFER_BYTES_MAX:
+            raise BadRecord(f"responses arrive faster than they are stored: over {BUFFER_BYTES_MAX} bytes wait")
+        self._hold(size_bytes)
+
+    def release(self) -> None:
+        """Give up the reservation or the response. Further calls do nothing."""
+        self._hold(0)
+
+    def _hold(self, size_bytes: int) -> None:
+        if self._lapse is not None:
+            self._lapse.cancel()
+        change = -self._reserved_bytes, size_bytes - self._buffered_bytes
+        self._reserved_bytes, self._buffered_bytes = 0, size_bytes
+        self._window._change(*change)
