@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from random import Random
 
 from tests.faults.bridges import traffic
@@ -49,6 +50,8 @@ class Flow:
                     self.contents[side] = self._read(side, use_cache)
                 except Unavailable:
                     is_current = False
+                    if side is self.origin:  # a new skip may name a message that has not been sampled yet
+                        status = replace(self.status, error=status.error)
             self.checker.sample(now_s, status, self.contents[self.origin], self.contents[self.target])
             self.status, self.is_current = status, is_current
 
