@@ -85,6 +85,7 @@ class S3Login:
         Raises:
             BadS3Login: a profile or region is missing.
         """
+        import boto3
         from botocore.config import Config
         from botocore.handlers import validate_ascii_metadata
 
@@ -103,7 +104,7 @@ class S3Login:
             for operation in ("PutObject", "CopyObject", "CreateMultipartUpload"):  # servers accept UTF-8 metadata
                 session.unregister(f"before-parameter-build.s3.{operation}", validate_ascii_metadata)
             region = self.region or session.get_config_variable("region")
-            return session.create_client(
+            return boto3.Session(botocore_session=session).client(
                 "s3",
                 region_name=region or (None if self.endpoint is None else "us-east-1"),
                 endpoint_url=self.endpoint,
