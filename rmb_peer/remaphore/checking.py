@@ -88,7 +88,7 @@ def _describe(report: Report, path: str, settings: Settings, doubts: Iterable[st
     report.ok(f"configuration {path}: this node is {to_text(settings.destination)}")
     for doubt in doubts:
         report.warn(doubt)
-    for warning in config_file.exposure(settings.credentials):
+    for warning in config_file.exposure(settings.credentials) if settings.credentials else ():
         report.warn(warning)
     for identity in settings.identities:
         verbs = ", ".join(map(to_text, identity.verbs)) or "nothing"

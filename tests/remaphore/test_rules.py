@@ -278,6 +278,15 @@ def test_doubts_about_a_configuration() -> None:
         assert word in doubts
 
 
+def test_a_login_in_every_url_needs_no_credentials_file() -> None:
+    shown = configuration.show(configuration.example(b"1" * 32)).splitlines()
+    rest = "\n".join(line for line in shown if not line.startswith(("server:", "credentials:")))
+    settings, _ = configuration.parse(f"server: nats://user:word@a, token@b\n{rest}".encode())
+    assert configuration.parse(configuration.show(settings).encode()) == (settings, [])
+    with pytest.raises(configuration.BadConfig, match="no nats credentials configured"):
+        configuration.parse(f"server: nats://user:word@a, b\n{rest}".encode())
+
+
 def test_the_example_reads_back() -> None:
     """`-C` prints a file that works, with a key pair of its own each time."""
     one, other = configuration.example(b"1" * 32), configuration.example(b"2" * 32)

@@ -159,9 +159,10 @@ def _masked(text: str, chars_min: int = _SECRET_CHARS_MIN) -> str:
 
 
 def _finish(draft: _Draft) -> Settings:
+    urls_have_logins = all("@" in url for line in draft.servers for url in line.split(",") if url.strip())
     for present, name in (
         (draft.servers, "nats servers"),
-        (draft.values.get("credentials"), "nats credentials"),
+        (draft.values.get("credentials") or urls_have_logins, "nats credentials"),
         (draft.identities, "identities"),
         (draft.values.get("destination"), "destination"),
     ):
@@ -169,7 +170,7 @@ def _finish(draft: _Draft) -> Settings:
             raise BadConfig(f"no {name} configured")
     return Settings(
         servers=tuple(draft.servers),
-        credentials=draft.values["credentials"],
+        credentials=draft.values.get("credentials", ""),
         subject=draft.values.get("subject", DEFAULT_SUBJECT),
         default_identity=draft.default_identity or draft.identities[0].public,
         destination=to_bytes(draft.values["destination"]),
@@ -206,8 +207,8 @@ def _doubts(settings: Settings) -> list[str]:
 def show(settings: Settings) -> str:
     """The text that `parse` reads back, without the last line feed (section 9)."""
     lines = [f"server: {server}" for server in settings.servers]
+    lines += [f"credentials: {settings.credentials}"] if settings.credentials else []
     lines += [
-        f"credentials: {settings.credentials}",
         f"subject: {settings.subject}",
         f"default_identity: {base58.encode(settings.default_identity)}",
         f"destination: {to_text(settings.destination)}",
