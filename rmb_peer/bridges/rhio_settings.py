@@ -32,7 +32,7 @@ from rmb_peer.bridges.settings import (
 from rmb_peer.direct.core.peers import peer_of_key
 from rmb_peer.runtime.address import parse_address
 from rmb_peer.runtime.copied_text import parse_copied, parse_toml
-from rmb_peer.runtime.relay_values import relay_url
+from rmb_peer.runtime.relay_values import distinct_relays, relay_url
 from rmb_peer.runtime.setting_values import plain
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
@@ -174,7 +174,7 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
     """
     top = Fields(values, lines=lines)
     publish, subscribe = top.table("publish"), top.table("subscribe")
-    relays = tuple(map(relay_url, top.texts("relay")))
+    relays = distinct_relays(map(relay_url, top.texts("relay")))
     notes = []
     direct = _direct(top, has_relays=bool(relays))
     if relays and top.several("nodes"):

@@ -44,7 +44,7 @@ from rmb_peer.bridges.settings import (
     check_stream,
 )
 from rmb_peer.bridges.subscription import CopyOptions, parse_start
-from rmb_peer.runtime.relay_values import relay_url
+from rmb_peer.runtime.relay_values import distinct_relays, relay_url
 
 EVERYBODY = "*"
 
@@ -64,7 +64,7 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         nats=read_login(nats, nats, servers="server", user="user", file="credentials-file"),
         publish=tuple(_publication(one) for one in publish.tables("subjects")),
         subscribe=tuple(_wanted(one) for one in subscribe.tables("subjects")),
-        relays=tuple(map(relay_url, top.texts("relay"))) or BridgeSettings.relays,
+        relays=distinct_relays(map(relay_url, top.texts("relay"))) or BridgeSettings.relays,
         registry=top.text("registry", None),
         redis=None if top.text("redis", "embedded").startswith("embedded") else top.text("redis", None),
         data=top.path("data") or Path("rmb-data"),

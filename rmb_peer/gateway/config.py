@@ -24,7 +24,7 @@ from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import LogFormat
 from rmb_peer.runtime.memory import memory_bytes
-from rmb_peer.runtime.relay_values import relay_url
+from rmb_peer.runtime.relay_values import distinct_relays, relay_url
 from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, plain, several, switch, whole_number
 from rmb_peer.runtime.settings import merge_layers, read_toml
 from rmb_peer.store.url import FORMS, PORT_MAX, normal_url
@@ -341,7 +341,7 @@ def _urls(value: Any) -> tuple[str, ...]:
 
 
 def _relays(value: Any) -> tuple[str, ...]:
-    return tuple(map(relay_url, _urls(value)))
+    return distinct_relays(map(relay_url, _urls(value)))
 
 
 def _rules(value: Any) -> tuple[str, ...]:

@@ -1,8 +1,10 @@
 """Reads relays as people write them in settings: a URL where a name is meant, and the other way round."""
 
 import re
+from collections.abc import Iterable
 from urllib.parse import urlsplit
 
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay, relay_of_url
 from rmb_peer.runtime.setting_values import plain
 
@@ -34,3 +36,21 @@ def relay_url(text: str) -> str:
     if re.fullmatch(r"([\w-]+\.)+[a-zA-Z][\w-]*(:443)?", url, re.ASCII):
         return f"wss://{url}"
     return url
+
+
+def distinct_relays(urls: Iterable[str]) -> tuple[str, ...]:
+    """Drop other spellings of an earlier URL: two connections to one relay would keep replacing each other.
+
+    Exact duplicates and invalid URLs stay, for the caller to reject.
+    """
+    kept: list[str] = []
+    first_spelling: dict[tuple[str, ...], str] = {}
+    for url in urls:
+        try:
+            parts = urlsplit(url)
+            key: tuple[str, ...] = (parts.scheme, relay_of_url(url), parts.path.rstrip("/"), parts.query)
+        except (BadRequest, ValueError):
+            key = (url,)
+        if first_spelling.setdefault(key, url) == url:
+            kept.append(url)
+    return tuple(kept)

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rmb_peer.gateway.config import config_of
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.relay_values import relay_name, relay_url
 
@@ -56,3 +57,13 @@ def test_noise(text: str) -> None:
     with suppress(BadRequest):
         assert relay_name(relay_name(text)) == relay_name(text)
     assert relay_url(relay_url(text)) == relay_url(text)
+
+
+@pytest.mark.parametrize("other", ["ws://r.example/", "ws://R.Example", "ws://r.example:80", "WS://r.example"])
+def test_another_spelling_of_a_relay_is_used_once(other):
+    assert config_of([("flags", {"relay": ["ws://r.example", other]})]).relay == ("ws://r.example",)
+
+
+def test_other_ports_and_paths_are_other_relays():
+    urls = ("ws://r.example", "ws://r.example:81", "ws://r.example/second")
+    assert config_of([("flags", {"relay": urls})]).relay == urls
