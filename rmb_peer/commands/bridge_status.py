@@ -40,7 +40,7 @@ def running_status(settings: "BridgeSettings") -> str | None:
         if settings.redis is None:
             raise OtherError(f"cannot read the positions in {settings.data}: {error}") from None
         raise OtherError(redis_unreachable(settings.redis, reason_of(error))) from None
-    return None if text is None or time.time() - json.loads(text)["time_s"] > STALE_S else text
+    return None if text is None or abs(time.time() - json.loads(text)["time_s"]) > STALE_S else text
 
 
 def show_status(settings: "BridgeSettings", as_json: bool) -> int:

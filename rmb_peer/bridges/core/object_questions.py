@@ -127,6 +127,7 @@ class ObjectsQuestion:
     began_at: int = 0
     listed_within_s: float = 0.0
     seen_revision: int = 0
+    run: int = 0
 
     def to_bytes(self) -> bytes:
         """As it is sent."""
@@ -142,6 +143,7 @@ class ObjectsQuestion:
             began_at=self.began_at,
             listed_within_ms=math.ceil(self.listed_within_s * 1000),
             seen_revision=self.seen_revision,
+            run=self.run,
         ).SerializeToString()
 
     @classmethod
@@ -169,6 +171,7 @@ class ObjectsQuestion:
             asked.began_at,
             asked.listed_within_ms / 1000,
             asked.seen_revision,
+            min(asked.run, NUMBER_MAX),
         )
 
 
@@ -183,6 +186,7 @@ class ObjectsReply:
     last: int = 0
     is_whole: bool = False
     listing: Listing | None = None
+    run: int = 0
 
     def to_bytes(self) -> bytes:
         """As it is sent."""
@@ -192,6 +196,7 @@ class ObjectsReply:
             through=self.through,
             last=self.last,
             whole=self.is_whole,
+            run=self.run,
             listing=None if self.listing is None else self.listing.to_message(),
         )
         for record, signature in self.changes:
@@ -213,11 +218,11 @@ class ObjectsReply:
             raise BadRecord("the answer cannot be read") from None
         if len(said.changes) > CHANGES_MAX:
             raise BadRecord(f"expected at most {CHANGES_MAX} changes in a response, not {len(said.changes)}")
-        if (largest := max(said.incarnation_ns, said.through, said.last)) > NUMBER_MAX:
+        if (largest := max(said.incarnation_ns, said.through, said.last, said.run)) > NUMBER_MAX:
             raise BadRecord(f"expected numbers of at most {NUMBER_MAX} in a response, not {largest}")
         changes = [(one.record, one.signature) for one in said.changes]
         listing = Listing.from_message(said.listing) if said.HasField("listing") else None
-        return cls(said.incarnation_ns, said.after, changes, said.through, said.last, said.whole, listing)
+        return cls(said.incarnation_ns, said.after, changes, said.through, said.last, said.whole, listing, said.run)
 
     def verified(self, question: ObjectsQuestion) -> list[tuple[Change, bytes]]:
         """The changes that their author has signed, each with its signature.

@@ -71,6 +71,7 @@ class ChangeFeed:
             self._question(notes.number), wait_s=WAIT_S if wait else 0.0, until_whole=not self.has_caught_up,
             began_at=self._began_at, seen_revision=0 if self.listing is None else self.listing.revision,
             listed_within_s=0.0 if self._fresh_since_s is None else max(0.001, time.monotonic() - self._fresh_since_s),
+            run=notes.run,
         )  # fmt: skip
         clock = asyncio.get_running_loop().time
         began_s = clock()
@@ -86,7 +87,7 @@ class ChangeFeed:
         if changes and self._deletions.limit is not None:
             self.has_caught_up = False  # until the deletions among them are reviewed
         self._needs_review |= notes.is_comparing
-        await asyncio.to_thread(notes.note, changes, reply.through, is_all=is_all)
+        await asyncio.to_thread(notes.note, changes, reply.through, is_all=is_all, run=reply.run)
         self._needs_review |= bool(changes) or not self.has_caught_up
         if reply.through >= reply.last:
             await self._review()

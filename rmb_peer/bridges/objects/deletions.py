@@ -52,8 +52,8 @@ class Deletions:
         with self._database.change() as rows:
             pending = self._pending(rows)
             rows.execute(
-                "DELETE FROM recent_deletions WHERE subscription = ? AND minute < ?",
-                (self._id, minute - WINDOW_MINUTES),
+                "DELETE FROM recent_deletions WHERE subscription = ? AND abs(minute - ?) > ?",  # the clock may go back
+                (self._id, minute, WINDOW_MINUTES),
             )
             recent, kept = rows.execute(
                 "SELECT (SELECT coalesce(sum(count), 0) FROM recent_deletions WHERE subscription = :id),"

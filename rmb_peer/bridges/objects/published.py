@@ -4,9 +4,11 @@ Numbers are on the disk before anybody hears of them: a subscriber never asks ag
 """
 
 import json
+import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 
 from rmb_peer.bridges.core.changes import GONE, Change
@@ -48,6 +50,10 @@ UPDATE objects SET etag = 'unknown' WHERE instr(headers, '\u00');
 """Earlier versions hold UTF-8 headers decoded as Latin-1; those objects are read again."""
 MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
+_RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
+RUNS_MAX = 1000
+"""Starts that are remembered for each bucket. A subscriber that last read before them compares the whole bucket."""
+
 
 @dataclass(frozen=True, slots=True)
 class Noted:
@@ -75,6 +81,7 @@ class PublishedBucket:
         name: in S3.
         incarnation_ns: when its numbers began.
         last: the newest change.
+        run: a random id of this start.
         forgotten: up to this change, deletions may have been forgotten.
         is_whole: whether all objects that are there are known. Before that, nobody may take an unknown one for gone.
     """
@@ -91,7 +98,23 @@ class PublishedBucket:
             self._id, self.incarnation_ns, self.last, self.forgotten, is_whole = rows.execute(
                 "SELECT id, incarnation_ns, last, forgotten, is_whole FROM buckets WHERE name = ?", (name,)
             ).fetchone()
+            self.run = secrets.randbits(62) + 1
+            rows.execute(_RUNS)
+            rows.execute("INSERT INTO runs VALUES (NULL, ?, ?, ?)", (self._id, self.run, self.last))
+            runs = rows.execute(
+                "SELECT id, run, began_at FROM runs WHERE bucket = ? ORDER BY id DESC LIMIT ?", (self._id, RUNS_MAX)
+            ).fetchall()
+            rows.execute("DELETE FROM runs WHERE bucket = ? AND id < ?", (self._id, runs[-1][0]))
+        self._ends = {earlier[1]: later[2] for later, earlier in pairwise(runs)}
         self.is_whole = bool(is_whole)
+
+    def has_assigned(self, number: int, run: int) -> bool:
+        """Return whether a change number that was read in this run (0: unknown) belongs to our history.
+
+        It does not if this file was restored from an earlier copy, which assigns the same numbers again.
+        """
+        end: int = self.last if run in (0, self.run) else self._ends.get(run, 0)
+        return number <= end
 
     def compare(self, page: Mapping[str, Version]) -> tuple[list[str], list[int]]:
         """Keys of a listing that are new or have changed, and the numbers of those that have not."""

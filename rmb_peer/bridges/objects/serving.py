@@ -139,7 +139,7 @@ class ObjectServer:
         if not bucket.is_whole and publisher.last_error and bucket.last == 0:
             raise OriginAway(f"the publisher's bucket cannot be read now: {publisher.last_error}")
         after = question.after if question.incarnation_ns == bucket.incarnation_ns else 0
-        if max(after, question.began_at) < bucket.forgotten or after > bucket.last:
+        if max(after, question.began_at) < bucket.forgotten or not bucket.has_assigned(after, question.run):
             after = 0
         listing = publisher.listing(since_s)
         is_awaited = listing.is_fresh if since_s is not None else question.until_whole and bucket.is_whole
@@ -156,7 +156,9 @@ class ObjectServer:
         self.counts["changes sent"] += len(found)
         changes = list(zip(records, signatures, strict=True))
         last = max(last, through)
-        return ObjectsReply(bucket.incarnation_ns, after, changes, through, last, is_whole, listing).to_bytes()
+        return ObjectsReply(
+            bucket.incarnation_ns, after, changes, through, last, is_whole, listing, bucket.run
+        ).to_bytes()
 
     async def _handed_on(self, notes: SubscribedBucket, question: ObjectsQuestion, count: int) -> bytes:
         if question.incarnation_ns not in (0, notes.incarnation_ns):

@@ -144,6 +144,7 @@ class SubscribedBucket:
     Attributes:
         id: of the subscription.
         incarnation_ns, number: the last change that was noted.
+        run: the publisher's start in which it was read; 0 if unknown.
     """
 
     def __init__(self, database: Database, author: bytes, wanted: WantedBucket, *, reconsider: bool = True) -> None:
@@ -156,6 +157,9 @@ class SubscribedBucket:
             self.id, self.incarnation_ns, self.number, self._round, self._compares = rows.execute(
                 "SELECT id, incarnation_ns, number, round, compares FROM subscriptions WHERE name = ?", (name,)
             ).fetchone()
+            rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
+            stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
+            self.run: int = stored[0] if stored else 0
             for state in (WANTED, HELD, LEFT):
                 rows.execute("INSERT OR IGNORE INTO totals VALUES (?, ?, 0, 0)", (self.id, state))
             if reconsider:
@@ -185,13 +189,14 @@ class SubscribedBucket:
         )
         self.number = number
 
-    def note(self, changes: Sequence[tuple[Change, bytes]], through: int, *, is_all: bool) -> None:
+    def note(self, changes: Sequence[tuple[Change, bytes]], through: int, *, is_all: bool, run: int = 0) -> None:
         """Note changes with their signatures, and the position behind them.
 
         Args:
             changes: in their order.
             through: up to where there are no others.
             is_all: whether the author has nothing else.
+            run: the publisher's start that sent them.
         """
         with self._database.change() as rows:
             for change, signature in changes:
@@ -213,6 +218,9 @@ class SubscribedBucket:
                 (self.id, time.time() - KEEP_GONE_S, through),
             )
             self._move(rows, through)
+            if run != self.run:
+                rows.execute("INSERT OR REPLACE INTO runs VALUES (?, ?)", (self.id, run))
+        self.run = run
 
     def note_handed_on(self, changes: Sequence[tuple[Change, bytes]]) -> None:
         """Note those of a holder's changes that are certainly newer than what is known. The position stays."""

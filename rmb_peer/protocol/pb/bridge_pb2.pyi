@@ -71,7 +71,7 @@ class SignedRecord(_message.Message):
     def __init__(self, record: _Optional[bytes] = ..., signature: _Optional[bytes] = ...) -> None: ...
 
 class ObjectsQuestion(_message.Message):
-    __slots__ = ("network", "author", "bucket", "incarnation_ns", "after", "bytes_max", "wait_ms", "until_whole", "began_at", "listed_within_ms", "seen_revision")
+    __slots__ = ("network", "author", "bucket", "incarnation_ns", "after", "bytes_max", "wait_ms", "until_whole", "began_at", "listed_within_ms", "seen_revision", "run")
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     BUCKET_FIELD_NUMBER: _ClassVar[int]
@@ -83,6 +83,7 @@ class ObjectsQuestion(_message.Message):
     BEGAN_AT_FIELD_NUMBER: _ClassVar[int]
     LISTED_WITHIN_MS_FIELD_NUMBER: _ClassVar[int]
     SEEN_REVISION_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
     network: str
     author: bytes
     bucket: str
@@ -94,10 +95,11 @@ class ObjectsQuestion(_message.Message):
     began_at: int
     listed_within_ms: int
     seen_revision: int
-    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., bucket: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., until_whole: _Optional[bool] = ..., began_at: _Optional[int] = ..., listed_within_ms: _Optional[int] = ..., seen_revision: _Optional[int] = ...) -> None: ...
+    run: int
+    def __init__(self, network: _Optional[str] = ..., author: _Optional[bytes] = ..., bucket: _Optional[str] = ..., incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., until_whole: _Optional[bool] = ..., began_at: _Optional[int] = ..., listed_within_ms: _Optional[int] = ..., seen_revision: _Optional[int] = ..., run: _Optional[int] = ...) -> None: ...
 
 class ObjectsAnswer(_message.Message):
-    __slots__ = ("incarnation_ns", "after", "changes", "through", "last", "whole", "listing")
+    __slots__ = ("incarnation_ns", "after", "changes", "through", "last", "whole", "listing", "run")
     INCARNATION_NS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
@@ -105,6 +107,7 @@ class ObjectsAnswer(_message.Message):
     LAST_FIELD_NUMBER: _ClassVar[int]
     WHOLE_FIELD_NUMBER: _ClassVar[int]
     LISTING_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
     incarnation_ns: int
     after: int
     changes: _containers.RepeatedCompositeFieldContainer[SignedRecord]
@@ -112,7 +115,8 @@ class ObjectsAnswer(_message.Message):
     last: int
     whole: bool
     listing: ObjectsListing
-    def __init__(self, incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., last: _Optional[int] = ..., whole: _Optional[bool] = ..., listing: _Optional[_Union[ObjectsListing, _Mapping]] = ...) -> None: ...
+    run: int
+    def __init__(self, incarnation_ns: _Optional[int] = ..., after: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[SignedRecord, _Mapping]]] = ..., through: _Optional[int] = ..., last: _Optional[int] = ..., whole: _Optional[bool] = ..., listing: _Optional[_Union[ObjectsListing, _Mapping]] = ..., run: _Optional[int] = ...) -> None: ...
 
 class ObjectsListing(_message.Message):
     __slots__ = ("revision", "age_ms", "fresh", "complete", "error", "hashing", "unreadable", "archived", "problems")

@@ -296,6 +296,26 @@ async def test_lost_notes_are_made_again_from_the_buckets(pair):
         assert author.sent_bytes == sent
 
 
+async def test_a_publisher_restored_from_a_snapshot_hides_no_change(pair):
+    """It assigns the subscriber's change numbers a second time, to other objects."""
+    author, reader, out, into = pair
+    await author.store.put(out, "old", b"1")
+    async with author.publishing(out) as publisher:
+        await until(lambda: publisher.bucket.is_whole)
+    snapshot = {path: path.read_bytes() for path in author.folder.glob("*.sqlite*")}
+    await author.store.put(out, "deleted later", b"2")
+    async with author.publishing(out), reader.following(author, out, into) as follower:
+        await until(lambda: follower.notes.totals().held == 2)
+    for path, content in snapshot.items():
+        path.write_bytes(content)
+    await author.store.delete(out, "deleted later")
+    await author.store.put(out, "new", b"3")
+    async with author.publishing(out) as publisher:
+        await until(lambda: publisher.bucket.last == 2)
+        async with reader.following(author, out, into):
+            await becomes(reader.store, into, {"old": b"1", "new": b"3"})
+
+
 async def test_deletions_while_the_notes_were_lost_are_found(pair):
     """An author that counts anew lets its subscribers compare the whole bucket."""
     author, reader, out, into = pair
