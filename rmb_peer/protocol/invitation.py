@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from rmb_peer.protocol.base58 import decode, encode
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.pasted import find_tokens
 
 PREFIX = "rmbjoin"
 
@@ -54,18 +55,20 @@ class Invitation:
 
 
 def read_invitation(text: str) -> Invitation:
-    """Read an invitation; blanks and line ends within it, as mail programs add them, do not matter.
+    """Read the invitation in a pasted text; see `pasted` for what may surround and interrupt it.
 
     Raises:
         BadRequest: it is none, or not whole. The text of the error shows no part of it, since it may hold a ticket.
     """
-    joined = "".join(text.split())
-    if not joined.startswith(PREFIX) or not joined.isascii():
+    tokens = find_tokens(text, PREFIX, _checked_body)
+    if not tokens:
         raise BadRequest(f"this is no invitation: one begins with {PREFIX}, and `rmb-relay invite` makes it")
-    raw = decode(joined.removeprefix(PREFIX).encode(), CHARS_MAX)
-    body, checksum = raw[:-_CHECKSUM_BYTES], raw[-_CHECKSUM_BYTES:]
-    if not body or checksum != _checksum(body):
+    bodies = set(filter(None, tokens))
+    if not bodies:
         raise BadRequest("the invitation is damaged or not whole: copy it again, from its first letter to its last")
+    if len(bodies) > 1:
+        raise BadRequest("the text contains several different invitations: paste only one")
+    [body] = bodies
     try:
         found = _fields(body)
         [relay], [key] = found[_RELAY], found[_RELAY_KEY]
@@ -81,6 +84,12 @@ def read_invitation(text: str) -> Invitation:
     if invitation is None or len(invitation.relay_key) != RELAY_KEY_BYTES:
         raise BadRequest("the invitation names no relay that this program could use: ask for another")
     return invitation
+
+
+def _checked_body(text: str) -> bytes | None:
+    raw = decode(text.encode(), CHARS_MAX)
+    body, checksum = raw[:-_CHECKSUM_BYTES], raw[-_CHECKSUM_BYTES:]
+    return body if body and checksum == _checksum(body) else None
 
 
 def _fields(body: bytes) -> dict[int, list[bytes]]:

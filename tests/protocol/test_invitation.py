@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from rmb_peer.protocol.base58 import encode
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import PREFIX, Invitation, _checksum, read_invitation
+from tests.support.pasting import pasted_forms
 
 KEY = bytes(range(32))
 SMALL = Invitation("wss://relay.example.org", KEY, ticket="gUfRNEzQ0-vZk3gM0p3nSw")
@@ -74,3 +75,15 @@ def test_anything_else(text: str) -> None:
     """It is refused in words."""
     with pytest.raises(BadRequest, match="invitation"):
         read_invitation(text)
+
+
+@pytest.mark.parametrize("form", pasted_forms(SMALL.text()))
+def test_pasted_from_a_chat(form):
+    assert read_invitation(pasted_forms(SMALL.text())[form]) == SMALL
+
+
+def test_two_invitations_must_be_the_same():
+    """A reply may quote an older invitation, and nothing shows which one is meant."""
+    assert read_invitation(f"{SMALL.text()}\n> {SMALL.text()}") == SMALL
+    with pytest.raises(BadRequest, match="only one"):
+        read_invitation(f"{SMALL.text()}\n> {Invitation('ws://a', KEY).text()}")
