@@ -39,14 +39,10 @@ class Differences:
 
     Attributes:
         counts, keys: how many objects are `MISSING` or `REPLACED`, and the first of their keys.
-        has_unknown: whether the bucket has objects that this subscription did not store.
-        has_uncertain: whether it has objects that are either unknown or were being stored during the listing.
     """
 
     counts: Counter[str] = field(default_factory=Counter)
     keys: dict[str, list[str]] = field(default_factory=lambda: {MISSING: [], REPLACED: []})
-    has_unknown: bool = False
-    has_uncertain: bool = False
 
     def add(self, kind: str, key: str) -> None:
         """Count an object."""
@@ -68,6 +64,23 @@ class _RowSet:
         return bool(self._blocks.get(row >> 10, 0) >> (row & 1023) & 1)
 
 
+class _KeyFilter:
+    """A set of keys in 128 KiB that may report keys which were never added."""
+
+    _BITS = 1 << 20
+
+    def __init__(self) -> None:
+        self._bits = bytearray(self._BITS // 8)
+
+    def add(self, key: str) -> None:
+        byte, bit = divmod(hash(key) % self._BITS, 8)
+        self._bits[byte] |= 1 << bit
+
+    def __contains__(self, key: str) -> bool:
+        byte, bit = divmod(hash(key) % self._BITS, 8)
+        return bool(self._bits[byte] >> bit & 1)
+
+
 class Comparison:
     """Compares on request.
 
@@ -75,14 +88,17 @@ class Comparison:
         listed: objects listed by all comparisons so far.
     """
 
-    def __init__(
-        self, local: LocalObjects, notes: SubscribedBucket, busy: set[int], lost: Callable[[int], None]
-    ) -> None:
-        """`busy` has the rows being fetched; `lost` is told how many objects have become wanted again."""
-        self._local, self._notes, self._busy, self._lost = local, notes, busy, lost
+    def __init__(self, local: LocalObjects, notes: SubscribedBucket, lost: Callable[[int], None]) -> None:
+        """`lost` is told how many objects have become wanted again."""
+        self._local, self._notes, self._lost = local, notes, lost
         self._inspecting = asyncio.Lock()
         self._intact: WeakSet[_RowSet] = WeakSet()  # one for each comparison in progress
+        self._unknown: _KeyFilter | None = None
         self.listed = 0
+
+    def may_be_unknown(self, key: str) -> bool:
+        """Return whether the bucket may have an object with this key that the subscription did not store."""
+        return self._unknown is None or key in self._unknown
 
     def just_stored(self, rows: Sequence[int]) -> None:
         """Spare these objects a lookup if a listing in progress has already passed their keys."""
@@ -106,22 +122,20 @@ class Comparison:
         """
         wanted, found = self._local.wanted, Differences()
         self._intact.add(intact := _RowSet())
-        numbers = count(1)
+        numbers, unknown = count(1), _KeyFilter()
         async for page in self._local.store.pages(wanted.local, wanted.prefix, leave_out=PREFIX):
-            busy = set(self._busy)
             etags = {key.removeprefix(wanted.prefix): version.etag for key, version in page.items()}
             known = await asyncio.to_thread(self._notes.etags_of, list(etags))
             for key, etag in etags.items():
                 row, stored_etag = known.get(key, (0, None))
                 if stored_etag == etag:
                     intact.add(row)
-                elif row in busy:
-                    found.has_uncertain = True
                 else:
-                    found.has_unknown = True
+                    unknown.add(key)
             self.listed += len(page)
             if after_page is not None:
                 await after_page(next(numbers))
+        self._unknown = unknown
         after: str | None = "" if inspect else None
         while after is not None:
             stored, after = await asyncio.to_thread(self._notes.stored, after)
@@ -173,7 +187,7 @@ class Audit:
         """Prepare to run."""
         self._comparison, self._wanted = comparison, wanted
         self.error = "the local bucket has not been listed yet"
-        self.latest = Differences(has_unknown=True)
+        self.latest = Differences()
         self.verified_s: float | None = None
         self.is_bucket_missing = False
         self.may_store = asyncio.Event()
@@ -198,8 +212,7 @@ class Audit:
                 self.is_bucket_missing = isinstance(error, BucketMissing)
                 (self.may_store.clear if self.is_bucket_missing else self.may_store.set)()
             else:
-                found.has_unknown |= found.has_uncertain and self.latest.has_unknown
-                self.latest = Differences(has_unknown=found.has_unknown) if REPLACED in refetch else found
+                self.latest = Differences() if REPLACED in refetch else found
                 self.error, self.verified_s, self._is_paced = "", time.monotonic(), True
                 self.is_bucket_missing = False
                 self.may_store.set()

@@ -111,7 +111,7 @@ class BucketFollower:
         self._fetches: dict[Wanted, LargeFetch] = {}
         self._busy: set[int] = set()
         self.local = LocalObjects(store, wanted, folder, pace)
-        self.comparison = Comparison(self.local, notes, self._busy, self._lost)
+        self.comparison = Comparison(self.local, notes, self._lost)
         self.audit = Audit(self.comparison, wanted)
         medium, large = SMALL_BYTES + 1, part_bytes(0) + 1
         self._lanes = (
@@ -387,8 +387,8 @@ class BucketFollower:
         await asyncio.to_thread(self.notes.left, one, why)
 
     def _may_exist(self, one: Wanted) -> bool:
-        """False saves a request per object in a bucket that holds only what we stored."""
-        return one.held_etag is not None or self.audit.latest.has_unknown
+        """False saves a request for each object that the latest listing did not show."""
+        return one.held_etag is not None or self.comparison.may_be_unknown(one.key)
 
     async def _adopt(self, one: Wanted, fetch: LargeFetch | None) -> bool:
         """Keep an object that is already there with the right content, and correct its metadata."""

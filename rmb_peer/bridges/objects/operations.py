@@ -39,7 +39,7 @@ class Stopped:
     def __init__(self, database: Database, author: bytes, local: LocalObjects) -> None:
         """Load its state."""
         self.notes = SubscribedBucket(database, author, local.wanted, reconsider=False)
-        self.comparison = Comparison(local, self.notes, set(), lambda _: None)
+        self.comparison = Comparison(local, self.notes, lambda _: None)
         self.deletions = Deletions(database, self.notes.id, local.wanted)
 
     def refresh(self) -> None:

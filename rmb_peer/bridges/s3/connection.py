@@ -44,8 +44,9 @@ class Connection:
             return self._client
 
     def use_login(self, login: S3Login) -> None:
-        """Create a new client for the next request."""
-        self.login, self._is_outdated = login, True
+        """Create a new client for the next request, unless the login is the same and refers to no file."""
+        self._is_outdated |= login != self.login or login.access_key is None or login.ca is not None
+        self.login = login
 
     def rejected(self) -> None:
         """Read the credentials again, unless they are part of the login or were read a moment ago."""

@@ -14,7 +14,7 @@ from rmb_peer.bridges.objects import audit, change_feed, following, serving
 from rmb_peer.bridges.objects.status import of_follower
 from rmb_peer.bridges.s3.store import StoreError
 from tests.support.objects import becomes, sides, until
-from tests.support.s3 import contents, s3_server, s3_store
+from tests.support.s3 import contents, intercept, s3_server, s3_store
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -99,7 +99,7 @@ async def test_identical_objects_are_adopted_and_others_fetched(pair, monkeypatc
     run = audit.Comparison.run
 
     async def late(self, *arguments, **more):
-        await until(lambda: self.listed or len(self._busy) == 5)
+        await until(lambda: self.listed or self._notes.totals().wanted == 5)
         return await run(self, *arguments, **more)
 
     monkeypatch.setattr(audit.Comparison, "run", late)
@@ -116,6 +116,17 @@ async def test_identical_objects_are_adopted_and_others_fetched(pair, monkeypatc
     assert await contents(b.store, "into") == OBJECTS | {"large": large}
     assert (await b.store.head("into", "large"))[1] == headers
     await b.store.head("into", outboard_key("large"))
+
+
+async def test_unrelated_objects_cause_no_lookups(pair):
+    a, b = pair
+    await b.store.put("into", "unrelated", b"x")
+    methods = []
+    intercept(b.store, lambda request: methods.append(request.method))
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.counts["fetched"] == len(OBJECTS))
+    assert "PUT" in methods
+    assert methods.count("HEAD") < len(OBJECTS)
 
 
 async def test_an_unreadable_source_is_an_error_at_the_subscriber(pair, monkeypatch):
