@@ -72,8 +72,8 @@ class Arrivals:
         """`tasks` owns what waits; for `lacks` see `GossipNode`; `missed` tells subscribers what the quota dropped."""
         self._lacks, self._missed = lacks, missed
         self._large, self._give, self._tasks = large, give, tasks
-        self._waiting: dict[Lane, list[tuple[int, int, int, Arrival]]] = {}
-        """Heaps, by epoch, number and order of arrival."""
+        self._waiting: dict[Lane, list[tuple[tuple[int, int, int], int, Arrival]]] = {}
+        """Heaps, by `Publication.order` and order of arrival."""
         self._order = count()
         self._quota: Quota[Topic] = Quota(WAITING_BYTES_MAX, lambda topic: is_closed(topic.id))
         self._dropped: dict[Lane, Arrival] = {}
@@ -90,7 +90,7 @@ class Arrivals:
                 self._waiting[lane] = []
                 self._tasks.create_task(self._in_turn(topic, author))
             self._quota.add(topic, author, _size_of(publication))
-            heapq.heappush(self._waiting[lane], (publication.epoch, publication.number, next(self._order), arrival))
+            heapq.heappush(self._waiting[lane], (publication.order, next(self._order), arrival))
         else:
             topic.counts["over quota"] += 1
             if lane in self._waiting:
@@ -126,7 +126,7 @@ class Arrivals:
     def _report_dropped(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
         """Do not wait for the author's next publication to reveal the loss: there may be none."""
         last = topic.positions.get(author)
-        if last is None or last[:2] < arrival.publication[:2]:
+        if last is None or last.epoch != arrival.publication.epoch or last.number < arrival.publication.number:
             self._advance(topic, author, arrival)
             topic.counts["missed"] += 1
             self._missed(topic, author, arrival.publication)
@@ -139,7 +139,7 @@ class Arrivals:
         publication = arrival.publication
         now = Position(publication.epoch, publication.number, arrival.life, arrival.batch)
         last = topic.positions.pop(author, now)
-        topic.positions[author] = max(last, now)
+        topic.positions[author] = max(last, now) if now.epoch == last.epoch else now  # epochs have no order
         if len(topic.positions) > AUTHORS_MAX:
             del topic.positions[next(iter(topic.positions))]
         if now.epoch == last.epoch and now.number > last.number + 1:

@@ -13,6 +13,7 @@ from rmb_peer.gossip.closed import ClosedTopics
 from rmb_peer.gossip.core.events import NeighborDown, NeighborUp
 from rmb_peer.gossip.core.messages import PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.tickets import NONCE_BYTES, TopicKeys
+from rmb_peer.gossip.incarnations import Claims
 from rmb_peer.gossip.search import PeerSearch
 from rmb_peer.gossip.store import Position, TopicStore
 from rmb_peer.gossip.subscribers import Subscriber
@@ -46,6 +47,7 @@ class Topic:
         neighbors: peers that we exchange messages with.
         positions: by author, the last that subscribers were given; the one that was silent longest comes first.
         counts: what happened.
+        claims: limits how often neighbors make us start a new incarnation.
     """
 
     name: str
@@ -59,6 +61,7 @@ class Topic:
     neighbors: dict[PeerId, None] = field(default_factory=dict)
     positions: dict[PeerId, Position] = field(default_factory=dict)
     counts: Counter[str] = field(default_factory=Counter)
+    claims: Claims = field(default_factory=Claims)
 
     @property
     def said(self) -> int:
@@ -205,6 +208,13 @@ class Membership:
         changed = {name: positions.get(name) for name in before | positions if before.get(name) != positions.get(name)}
         if changed:
             await self._store.keep_positions(changed)
+
+    async def rewrite(self) -> None:
+        """Write neighbors and positions again, after the store has lost them."""
+        if self._known:
+            await self._store.keep_neighbors(self._known)
+        if self._positions:
+            await self._store.keep_positions(self._positions)
 
     async def remember_neighbors(self) -> None:
         """So that we find back after a restart. Without neighbors the last ones stay."""

@@ -67,6 +67,11 @@ class Outbox:
         """Whether nothing is left to do."""
         return not (self._size_bytes or self._done)
 
+    @property
+    def unconfirmed(self) -> list[Publication]:
+        """What no neighbor is known to have, in order."""
+        return [publication for sent in self._sent for publication in sent.publications] + self._unsent
+
     def add(self, publication: Publication) -> None:
         """Send a publication soon."""
         self._unsent.append(publication)
@@ -88,7 +93,7 @@ class Outbox:
 
     def send_again(self) -> None:
         """We have entered the topic anew."""
-        self._unsent[:0] = [publication for sent in self._sent for publication in sent.publications]
+        self._unsent = self.unconfirmed
         self._sent.clear()
         self._pacer.soon()
 

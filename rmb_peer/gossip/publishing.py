@@ -1,13 +1,16 @@
 """What programs say: numbered and written down before it is sent, and forgotten when somebody else has it."""
 
+import logging
 import time
 from collections.abc import Callable, Sequence
 
 import orjson
 
 from rmb_peer.gossip.arrivals import Give
-from rmb_peer.gossip.core.messages import Digest, PeerId
+from rmb_peer.gossip.core.messages import Digest, Held, PeerId
+from rmb_peer.gossip.core.node import LIVES_BITS
 from rmb_peer.gossip.core.publication import SCHEMA_BYTES_MAX, Publication, decode, encode
+from rmb_peer.gossip.incarnations import next_incarnation
 from rmb_peer.gossip.large_data import DATA_BYTES_MAX, LargeData
 from rmb_peer.gossip.membership import KEPT_S, TOO_MANY_TOPICS, Membership, Topic
 from rmb_peer.gossip.outbox import Outbox
@@ -18,9 +21,12 @@ from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
 from rmb_peer.queues.topic_messages import NewPublication, TooLarge, Wrong, complete, read_publication, topic_message
+from rmb_peer.runtime.logs import event, get_logger
 
 TELL_MARK_S = 3600
 """A program is told once how its publication ended, also after a crash."""
+
+_LOG = get_logger("topics")
 
 
 class Publisher:
@@ -44,6 +50,14 @@ class Publisher:
         self._refusals = Refusals(queues, keys.PUBLICATIONS)
         self._numbers: dict[str, tuple[int, int]] = {}
         self._outboxes: dict[Topic, Outbox] = {}
+        self._incarnation = self._stored_incarnation = 0
+        self._runs: dict[str, tuple[int, int]] = {}
+        """By topic: the current run and its first number."""
+
+    async def begin(self) -> None:
+        """Choose the incarnation, before any topic is joined."""
+        self._incarnation = self._stored_incarnation = await self._store.incarnation()
+        self._reincarnate(0)
 
     async def recall(self) -> None:
         """Send again what nobody else had when an earlier run ended."""
@@ -53,7 +67,9 @@ class Publisher:
             head, _, content = value.partition(b"\n")
             name, reply_to, reference, via = orjson.loads(head)
             made.append((NewPublication(reference, name, b"", None, reply_to, tuple(via)), decode(content)))
-        await self._spread(sorted(made, key=lambda each: each[1][:2]), again=True)
+        if made:
+            await self._keep_incarnation()
+        await self._spread(sorted(made, key=lambda each: each[1].order), again=True)
 
     async def run(self) -> None:
         """Publish until cancelled."""
@@ -72,12 +88,13 @@ class Publisher:
                     continue
                 epoch, number = numbers.get(new.topic) or self._numbers.get(new.topic) or (now_ms, 0)
                 numbers[new.topic] = epoch, number + 1
-                publication = Publication(epoch, number + 1, now_ms, new.schema, new.data)
-                head = orjson.dumps((new.topic, new.reply_to, new.reference, new.via))
-                entries[_entry(new.topic, publication.number)] = head + b"\n" + encode(publication)
+                run = self._runs.setdefault(new.topic, (self._incarnation, number + 1))
+                publication = Publication(epoch, number + 1, now_ms, new.schema, new.data, None, *run)
+                entries[_entry(new.topic, publication.number)] = _stored(new, publication)
                 made.append((new, publication))
-            await self._store.published(entries, numbers)
             self._numbers.update(numbers)
+            await self._keep_incarnation()
+            await self._store.published(entries, numbers)
             await self._spread(made)
             for name in numbers:
                 if outbox := self._outboxes.get(self._membership.join(name, ())):
@@ -85,10 +102,22 @@ class Publisher:
 
     def confirm(self, topic: Topic, digest: Digest) -> None:
         """A neighbor says what it has."""
-        if outbox := self._outboxes.get(topic):
-            for held in digest.entries:
-                if held.author == self._me:
+        for held in digest.entries:
+            if held.author == self._me:
+                self._overtake(topic, held)
+                if outbox := self._outboxes.get(topic):
                     outbox.confirm(held)
+
+    async def rewrite(self) -> None:
+        """Write the incarnation, numbers and unconfirmed publications again, after the store has lost them."""
+        if self._numbers:
+            entries = {
+                _entry(topic.name, each.number): _stored(NewPublication(None, topic.name, b"", None, None), each)
+                for topic, outbox in self._outboxes.items()
+                for each in outbox.unconfirmed
+            }
+            await self._store.rewrite_publications(entries, self._numbers)
+            await self._store.keep_incarnation(self._incarnation)
 
     def send_again(self, topic: Topic) -> None:
         """We have entered a topic anew: send what nobody else has."""
@@ -105,6 +134,26 @@ class Publisher:
         done = [_entry(topic.name, number) for topic, outbox in self._outboxes.items() for number in outbox.take_done()]
         self._outboxes = {topic: outbox for topic, outbox in self._outboxes.items() if not outbox.is_empty}
         return done
+
+    def _overtake(self, topic: Topic, held: Held) -> None:
+        """Go above a later stamp of ours that a neighbor has seen: it might drop what we send as old."""
+        ours = self._swarm.node.last_stamp(topic.id)
+        if ours is None or not topic.claims.accept(held, ours, int(self._wall_clock() * 1000), time.monotonic()):
+            return
+        text = "a neighbor has seen later messages of this gateway; its clock or store may have gone back"
+        event(_LOG, logging.WARNING, text, topic=topic.name)
+        self._reincarnate(held.incarnation >> LIVES_BITS, topic)
+        self._runs.pop(topic.name, None)
+        self.send_again(topic)
+
+    def _reincarnate(self, above: int, topic: Topic | None = None) -> None:
+        self._incarnation = next_incarnation(max(above, self._incarnation), int(self._wall_clock() * 1000))
+        self._swarm.node.reincarnate(self._incarnation, topic.id if topic else None)
+
+    async def _keep_incarnation(self) -> None:
+        if self._stored_incarnation != self._incarnation:
+            self._stored_incarnation = self._incarnation
+            await self._store.keep_incarnation(self._incarnation)
 
     def _check(self, new: NewPublication) -> None:
         if len(new.data) > DATA_BYTES_MAX:
@@ -137,9 +186,14 @@ class Publisher:
             number=publication.number,
             now_s=int(publication.sent_at_s),
             reference=new.reference,
+            run=publication.run,
         )
-        mark = f"topic:{publication.epoch}:{_entry(new.topic, publication.number)}"
+        mark = f"topic:{publication.run or publication.epoch}:{_entry(new.topic, publication.number)}"
         return Delivery(new.reply_to or "", complete(value), (mark,), TELL_MARK_S)
+
+
+def _stored(new: NewPublication, publication: Publication) -> bytes:
+    return orjson.dumps((new.topic, new.reply_to, new.reference, new.via)) + b"\n" + encode(publication)
 
 
 def _entry(topic: str, number: int) -> str:

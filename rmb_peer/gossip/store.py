@@ -4,7 +4,8 @@ What is taken moves from list to list, and leaves the last one together with wha
 found again.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+import time
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 import orjson
@@ -36,6 +37,8 @@ class Push(NamedTuple):
         epoch, number: of the publication.
         kind: "m", "o" or "n".
         value: JSON without the value of `missed`.
+        run, run_first, sent_at_ms: of the publication.
+        since: the first number that this list was given, if we remember one; used if the store does not.
     """
 
     list_name: str
@@ -44,6 +47,10 @@ class Push(NamedTuple):
     number: int
     kind: str
     value: bytes
+    run: int = 0
+    run_first: int = 0
+    sent_at_ms: int = 0
+    since: int = 0
 
 
 class Position(NamedTuple):
@@ -60,7 +67,7 @@ class Position(NamedTuple):
     batch: int
 
 
-PUSHED, REPEATED, FULL, NO_LIST = range(4)
+PUSHED, REPEATED, FULL, NO_LIST, TOO_OLD = range(5)
 """How a push ended."""
 
 
@@ -100,9 +107,26 @@ class TopicStore:
         """Nothing is connected yet."""
         self._client = StoreClient(address)
         self._store = RetryingStore(self._client)
-        self._deliver = Script(script_source("topic_deliver.lua"), (), (keys.LIST_ENTRIES_MAX,))
+        self._deliver = Script(script_source("topic_deliver.lua"), (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
+        self._writes = 0
+        self._went_back = False
         self.publications = InputList(address, keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
         self.subscriptions = InputList(address, keys.SUBSCRIPTIONS, keys.TAKING_SUBSCRIPTIONS)
+
+    async def went_back(self) -> bool:
+        """Whether the store has lost writes of this run since the last call: a flush, or a restart from older data."""
+        if expected := self._writes:
+            self._check_writes(int(await self._store.call(("GET", keys.TOPIC_WRITES)) or 0), expected)
+        went_back, self._went_back = self._went_back, False
+        return went_back
+
+    async def incarnation(self) -> int:
+        """The highest in which an earlier run has published; 0 if none is stored."""
+        return int(await self._store.call(("GET", keys.TOPIC_INCARNATION)) or 0)
+
+    async def keep_incarnation(self, incarnation: int) -> None:
+        """Remember it for the next start."""
+        await self._at_once([("SET", keys.TOPIC_INCARNATION, incarnation)])
 
     async def numbers(self) -> dict[str, tuple[int, int]]:
         """By topic: when we began to count, and the last number."""
@@ -142,36 +166,47 @@ class TopicStore:
 
     async def published(self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]]) -> None:
         """Replace what was taken by numbered publications."""
-        commands: list[Command] = []
-        if entries:
-            commands.append(("HSET", keys.TOPIC_OUTBOX, *(part for pair in entries.items() for part in pair)))
-            texts = ((name, f"{epoch} {number}") for name, (epoch, number) in numbers.items())
-            commands.append(("HSET", keys.TOPIC_NUMBERS, *(part for pair in texts for part in pair)))
-        await self._at_once([*commands, self.publications.done])
+        await self._at_once([*_publications(entries, numbers), self.publications.done])
 
-    async def subscribed(self, changes: Mapping[str, bytes | None]) -> None:
-        """Replace what was taken by what holds now; `None` for what has ended."""
-        await self._at_once([*_changes(keys.TOPIC_SUBSCRIBERS, changes), self.subscriptions.done])
+    async def rewrite_publications(self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]]) -> None:
+        """Write again what the store has lost."""
+        await self._at_once(_publications(entries, numbers))
 
-    async def ended(self, fields: Iterable[str], lists: Iterable[str]) -> None:
-        """Forget subscriptions, and what lists without another one were given."""
+    async def rewrite_subscribers(self, subscribers: Mapping[str, bytes]) -> None:
+        """Replace all stored subscriptions."""
+        await self._at_once([("DEL", keys.TOPIC_SUBSCRIBERS), *_changes(keys.TOPIC_SUBSCRIBERS, subscribers)])
+
+    async def subscribed(self, changes: Mapping[str, bytes | None], lists: Iterable[str] = ()) -> None:
+        """Replace what was taken by what holds now; `None` for what has ended. `lists` are in use (again)."""
+        kept = [("PERSIST", keys.TOPIC_READ_PREFIX + name) for name in lists]
+        await self._at_once([*_changes(keys.TOPIC_SUBSCRIBERS, changes), *kept, self.subscriptions.done])
+
+    async def ended(self, fields: Iterable[str], lists: Iterable[str], expired: Container[str] = ()) -> None:
+        """Forget subscriptions, and what lists without another one were given.
+
+        For `expired` lists that is kept for a while, so that a program that subscribes again learns what it missed.
+        """
         commands = _changes(keys.TOPIC_SUBSCRIBERS, dict.fromkeys(fields))
         for name in lists:
-            commands += [("DEL", keys.TOPIC_READ_PREFIX + name), ("EXPIRE", name, keys.UNREAD_ERROR_S)]
+            given = keys.TOPIC_READ_PREFIX + name
+            commands.append(("EXPIRE", given, keys.UNREAD_ERROR_S) if name in expired else ("DEL", given))
+            commands.append(("EXPIRE", name, keys.UNREAD_ERROR_S))
         await self._at_once(commands)
 
     async def left(self, entries: Iterable[str]) -> None:
         """Others have these publications, or they are too old."""
         await self._store.call(("HDEL", keys.TOPIC_OUTBOX, *entries))
 
-    async def push(self, pushes: Sequence[Push]) -> list[int]:
+    async def push(self, pushes: Sequence[Push], now_ms: int | None = None) -> list[int]:
         """Push messages; repeating it does nothing twice. Returns for each how it ended."""
-        arguments: list[bytes | str | int | float] = []
+        arguments: list[bytes | str | int | float] = [int(time.time() * 1000) if now_ms is None else now_ms]
         for push in pushes:
             given = keys.TOPIC_READ_PREFIX + push.list_name
-            arguments += (push.list_name, given, push.author, push.epoch, push.number, push.kind, push.value)
+            arguments += (push.list_name, given, *push[1:])
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
+        expected = self._writes + 1
         outcomes: list[int] = await self._store.run(self._deliver, tuple(arguments), large)
+        self._check_writes(outcomes.pop(), expected)
         return outcomes
 
     async def close(self) -> None:
@@ -187,11 +222,27 @@ class TopicStore:
         """In one transaction, repeated until it succeeds."""
 
         async def once() -> None:
-            for answer in (await self._client.call_many([("MULTI",), *commands, ("EXEC",)]))[-1]:
-                if isinstance(answer, exceptions.RedisError):
-                    raise answer
+            expected = self._writes + 1
+            replies = (await self._client.call_many([("MULTI",), *commands, ("INCR", keys.TOPIC_WRITES), ("EXEC",)]))[
+                -1
+            ]
+            for reply in replies:
+                if isinstance(reply, exceptions.RedisError):
+                    raise reply
+            self._check_writes(replies[-1], expected)
 
         await self._store.until_done(once)
+
+    def _check_writes(self, found: int, expected: int) -> None:
+        """Compare the store's write counter with the least that it could be when the command was sent."""
+        self._went_back |= found < expected
+        self._writes = found if found < expected else max(found, self._writes)
+
+
+def _publications(entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]]) -> list[Command]:
+    texts = {name: b"%d %d" % pair for name, pair in numbers.items()}
+    hashes = ((keys.TOPIC_OUTBOX, entries), (keys.TOPIC_NUMBERS, texts))
+    return [("HSET", key, *(part for pair in fields.items() for part in pair)) for key, fields in hashes if fields]
 
 
 def _changes(key: str, changes: Mapping[str, bytes | None]) -> list[Command]:

@@ -22,6 +22,7 @@ from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
 from rmb_peer.queues.topic_messages import (
+    Interrupted,
     Subscription,
     Wrong,
     complete,
@@ -33,6 +34,9 @@ from rmb_peer.runtime.tasks import end_tasks
 
 FILL_S_MAX = 5.0
 """Longest wait for earlier messages, from when a subscription begins."""
+
+_EXPIRED = Interrupted("the subscription has expired, and messages may be missing from here on: subscribe again")
+_WENT_BACK = Interrupted("the gateway's Redis has lost data: entries of this list may be missing or repeated")
 
 
 class Subscriptions:
@@ -56,6 +60,7 @@ class Subscriptions:
         self._refusals = Refusals(queues, keys.SUBSCRIPTIONS)
         self._lists = Subscribers(store, self._end, lambda name: bool(membership.closed.closed_by(name)))
         self._ended: set[tuple[str, str]] = set()
+        self._expired: set[tuple[str, str]] = set()
         self._filling: set[asyncio.Task[None]] = set()
 
     @property
@@ -64,12 +69,12 @@ class Subscriptions:
         return self._lists.counts
 
     async def recall(self) -> None:
-        """Go on with the subscriptions of an earlier run."""
+        """Go on with the subscriptions of an earlier run. Their lifetimes start again: the clock may have changed."""
         subscribers = []
         for value in (await self._store.subscribers()).values():
             fields = orjson.loads(value)
             wants = read_subscription(orjson.dumps(fields["wants"]))
-            subscribers.append(Subscriber(wants, fields["since_s"], fields["ends_at_s"]))
+            subscribers.append(Subscriber(wants, fields["since_s"], _deadline(wants)))
             if wants.durable:
                 self._membership.resume(wants.topic)
         for subscriber in subscribers:
@@ -88,7 +93,7 @@ class Subscriptions:
         """Give a publication to all subscribers of its topic."""
         value = message_of(topic.name, author, publication) if topic.subscribers else b""
         for subscriber in topic.subscribers.values():
-            old = replayed and publication.sent_at_s < subscriber.since_s
+            old = replayed and subscriber.began_after(publication.sent_at_s, self._wall_clock())
             self._lists.give(subscriber, author, publication, value, old=old)
 
     def missed(self, topic: Topic, author: PeerId, publication: Publication) -> None:
@@ -100,25 +105,39 @@ class Subscriptions:
         """Wait until the store has all that was given so far."""
         await self._lists.written()
 
+    async def rewrite(self) -> None:
+        """The store has lost data: write the subscriptions again, and tell each list what it may lack."""
+        subscribers = [each for topic in self._membership.topics.values() for each in topic.subscribers.values()]
+        await self._store.rewrite_subscribers({_field(*each.key): self._stored(each) for each in subscribers})
+        for subscriber in subscribers:
+            subscriber.behind = subscriber.given | subscriber.behind  # the script skips what the store still has
+            await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
+
     async def look_after(self) -> None:
         """End what has to end, tell who has missed something."""
-        now_s, clock_s = self._wall_clock(), time.monotonic()
+        clock_s = time.monotonic()
         for topic in self._membership.topics.values():
             for subscriber in list(topic.subscribers.values()):
                 full_s = clock_s - (subscriber.full_since_s or clock_s)
-                if full_s > keys.UNREAD_ERROR_S or (subscriber.ends_at_s or now_s) < now_s:
+                if full_s > keys.UNREAD_ERROR_S or (subscriber.ends_at_s or clock_s) < clock_s:
                     self._end(subscriber)
+                    self._expired.add(subscriber.key)
                 elif subscriber.behind and subscriber.held is None:
                     self._lists.name_missed(subscriber)
+        expired, self._expired = self._expired, set()
+        for key in expired:
+            await self._refusals.tell(*key, None, _EXPIRED)
         ended, self._ended = self._ended, set()
         if ended:
             left = {name for topic in self._membership.topics.values() for name in topic.subscribers}
-            await self._store.ended([_field(*key) for key in ended], {name for name, _ in ended} - left)
+            unused = {name for name, _ in ended} - left
+            await self._store.ended([_field(*key) for key in ended], unused, {name for name, _ in expired})
 
     async def _take(self) -> None:
         while True:
             changes: dict[str, bytes | None] = {}
             begun: list[Delivery] = []
+            lists: set[str] = set()
             for raw in await self._store.subscriptions.take():
                 try:
                     wants = read_subscription(raw)
@@ -128,11 +147,13 @@ class Subscriptions:
                     await self._refusals.refuse(raw, error)
                     continue
                 subscriber = self._change(wants)
-                changes[_field(wants.list_name, wants.topic)] = None if subscriber is None else _stored(subscriber)
+                changes[_field(wants.list_name, wants.topic)] = self._stored(subscriber) if subscriber else None
+                if subscriber is not None:
+                    lists.add(wants.list_name)
                 if subscriber is not None and wants.reference is not None:
                     begun.append(self._begun(wants))
             self._membership.leave_unused()
-            await self._store.subscribed(changes)
+            await self._store.subscribed(changes, lists)
             if begun:
                 await self._queues.conclude(begun, (), ())
 
@@ -144,16 +165,22 @@ class Subscriptions:
             if subscriber is not None:
                 self._end(subscriber)
             return None
-        now_s = self._wall_clock()
-        ends_at_s = None if wants.lives_s is None else now_s + wants.lives_s
+        ends_at_s = _deadline(wants)
         self._ended.discard((wants.list_name, wants.topic))
         if subscriber is None:
-            subscriber = Subscriber(wants, now_s, ends_at_s)
+            subscriber = Subscriber(wants, self._wall_clock(), ends_at_s)
             self._begin(subscriber, wants.last)
         else:
             subscriber.wants, subscriber.ends_at_s = wants, ends_at_s
             self._membership.join(wants.topic, wants.via)
         return subscriber
+
+    def _stored(self, subscriber: Subscriber) -> bytes:
+        """`ends_at_s` is a Unix time here; only earlier versions read it."""
+        wants, ends_at_s = orjson.loads(write_subscription(subscriber.wants)), subscriber.ends_at_s
+        if ends_at_s is not None:
+            ends_at_s += self._wall_clock() - time.monotonic()
+        return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, "ends_at_s": ends_at_s})
 
     def _begun(self, wants: Subscription) -> Delivery:
         now_s = int(self._wall_clock())
@@ -192,7 +219,7 @@ class Subscriptions:
     def _earlier(self, topic: Topic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
         """What is kept from before the messages that wait for a subscriber, the latest first."""
         authors = subscriber.wants.authors
-        before = {author: publication[:2] for author, publication in reversed(subscriber.held or ())}
+        before = {author: publication.order for author, publication in reversed(subscriber.held or ())}
         for message in reversed(self._swarm.node.latest(topic.id)):
             assert isinstance(message.id, Stamp)
             author = message.id.author
@@ -200,8 +227,8 @@ class Subscriptions:
                 continue
             with suppress(InvalidPayloadData):  # it was counted when it came
                 for publication in reversed(decode_batch(topic.open(message.content))):
-                    if author not in before or publication[:2] < before[author]:  # else it was sent again
-                        before[author] = publication[:2]
+                    if author not in before or publication.order < before[author]:  # else it was sent again
+                        before[author] = publication.order
                         yield author, publication
 
     def _end(self, subscriber: Subscriber) -> None:
@@ -217,6 +244,5 @@ def _field(list_name: str, topic: str) -> str:
     return orjson.dumps((list_name, topic)).decode()
 
 
-def _stored(subscriber: Subscriber) -> bytes:
-    wants = orjson.loads(write_subscription(subscriber.wants))
-    return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, "ends_at_s": subscriber.ends_at_s})
+def _deadline(wants: Subscription) -> float | None:
+    return None if wants.lives_s is None else time.monotonic() + wants.lives_s

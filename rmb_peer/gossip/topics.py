@@ -26,6 +26,7 @@ from rmb_peer.gossip.membership import Membership, Topic
 from rmb_peer.gossip.publishing import Publisher
 from rmb_peer.gossip.signatures import Signatures
 from rmb_peer.gossip.store import TopicStore
+from rmb_peer.gossip.subscribers import count_too_old
 from rmb_peer.gossip.subscribing import Subscriptions
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import InvalidPayloadData
@@ -46,7 +47,7 @@ RATE_TICKS = 10
 COUNTED = (
     *("published", "received", "batches", "duplicates", "missed"),
     *("forged", "unreadable", "refused", "dropped", "delivered", "not delivered"),
-    *("over quota", "not found", "errors"),
+    *("over quota", "not found", "too old", "errors"),
 )
 
 OFFERS_DIRECT = b"direct/1"
@@ -130,7 +131,6 @@ class Topics:
             me,
             Profile.gateways(),
             random.SystemRandom(),
-            incarnation=int(wall_clock() * 1000),
             sign=who.identity.signer.sign,
             verify=self._signatures.is_genuine,
         )
@@ -155,6 +155,7 @@ class Topics:
     async def run(self) -> None:
         """Work until cancelled; then leave all topics."""
         try:
+            await self._publisher.begin()
             await self._membership.recall()
             await self._subscriptions.recall()
             await self._publisher.recall()
@@ -230,12 +231,19 @@ class Topics:
             self._swarm.received(peer, message)  # which declines; no author is looked up for that
             return
         if type(body) is Gossip:
-            topic.counts["duplicates"] += self._swarm.node.has_seen(topic.id, body.id)
+            if self._swarm.node.has_seen(topic.id, body.id):
+                self._count_repeat(topic, body)
         elif type(body) is Digest and peer in topic.neighbors:
             self._publisher.confirm(topic, body)
         elif isinstance(body, Join | Neighbor):
             self._offers.put(peer, body.data == OFFERS_DIRECT)
         self._signatures.take(peer, message)
+
+    def _count_repeat(self, topic: Topic, message: Gossip) -> None:
+        if type(message.id) is Stamp and self._swarm.node.is_too_old(topic.id, message.id):
+            count_too_old(self._counts, topic.name, message.id.author)
+        else:
+            topic.counts["duplicates"] += 1
 
     def _delivered(self, topic: Topic, event: Delivered) -> None:
         assert isinstance(event.id, Stamp)
@@ -262,6 +270,10 @@ class Topics:
             self._bundles.sweep()
             if self._direct is not None:
                 self._direct.look_after(filter(self._offers.get, self._neighbors()))
+            if await self._store.went_back():
+                event(_LOG, logging.WARNING, "the store has lost data; writing the state of topics again")
+                for part in (self._publisher, self._subscriptions, self._membership):
+                    await part.rewrite()
             await self._subscriptions.look_after()
             self._membership.leave_unused()
             await self._membership.remember_neighbors()

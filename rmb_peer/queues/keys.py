@@ -137,6 +137,12 @@ TOPIC_OUTBOX = "rmb:topics:outbox"
 TOPIC_NUMBERS = "rmb:topics:numbers"
 """Hash. By topic: when we began to count our publications, and the last number."""
 
+TOPIC_INCARNATION = "rmb:topics:incarnation"
+"""String. The highest incarnation in which we have published; the next start goes above it."""
+
+TOPIC_WRITES = "rmb:topics:writes"
+"""String. Counts writes about topics; a running gateway sees from it that the store went back."""
+
 TOPIC_SUBSCRIBERS = "rmb:topics:subscribers"
 """Hash. Subscriptions as JSON, by list and topic."""
 

@@ -1,34 +1,71 @@
 -- Pushes messages of topics to the lists of their subscribers, each once, and names what a subscriber has missed.
--- What does not fit into a full list counts as missed from then on.
--- KEYS: none; names come with the messages, so this store is one server, not a cluster
--- ARGV: entries a list may hold, then for each message:
+-- What does not fit into a full list counts as missed from then on. gossip/DESIGN.md explains runs.
+-- KEYS: the write counter; other names come with the messages, so this store is one server, not a cluster
+-- ARGV: entries a list may hold, Unix milliseconds, then for each message:
 --   list, key of what it was given, author and topic, epoch, number,
 --   "m" a message, "o" an old one: only for who has had others of this author, "n" no message: only name what is missed
 --   value: JSON up to the value of its last key, `missed`
--- Returns: for each 0 pushed, 1 had before, 2 the list is full, 3 it is no list, or its program has gone
-local entries_max = tonumber(ARGV[1])
+--   run (0: none), first number of the run, time of sending, first number that the gateway remembers pushing (0: none)
+-- Returns: for each 0 pushed, 1 had before, 2 the list is full, 3 it is no list, or its program has gone, 4 too old;
+--   then the write counter
+-- Two fields per author: "epoch number", and under "runs " the same, then run, time, and " run:number" of earlier runs.
+local entries_max, now = tonumber(ARGV[1]), tonumber(ARGV[2])
+local RETENTION_MS, EARLIER_BYTES_MAX = 600000, 256
 
-local function deliver(list, given, author, epoch, number, kind, value)
-  local last = redis.call("HGET", given, author)
-  local last_epoch, last_number = string.match(last or "", "^(%d+) (%d+)$")
-  epoch, number, last_epoch, last_number = tonumber(epoch), tonumber(number), tonumber(last_epoch), tonumber(last_number)
-  if last_epoch and (epoch < last_epoch or (epoch == last_epoch and number <= last_number)) then return 1 end
-  if not last_epoch and kind == "o" then return 1 end
+local function read_position(given, author)
+  local fields = redis.call("HMGET", given, author, "runs " .. author)
+  local epoch, number = string.match(fields[1] or "", "^(%d+) (%d+)$")
+  if not epoch then return nil end
+  local run, at, earlier = string.match(fields[2] or "", "^" .. fields[1] .. " (%d+) (%d+)(.*)$")
+  at = tonumber(at or epoch)
+  if at > now then at = now - RETENTION_MS end -- written under a wrong clock
+  return { epoch = tonumber(epoch), number = tonumber(number), run = tonumber(run or 0), at = at, earlier = earlier or "" }
+end
+
+-- Returns an outcome if the message is dropped; else nil, the next expected number, whether numbers restart, earlier runs.
+local function follow(last, epoch, number, run, run_first, sent_at)
+  if epoch == last.epoch and (run == last.run or run == 0 or last.run == 0) then
+    if number <= last.number then return 1 end
+    return nil, last.number + 1, false, last.earlier
+  end
+  local id, last_id = run > 0 and run or epoch, last.run > 0 and last.run or last.epoch
+  local had = tonumber(string.match(last.earlier, string.format(" %.0f:(%%d+)", id)) or "")
+  if had and number <= had then return 1 end
+  local continues = not had and epoch == last.epoch and run_first > last.number
+  if not continues and (had or id < last_id) and sent_at <= last.at then return 4 end
+  local earlier = string.format(" %.0f:%.0f", last_id, last.number) .. last.earlier
+  if #earlier > EARLIER_BYTES_MAX then earlier = string.match(string.sub(earlier, 1, EARLIER_BYTES_MAX), "^(.*) ") end
+  if continues then return nil, last.number + 1, false, earlier end
+  return nil, had and had + 1 or epoch == last.epoch and math.max(run_first, 1) or 1, true, earlier
+end
+
+local function deliver(list, given, author, epoch, number, kind, value, run, run_first, sent_at, since)
+  epoch, number, run, sent_at, since = tonumber(epoch), tonumber(number), tonumber(run), tonumber(sent_at), tonumber(since)
+  local last = read_position(given, author)
+  local dropped, first, restarted, earlier = nil, since > 0 and math.min(since, number) or number, false, ""
+  if last then
+    dropped, first, restarted, earlier = follow(last, epoch, number, run, tonumber(run_first), sent_at)
+    if dropped then return kind == "m" and dropped or 1 end
+  elseif kind == "o" and since == 0 then
+    return 1
+  end
   local length = redis.pcall("LLEN", list)
   if type(length) == "table" then return 3 end
   if length >= entries_max then
-    if not last_epoch then redis.call("HSET", given, author, string.format("%.0f %.0f", epoch, number - 1)) end
+    if not last then redis.call("HSET", given, author, string.format("%.0f %.0f", epoch, first - 1)) end
     return 2
   end
-  local first = not last_epoch and number or epoch == last_epoch and last_number + 1 or 1
   local last_missed = kind == "n" and number or number - 1
   local missed = first <= last_missed and string.format("[%.0f,%.0f]", first, last_missed) or "null"
-  redis.call("LPUSH", list, value .. missed .. "}")
+  redis.call("LPUSH", list, value .. missed .. (restarted and ',"restarted":true}' or "}"))
   if length > 0 then redis.call("PERSIST", list) end -- it may hold an unread error, and is in use after all
-  redis.call("HSET", given, author, string.format("%.0f %.0f", epoch, number))
+  local position = string.format("%.0f %.0f", epoch, number)
+  local at = math.max(last and last.at or 0, math.min(sent_at, now))
+  redis.call("HSET", given, author, position, "runs " .. author, string.format("%s %.0f %.0f%s", position, run, at, earlier))
   return 0
 end
 
 local outcomes = {}
-for i = 2, #ARGV, 7 do outcomes[#outcomes + 1] = deliver(unpack(ARGV, i, i + 6)) end
+for i = 3, #ARGV, 11 do outcomes[#outcomes + 1] = deliver(unpack(ARGV, i, i + 10)) end
+outcomes[#outcomes + 1] = redis.call("INCR", KEYS[1])
 return outcomes

@@ -41,6 +41,12 @@ class TooLarge(Wrong):
     code = 413
 
 
+class Interrupted(BadRequest):
+    """A subscription has expired, or the store has lost entries of its list."""
+
+    code = 410
+
+
 class NewPublication(NamedTuple):
     """What a program wants to say.
 
@@ -97,6 +103,8 @@ class TopicEntry(NamedTuple):
     now_s: int
     error: tuple[int, str] | None
     missed: tuple[int, int] | None
+    run: int = 0
+    restarted: bool = False
 
 
 def read_publication(raw: bytes) -> NewPublication:
@@ -142,6 +150,7 @@ def topic_message(
     now_s: int = 0,
     reference: str | None = None,
     error: tuple[int, str] | None = None,
+    run: int = 0,
 ) -> bytes:
     """What a program reads in its list, up to the value of the last key, `missed`; see `complete`."""
     fields = {
@@ -149,6 +158,7 @@ def topic_message(
         "ref": reference,
         "top": topic,
         "src": source,
+        "run": run,
         "num": number,
         "dat": None if data is None else base64_text.encode(data),
         "shm": schema,
@@ -176,6 +186,8 @@ def read_message(raw: bytes) -> TopicEntry:
         json_fields.integer(fields, "now", json_fields.U64_MAX),
         json_fields.error_of(fields),
         (int(missed[0]), int(missed[1])) if isinstance(missed, list) and len(missed) == 2 else None,
+        json_fields.integer(fields, "run", json_fields.U64_MAX) if "run" in fields else 0,
+        fields.get("restarted") is True,
     )
 
 

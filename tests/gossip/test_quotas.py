@@ -93,7 +93,7 @@ async def test_a_flood_does_not_fill_the_queue_to_the_store(monkeypatch):
         lists.give(flooded, 9, Publication(1, number, 1, None, b""), bytes(1000))
     for subscriber in (flooded, other):
         lists.give(subscriber, 7, Publication(1, 1, 1, None, b""), bytes(1000))
-    assert (flooded.behind, other.behind) == ({9: (1, 99)}, {})
+    assert (list(flooded.behind), flooded.behind[9].number, other.behind) == ([9], 99, {})
 
 
 async def test_messages_that_wait_for_the_registry_count_in_decoded_size():

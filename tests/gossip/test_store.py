@@ -8,7 +8,7 @@ import pytest
 import pytest_asyncio
 from redis.asyncio import Redis
 
-from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, REPEATED, Push, TopicStore
+from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, REPEATED, TOO_OLD, Push, TopicStore
 from rmb_peer.queues import keys
 from rmb_peer.store.address import StoreAddress
 from tests.commands.conftest import redis as redis
@@ -53,7 +53,7 @@ async def test_each_message_once(redis: Any, store: TopicStore) -> None:
 
 async def test_an_author_that_lost_its_store(redis: Any, store: TopicStore) -> None:
     """It counts from 1 again, in a later epoch; what it sent before does not come back."""
-    assert await store.push([push(9), push(2, epoch=6), push(10)]) == [PUSHED, PUSHED, REPEATED]
+    assert await store.push([push(9), push(2, epoch=6), push(10)]) == [PUSHED, PUSHED, TOO_OLD]
     assert await missed(redis) == [(9, None), (2, [1, 1])]
 
 

@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import sys
+import time
 
 import pytest
 from aiohttp import ClientSession
@@ -223,3 +224,59 @@ async def test_metrics(net: Network) -> None:
     journaled = float(lines['rmb_gateway_messages_total{event="sealed"}'])
     assert journaled < 20, "only large data is noted in the journal"
     assert {f'rmb_gateway_topic_messages_total{{event="{name}"}}' for name in ("duplicates", "missed")} <= set(lines)
+
+
+@pytest.mark.slow
+async def test_a_flush_under_a_running_gateway(net: Network) -> None:
+    """Subscriptions and numbers are written again, and the list learns what it has lost."""
+    a = net.sites[2]
+    await subscribe(a, "flush")
+    await publish(a, "flush", "1", "2")
+    assert len(await heard(a, 1)) == 1
+    await a.redis.flushall()
+    notice, gap = await a.pop_all(2, LIST)
+    while gap["top"] != "flush" or not gap["num"]:  # the list has subscriptions of other tests
+        gap = await a.pop(LIST)
+    assert (notice["err"]["code"], gap["missed"][0]) == (410, 1)
+    assert await lists_for(a, "flush") == [LIST]
+    assert (await a.redis.hget(keys.TOPIC_NUMBERS, "flush")).split()[1] == b"2"
+
+
+@pytest.mark.slow
+async def test_an_expired_subscription(net: Network) -> None:
+    """Its list is told, and learns what it missed when it subscribes again."""
+    a = net.sites[0]
+    await subscribe(a, "expired", "short", lives_s=2)
+    await publish(a, "expired", "1")
+    assert len(await heard(a, 1, "short")) == 1
+    assert (await a.pop("short"))["err"]["code"] == 410
+    await subscribe(a, "expired", "witness")
+    await publish(a, "expired", "2")
+    await heard(a, 1, "witness")
+    await subscribe(a, "expired", "short")
+    await publish(a, "expired", "3")
+    assert (await a.pop("short"))["missed"] == [2, 2]
+
+
+@pytest.mark.slow
+async def test_an_author_whose_store_went_back(net: Network) -> None:
+    """It reuses numbers, which are delivered and marked; a neighbor's digest restores its incarnation."""
+    a, b, _ = net.sites
+    await subscribe(b, "back", "back")
+    await a.gateway.stop()
+    await a.redis.set(keys.TOPIC_INCARNATION, future := int(time.time() + 365 * 86400) * 1000)
+    await a.gateway.start()
+    await publish(a, "back", "1", "2", "3")
+    assert len(await heard(b, 3, "back")) == 3
+    await a.gateway.stop()
+    epoch = (await a.redis.hget(keys.TOPIC_NUMBERS, "back")).split()[0]
+    await a.redis.hset(keys.TOPIC_NUMBERS, "back", epoch + b" 1")
+    await a.redis.delete(keys.TOPIC_OUTBOX, keys.TOPIC_INCARNATION)
+    await a.gateway.start()
+    await publish(a, "back", "new")
+    entry = await b.pop("back")
+    assert (entry["num"], payload(entry), entry["restarted"]) == (2, b"new", True)
+    await a.gateway.event("a neighbor has seen later messages of this gateway; its clock or store may have gone back")
+    await publish(a, "back", "next")
+    assert (await b.pop("back")).get("restarted") is None
+    assert int(await a.redis.get(keys.TOPIC_INCARNATION)) > future

@@ -49,7 +49,7 @@ def test_what_the_gateway_writes_follows_the_contract() -> None:
     ):
         document = json.loads(complete(message))
         assert faults("topic_message", document) == []
-        assert list(document) == SCHEMAS["topic_message"]["required"]
+        assert [key for key in document if key != "run"] == SCHEMAS["topic_message"]["required"]
 
 
 def test_json_of_other_languages() -> None:

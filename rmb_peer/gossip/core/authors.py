@@ -140,6 +140,8 @@ class AuthorMemory(Memory):
         self._limits = limits
         self._retention_s = payload_retention_s
         self._newest: dict[PeerId, int] = {}
+        self._evicted: dict[PeerId, int] = {}
+        """By author: the highest incarnation that was evicted because the author had too many."""
         self._proven: dict[PeerId, set[int]] = {}
         """By author: the incarnations of which a message came."""
         self._claimed: dict[Life, None] = {}
@@ -158,8 +160,12 @@ class AuthorMemory(Memory):
             return True
         log = self.logs.get(key[:2])
         if log is None:
-            return key.incarnation < self._newest.get(key.author, 0)
+            return self.is_too_old(key)
         return log.proven and log.has(key.number)
+
+    def is_too_old(self, key: MessageId) -> bool:
+        """Whether its incarnation may have been evicted. Being lower than others is not enough: clocks go back."""
+        return type(key) is Stamp and key[:2] not in self.logs and key.incarnation <= self._evicted.get(key.author, -1)
 
     def remember(self, message: Gossip, now_s: float) -> None:
         """A message came that had not been seen, in the form in which it is passed on."""
@@ -213,7 +219,8 @@ class AuthorMemory(Memory):
         if max(entry.first, entry.upto) > NUMBER_MAX:
             return False
         if log is None:
-            if entry.incarnation < self._newest.get(entry.author, 0):
+            is_earlier = entry.incarnation < self._newest.get(entry.author, 0)
+            if (is_earlier and entry.first > entry.upto) or self.is_too_old(Stamp(*life, entry.upto)):
                 return False
             floor = max(1, entry.first)
             if not self.synced:
@@ -286,7 +293,9 @@ class AuthorMemory(Memory):
         lives = self._proven.setdefault(author, set())
         lives.add(incarnation)
         if len(lives) > self._limits.lives:
-            self._forget((author, min(lives - {incarnation})))
+            oldest = min(lives - {incarnation})
+            self._evicted[author] = max(oldest, self._evicted.get(author, 0))
+            self._forget((author, oldest))
 
     def _forget(self, life: Life) -> None:
         author, incarnation = life
@@ -298,6 +307,7 @@ class AuthorMemory(Memory):
         lives.discard(incarnation)
         if not lives:
             self._proven.pop(author, None)
+            self._evicted.pop(author, None)
         if self._newest.get(author) == incarnation:
             del self._newest[author]
 

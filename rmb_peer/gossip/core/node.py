@@ -79,8 +79,7 @@ class GossipNode:
             me: our own id.
             profile: how to behave.
             rng: seeded source of randomness, for all topics.
-            incarnation: greater than in any earlier run of this gateway, below 2**44; wall-clock milliseconds at
-                start will do.
+            incarnation: greater than in any earlier run of this gateway, below 2**44; see also `reincarnate`.
             sign: makes our signature of bytes; None: topics are not signed.
             verify: whether (author, signed bytes, signature) fit; None: every author is believed.
         """
@@ -133,6 +132,13 @@ class GossipNode:
                 topic.update_my_data(event.data)  # type: ignore[union-attr]
         return out
 
+    def reincarnate(self, incarnation: int, topic: TopicId | None = None) -> None:
+        """Use at least this incarnation for topics that are joined from now on, and at once in `topic`."""
+        self._lives = max(self._lives, incarnation << LIVES_BITS)
+        if topic in self._topics:
+            self._lives += 1
+            self._topics[topic].reincarnate(self._lives)
+
     def topics(self) -> list[TopicId]:
         """The topics that this node takes part in."""
         return list(self._topics)
@@ -158,6 +164,10 @@ class GossipNode:
     def has_seen(self, topic: TopicId, key: MessageId) -> bool:
         """Whether a message would be a duplicate."""
         return topic in self._topics and self._topics[topic].memory.seen(key)
+
+    def is_too_old(self, topic: TopicId, key: MessageId) -> bool:
+        """Whether a message is dropped only because its incarnation is too old to tell."""
+        return topic in self._topics and self._topics[topic].is_too_old(key)
 
     def lacks(self, topic: TopicId, author: PeerId) -> bool:
         """Whether something of an author is still being looked for."""

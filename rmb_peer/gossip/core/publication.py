@@ -23,7 +23,7 @@ BATCH_COUNT_MAX, BATCH_BYTES_MAX = 256, 15 * 1024
 NUMBER_MAX = 2**53
 """Larger numbers are not exact in Redis scripts and in many JSON parsers."""
 
-_FIELDS_BYTES_MAX = 48
+_FIELDS_BYTES_MAX = 64
 _TOPIC_LABEL = b"rmb-topic-1\0"
 _HASH_BYTES = 32
 
@@ -39,12 +39,14 @@ class Publication(NamedTuple):
     """One message to everybody who listens.
 
     Attributes:
-        epoch: when the author began to count, in milliseconds; greater after it has lost its store.
+        epoch: when the author began to count, in milliseconds; another one after it has lost its store.
         number: counts the author's publications to this topic from 1, also over restarts of its gateway.
         sent_at_ms: Unix time by the author's clock, in milliseconds.
         schema: content type.
         data: what the program gave; empty if there is a reference.
         reference: in place of large data.
+        run: the run of the author's gateway that numbered it; 0 if the author does not say.
+        run_first: the first number of that run.
     """
 
     epoch: int
@@ -53,6 +55,13 @@ class Publication(NamedTuple):
     schema: str | None
     data: bytes
     reference: Reference | None = None
+    run: int = 0
+    run_first: int = 0
+
+    @property
+    def order(self) -> tuple[int, int, int]:
+        """Sorts the publications of one author."""
+        return self.run, self.epoch, self.number
 
     @property
     def sent_at_s(self) -> float:
@@ -123,8 +132,9 @@ def decode_batch(content: bytes) -> list[Publication]:
 
 
 def _to_wire(publication: Publication) -> pb.Publication:
-    epoch, number, sent_at_ms, schema, data, reference = publication
+    epoch, number, sent_at_ms, schema, data, reference, run, run_first = publication
     wire = pb.Publication(epoch=epoch, number=number, sent_at_ms=sent_at_ms, schema=schema, data=data)
+    wire.run, wire.run_first = run, run_first
     if reference is not None:
         wire.reference.blake3, wire.reference.size_bytes = reference
     return wire
@@ -141,4 +151,4 @@ def _from_wire(wire: pb.Publication) -> Publication:
     schema = wire.schema if wire.HasField("schema") else None
     if schema and len(schema.encode()) > SCHEMA_BYTES_MAX:
         raise InvalidPayloadData(f"a content type has at most {SCHEMA_BYTES_MAX} bytes")
-    return Publication(wire.epoch, wire.number, wire.sent_at_ms, schema, wire.data, reference)
+    return Publication(wire.epoch, wire.number, wire.sent_at_ms, schema, wire.data, reference, wire.run, wire.run_first)

@@ -39,6 +39,7 @@ from rmb_peer.gossip.core.messages import (
     Gossip,
     Join,
     Message,
+    MessageId,
     PeerId,
     Ping,
     Pong,
@@ -170,6 +171,15 @@ class Topic:
     def lacks(self, author: PeerId) -> bool:
         """Whether something of an author is still being looked for."""
         return self._authors is not None and any(life[0] == author for life in self._authors.holes)
+
+    def is_too_old(self, key: MessageId) -> bool:
+        """See `AuthorMemory.is_too_old`."""
+        return self._authors is not None and self._authors.is_too_old(key)
+
+    def reincarnate(self, incarnation: int) -> None:
+        """Count our messages from 1 again, in a later incarnation."""
+        self._incarnation = incarnation
+        self._numbers = dict.fromkeys(Scope, 0)
 
     def last_stamp(self) -> Stamp:
         """The identity of our latest broadcast to everybody."""

@@ -40,7 +40,7 @@ class Bundle(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Publication(_message.Message):
-    __slots__ = ("epoch", "number", "sent_at_ms", "schema", "data", "reference", "following")
+    __slots__ = ("epoch", "number", "sent_at_ms", "schema", "data", "reference", "following", "run", "run_first")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -48,6 +48,8 @@ class Publication(_message.Message):
     DATA_FIELD_NUMBER: _ClassVar[int]
     REFERENCE_FIELD_NUMBER: _ClassVar[int]
     FOLLOWING_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIRST_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     number: int
     sent_at_ms: int
@@ -55,7 +57,9 @@ class Publication(_message.Message):
     data: bytes
     reference: Reference
     following: _containers.RepeatedCompositeFieldContainer[Publication]
-    def __init__(self, epoch: _Optional[int] = ..., number: _Optional[int] = ..., sent_at_ms: _Optional[int] = ..., schema: _Optional[str] = ..., data: _Optional[bytes] = ..., reference: _Optional[_Union[Reference, _Mapping]] = ..., following: _Optional[_Iterable[_Union[Publication, _Mapping]]] = ...) -> None: ...
+    run: int
+    run_first: int
+    def __init__(self, epoch: _Optional[int] = ..., number: _Optional[int] = ..., sent_at_ms: _Optional[int] = ..., schema: _Optional[str] = ..., data: _Optional[bytes] = ..., reference: _Optional[_Union[Reference, _Mapping]] = ..., following: _Optional[_Iterable[_Union[Publication, _Mapping]]] = ..., run: _Optional[int] = ..., run_first: _Optional[int] = ...) -> None: ...
 
 class Reference(_message.Message):
     __slots__ = ("blake3", "size_bytes")

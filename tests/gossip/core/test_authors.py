@@ -72,13 +72,13 @@ def test_an_author_far_ahead_is_followed() -> None:
 
 
 def test_the_author_that_was_silent_longest_is_forgotten() -> None:
-    """At the limit the oldest goes; an earlier life of a known author is not begun anew."""
+    """At the limit the oldest goes; an earlier life of a known author is new: its clock may have gone back."""
     memory = AuthorMemory(0, Limits(authors=2), 60.0)
     for author in (1, 2, 1, 3):
         number = 1 + sum(stamp.author == author for stamp in memory.kept)
         memory.remember(Gossip(Stamp(author, 5, number), b"", 0), 0.0)
     assert list(memory.logs) == [(1, 5), (3, 5)]
-    assert memory.seen(Stamp(1, 4, 1))
+    assert not memory.seen(Stamp(1, 4, 1))
     assert not memory.seen(Stamp(1, 6, 1))
     assert not memory.seen(Stamp(2, 4, 1))
 

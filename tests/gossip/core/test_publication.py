@@ -13,7 +13,15 @@ from rmb_peer.protocol.names import TOPIC_BYTES_MAX
 U64 = st.integers(0, 2**64 - 1)
 REFERENCES = st.builds(Reference, st.binary(min_size=32, max_size=32), st.integers(0, 2**32 - 1))
 PUBLICATIONS = st.builds(
-    Publication, U64, st.integers(1, NUMBER_MAX), U64, st.none() | st.text(), st.binary(), st.none() | REFERENCES
+    Publication,
+    U64,
+    st.integers(1, NUMBER_MAX),
+    U64,
+    st.none() | st.text(),
+    st.binary(),
+    st.none() | REFERENCES,
+    U64,
+    U64,
 )
 
 
