@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.protocol.pasted import visible
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.setting_values import first_field, plain, variable
@@ -97,7 +98,7 @@ def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str
     own_names = _names(relays)
     tickets, foreign = {}, list[int]()
     for number, line in enumerate(text.splitlines(), 1):
-        line = plain(line.partition("#")[0])
+        line = plain(visible(line.partition("#")[0]))
         if not line:
             continue
         name, ticket = first_field(line)

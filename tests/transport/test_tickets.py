@@ -19,6 +19,12 @@ def test_one_relay(tmp_path: Path) -> None:
     assert Tickets(path, [ONE]).of(ONE) == "s3cret"
 
 
+def test_invisible_characters_of_a_pasted_ticket_are_ignored(tmp_path: Path) -> None:
+    path = tmp_path / "ticket"
+    path.write_text("\u200es3\u200bcret\n")
+    assert Tickets(path, [ONE]).of(ONE) == "s3cret"
+
+
 def test_several_relays(tmp_path: Path) -> None:
     """Each is shown its own and no other; one without has none."""
     path = tmp_path / "tickets"
