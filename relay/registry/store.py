@@ -21,7 +21,7 @@ from relay.store.client import STORE_ERRORS, Store
 from relay.store.lua import read_lua
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
-from rmb_peer.protocol.sealed.prekeys import read_prekey
+from rmb_peer.protocol.sealed.prekeys import read_prekey, supersedes
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
@@ -316,7 +316,7 @@ class RegistryStore(Registry):
         return outcome in (b"created", "created")
 
     async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
-        """Show a prekey in its twin's record, unless that shows one which is no older: anybody can repeat an old one.
+        """Show a prekey in its twin's record, if it supersedes the one there: anybody can repeat an old one.
 
         Raises:
             InvalidSignature: no key of the twin has signed it.
@@ -335,7 +335,7 @@ class RegistryStore(Registry):
             raise IdNotYours(f"twin {twin_id} has no record here")
         new = read_prekey(prekey, record.twin, None, now_s)
         with suppress(InvalidSignature):
-            if read_prekey(record.twin.prekey, record.twin, None, now_s).from_s >= new.from_s:
+            if not supersedes(new, read_prekey(record.twin.prekey, record.twin, None, now_s), now_s):
                 return None
         return stored, orjson.dumps(record.with_prekey(prekey).to_json())
 

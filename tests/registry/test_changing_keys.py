@@ -154,3 +154,9 @@ async def test_a_host_that_rejects_the_newer_record_gets_it_once(client):
             with pytest.raises(TwinChanged, match="older"):
                 await reader.get(1)
         assert host.asked.count("PUT /twins/1") == 1
+
+
+async def test_a_future_dated_prekey_yields_to_a_valid_one_and_cannot_be_replayed(client, twin):
+    future, expired, valid = (prekey(ROOT, NOW + days * 86400) for days in (365, -2, 0))
+    shown = [(await client().put_prekey(1, one)).prekey for one in (future, expired, valid, future)]
+    assert shown == [future, future, valid, valid]

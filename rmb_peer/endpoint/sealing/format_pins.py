@@ -39,6 +39,10 @@ class FormatPins:
         pins = map(self._read, (key, *self._names_of_twin.get(key, ())))
         return (pin for pin in pins if pin is not None)
 
+    def stored(self) -> dict[bytes, bytes]:
+        """Return all pins as `on_change` reported them."""
+        return self._lasting | self._passing
+
     def _read(self, name: bytes) -> FormatPin | None:
         value = self._lasting.get(name) or self._passing.get(name)
         try:

@@ -14,7 +14,7 @@ from redis.exceptions import NoPermissionError, RedisError
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.protocol.errors import InvalidSignature, OtherError
 from rmb_peer.protocol.pb.sealed_pb2 import Prekey
-from rmb_peer.protocol.sealed.prekeys import read_prekey
+from rmb_peer.protocol.sealed.prekeys import read_prekey, supersedes
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
 from rmb_peer.registry.base import Registry
@@ -32,6 +32,9 @@ PUBLISH_S_MAX = 2.0
 
 PUBLISH_AGAIN_S = 3600.0
 """Pause when the registry holds no prekeys: its host may be upgraded."""
+
+REJECTED_AGAIN_S = 60.0
+"""Pause when the registry keeps another prekey, because hosts limit the writes per address."""
 
 WARN_DAYS = 14
 """From so long before the end of our working key the log says so, once a day."""
@@ -61,7 +64,8 @@ class Keeper:
         self._registry = registry
         self._written = b""
         self._write_at_s = self._publish_at_s = self._warn_at_s = 0.0
-        self._failing = False
+        self._dated_s = 0
+        self._failing = self._rejected = False
         self._unwritten: dict[bytes, bytes] = {}
         self._changed = asyncio.Event()
         keyring.pins.on_change = self._note
@@ -70,7 +74,9 @@ class Keeper:
         """Fill the keyring from the store, however long that is away; then make, store and publish what is due."""
         while not await self._read():  # noqa: ASYNC110 - the store tells nobody that it is back
             await asyncio.sleep(_RETRY_S)
+        self._dated_s = self._keyring.own.last_from_s
         self._keyring.renew(int(time.time()), _prekey_of(self._twin))
+        self._warn_of_clock()
         await self._write()
         with suppress(TimeoutError):
             async with asyncio.timeout(PUBLISH_S_MAX):
@@ -85,12 +91,25 @@ class Keeper:
                 self._changed.set()
                 await self._publish()
                 self._warn_of_end(time.time())
+                self._warn_of_clock()
+
+    def write_all(self) -> None:
+        """Write prekeys and pins again, because the store has lost data."""
+        self._written = b""
+        self._unwritten |= self._keyring.pins.stored()
+        self._changed.set()
+
+    def _warn_of_clock(self) -> None:
+        before_s, self._dated_s = self._dated_s, self._keyring.own.last_from_s
+        if self._dated_s < before_s:
+            text = "replaced a prekey that is dated in the future: the clock was ahead then, or is behind now"
+            event(_LOG, logging.WARNING, text, ahead_s=before_s - self._dated_s)
 
     def _warn_of_end(self, now_s: float) -> None:
         for key in self._twin.keys:
             days = int((key.until_s - now_s) / _DAY_S)
-            if key.key == self._keyring.own.current.signer and days < WARN_DAYS and now_s >= self._warn_at_s:
-                self._warn_at_s = now_s + _DAY_S
+            if key.key == self._keyring.own.current.signer and days < WARN_DAYS and time.monotonic() >= self._warn_at_s:
+                self._warn_at_s = time.monotonic() + _DAY_S
                 text = "our working key ends soon: restart with one that `rmb-peer keys rotate` has made"
                 event(_LOG, logging.WARNING, text, days_left=days)
 
@@ -152,10 +171,20 @@ class Keeper:
         own = self._keyring.own
         try:
             self._twin = await self._registry.get(self._twin.id) or self._twin
-            shown = _prekey_of(self._twin)
-            is_due = shown is None or shown.from_s < own.current.from_s
-            if is_due and await self._registry.put_prekey(self._twin.id, own.signed) is None:
+            shown, signed = _prekey_of(self._twin), own.signed
+            if shown is not None and not supersedes(own.current, shown, int(time.time())):
+                return
+            record = await self._registry.put_prekey(self._twin.id, signed)
+            if record is None:
                 self._publish_at_s = time.monotonic() + PUBLISH_AGAIN_S
+            elif record.prekey != signed and signed == own.signed:
+                self._publish_at_s = time.monotonic() + (REJECTED_AGAIN_S if self._rejected else 0)
+                if not self._rejected:
+                    advice = "check the clocks of this machine and of the registry's host, and upgrade the host"
+                    event(
+                        _LOG, logging.WARNING, "the registry keeps another prekey than our current one", advice=advice
+                    )
+            self._rejected = record is not None and record.prekey != signed
         except OtherError as error:
             event(_LOG, logging.DEBUG, "our prekey is not in our record yet", reason=error.detail)
 

@@ -12,7 +12,7 @@ from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.protocol.pb.sealed_pb2 import FormatPin, Prekey
 from rmb_peer.protocol.sealed.epochs import EPOCH_S, ReceivingEpoch, SendingEpoch, begin_epoch, verify_epoch
-from rmb_peer.protocol.sealed.prekeys import KEY_BYTES, check_prekey, read_prekey
+from rmb_peer.protocol.sealed.prekeys import KEY_BYTES, check_prekey, read_prekey, supersedes
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.lru import Lru
@@ -100,11 +100,14 @@ class Keyring:
         self._contacts: Lru[Address, Contact] = Lru(CONTACTS_MAX)
         self._received: Lru[bytes, ReceivingEpoch] = Lru(CONTACTS_MAX)
         self._sent: Lru[bytes, _SentKey] = Lru(CONTACTS_MAX * KEYS_KEPT_S // EPOCH_S)
-        self._swept_at_s = 0
+        self._swept_at_s = self._renewed_at_s = 0
 
     def renew(self, now_s: int, published: Prekey | None = None) -> None:
         """Make the prekey that is due, and forget keys whose time is over; see `OwnPrekeys.renew`."""
         self.own.renew(now_s, published)
+        if now_s < self._renewed_at_s - ASK_AGAIN_S:  # the clock was set back: their pauses would last too long
+            self._contacts.drop_where(lambda known: True)
+        self._renewed_at_s = now_s
         if abs(now_s - self._swept_at_s) >= EPOCH_S:
             self._swept_at_s = now_s
             self._sent.drop_where(lambda sent: abs(now_s - sent.from_s) >= KEYS_KEPT_S)
@@ -238,13 +241,14 @@ class Keyring:
         return True
 
     def _learn_unless_older(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        if contact.prekey is None or prekey.from_s >= contact.prekey.from_s:
+        known = contact.prekey
+        if known is None or prekey.from_s == known.from_s or _replaces(prekey, known, now_s):
             self.learn(contact, prekey, now_s)
 
     def _learn_from_record(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
         """Only what is newer counts: a record goes on showing the prekey of a program that has been replaced."""
         known = contact.pin.prekey if contact.pin is not None and contact.pin.lifted else contact.prekey
-        if known is None or prekey.from_s > known.from_s:
+        if known is None or _replaces(prekey, known, now_s):
             self.learn(contact, prekey, now_s)
 
     def _pin(self, contact: Contact, pin: FormatPin, now_s: int) -> None:
@@ -261,6 +265,11 @@ class Keyring:
         if prekey != contact.prekey:
             contact.prekey, contact.epoch = prekey, None
             contact.ask_at_s = 0 if prekey is None else prekey.until_s
+
+
+def _replaces(new: Prekey, known: Prekey, now_s: int) -> bool:
+    """A prekey with an earlier date may be a replay, so it must not lower the least format."""
+    return supersedes(new, known, now_s) and (new.from_s > known.from_s or new.least_format >= known.least_format)
 
 
 def _is_remembered(address: Address) -> bool:

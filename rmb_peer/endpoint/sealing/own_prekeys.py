@@ -1,13 +1,19 @@
 """The prekeys of one endpoint: a new one each day, the one before for another day (spec sealed 2). Pure."""
 
 import struct
-from collections.abc import Callable, Iterable
-from itertools import pairwise
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.sealed_pb2 import Prekey
-from rmb_peer.protocol.sealed.prekeys import KEY_BYTES, SUITE_X25519, prekey_id, public_key_of, sign_prekey
+from rmb_peer.protocol.sealed.prekeys import (
+    KEY_BYTES,
+    SUITE_X25519,
+    is_future_dated,
+    prekey_id,
+    public_key_of,
+    sign_prekey,
+)
 from rmb_peer.protocol.signatures import Signer
 
 RENEW_S = 24 * 3600
@@ -30,6 +36,19 @@ class _Secret(NamedTuple):
     least_format: int
 
 
+_NONE = _Secret(0, b"", b"", 0)
+
+
+def _is_kept(secret: _Secret, successors: Sequence[_Secret], now_s: int) -> bool:
+    """Return whether a secret is still needed, given those that were made after it.
+
+    A successor with an earlier date shows that a clock was wrong. It counts only while the secret is future-dated:
+    otherwise a start in 1970 would delete the prekey that waiting messages are sealed to.
+    """
+    is_ahead = is_future_dated(secret.from_s, now_s)
+    return all(now_s < later.from_s + KEPT_S for later in successors if is_ahead or later.from_s > secret.from_s)
+
+
 class OwnPrekeys:
     """Makes and deletes them.
 
@@ -48,13 +67,18 @@ class OwnPrekeys:
         self.current = Prekey()
         self.signed = b""
 
+    @property
+    def last_from_s(self) -> int:
+        """The date of the prekey that was made last; 0 if there is none."""
+        return next(reversed(self._secrets.values()), _NONE).from_s
+
     def secret_of(self, wanted_id: bytes) -> bytes | None:
         """The secret half of a prekey, if it is still here."""
         secret = self._secrets.get(wanted_id)
         return None if secret is None else secret.key
 
     def stored(self) -> bytes:
-        """All secrets, for `restore`."""
+        """All secrets in the order in which they were made, for `restore`."""
         return b"".join(_STORED.pack(*secret) for secret in self._secrets.values())
 
     def restore(self, stored: bytes) -> None:
@@ -67,18 +91,20 @@ class OwnPrekeys:
 
         Args:
             now_s: Unix seconds.
-            published: what our record shows. If we have lost it, ours has to be newer, whatever the clock says.
+            published: what our record shows. If we have lost it, ours has to supersede it.
         """
-        secrets = sorted(self._secrets.values())
-        least_s = 0 if published is None or prekey_id(published.key) in self._secrets else published.from_s + 1
-        last = secrets[-1] if secrets else _Secret(0, b"", b"", 0)
+        secrets = list(self._secrets.values())
+        least_s = 0
+        if published and prekey_id(published.key) not in self._secrets and not is_future_dated(published.from_s, now_s):
+            least_s = published.from_s + 1
+        last = secrets[-1] if secrets and not is_future_dated(secrets[-1].from_s, now_s) else _NONE
         if now_s >= last.from_s + RENEW_S or last.from_s < least_s or (last.signer, last.least_format) != self._terms:
             last = _Secret(max(now_s, least_s, last.from_s + 1), self._random_bytes(KEY_BYTES), *self._terms)
             secrets.append(last)
-        kept = [*(old for old, successor in pairwise(secrets) if now_s < successor.from_s + KEPT_S), last]
+        kept = [secret for at, secret in enumerate(secrets, 1) if _is_kept(secret, secrets[at:], now_s)]
         if kept != list(self._secrets.values()):
             self._keep(kept)
-        if self.current.from_s == last.from_s:
+        if self.secret_of(prekey_id(self.current.key)) == last.key:
             return
         self.current = Prekey(
             suite=SUITE_X25519,

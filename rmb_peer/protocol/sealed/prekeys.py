@@ -18,6 +18,9 @@ SUITE_X25519 = 1
 KEY_BYTES = 32
 PREKEY_ID_BYTES = 8
 
+AHEAD_S_MAX = 3600
+"""A prekey dated further ahead was made under a wrong clock. Well above the skew at which messages are rejected."""
+
 _HPKE = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.AES_256_GCM)
 
 
@@ -74,6 +77,23 @@ def check_prekey(prekey: Prekey, twin: Twin, now_s: int) -> None:
         raise InvalidSignature(f"the prekey is none of suite {SUITE_X25519}")
     if prekey.signer not in twin.signers(now_s):
         raise InvalidSignature(f"the key is none of twin {twin.id}: it may be revoked, or its time is over")
+
+
+def is_future_dated(from_s: int, now_s: int) -> bool:
+    """Return whether a prekey with this date was made under a clock that was ahead of ours."""
+    return from_s > now_s + AHEAD_S_MAX
+
+
+def supersedes(new: Prekey, known: Prekey, now_s: int) -> bool:
+    """Return whether `new` replaces `known`.
+
+    The later date wins, except that a future-dated prekey yields to one that is valid now. Replaying a future-dated or
+    an expired prekey therefore never displaces the current one.
+    """
+    known_is_ahead = is_future_dated(known.from_s, now_s)
+    if known_is_ahead != is_future_dated(new.from_s, now_s):
+        return known_is_ahead and now_s < new.until_s
+    return new.from_s > known.from_s
 
 
 def seal_key(key: bytes, prekey: Prekey, context: bytes) -> bytes:

@@ -68,8 +68,8 @@ async def test_a_store_in_trouble_is_waited_for(call, error, waits):
     assert ((await started(troubled))[0].own.current == ring.own.current) == waits
 
 
-async def test_after_damage_the_prekey_is_newer_than_the_published_one_whatever_the_clock_says(call):
+async def test_after_damage_the_prekey_is_newer_than_the_published_one(call):
     await call("MSET", PREKEYS, "damaged", FORMAT_PINS, "no hash")
-    ahead_s = int(time.time()) + 5000
+    ahead_s = int(time.time()) + 3000
     ring, _ = await started(call, replace(TWIN, prekey=prekey(WHO.identity.signer, ahead_s)))
     assert ring.own.current.from_s == ahead_s + 1

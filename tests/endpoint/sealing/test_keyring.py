@@ -254,3 +254,47 @@ def test_silence_lifts_the_pin_of_a_legacy_twin_only(session, later_s, legacy, w
         a.ring.heard_format_1(contact.address, b.twin, b"", NOW + later_s)
     a.ring.asked(contact, NOW + later_s, answered=False)
     assert contact.needs_format_2 == stays
+
+
+@pytest.mark.parametrize("off_s", [2 * HOUR, 365 * DAY, -NOW])
+@pytest.mark.parametrize("learns_by", ["record", "message"])
+def test_prekeys_recover_after_a_wrong_clock(off_s, learns_by):
+    a, b = Side(1), Side(2)
+    a.now = b.now = right_s = NOW + 23 * HOUR
+    before = a.seal(b)
+    b.tick(off_s)
+    wrong_record, meanwhile = b.twin, a.seal(b)
+    b.now = right_s
+    b.start(*b.store())
+    assert b.ring.own.current.from_s == b.now
+    assert b.open(before, a)[0] == b.open(meanwhile, a)[0] == b"x"
+    if learns_by == "message":
+        b.twin = wrong_record
+        a.open(b.seal(a), b)
+    assert a.contact(b).prekey == b.ring.own.current
+    assert a.contact(b, prekey=wrong_record.prekey).prekey == b.ring.own.current  # a replay
+    old = list(b.ring.own._secrets)
+    for _ in range(48):
+        b.tick(HOUR)
+    assert not any(map(b.ring.own.secret_of, old))
+
+
+@pytest.mark.parametrize(("age_s", "least"), [(2 * DAY, 2), (0, 1)])
+def test_an_expired_or_weaker_prekey_does_not_replace_a_future_dated_one(age_s, least):
+    a, b = Side(1), Side(2, least=least)
+    replayed, a.now, b.least = b.twin.prekey, NOW + age_s, 2
+    b.now += 365 * DAY
+    b.start(*b.store())
+    a.contact(b)
+    assert a.contact(b, prekey=replayed).prekey == b.ring.own.current
+
+
+def test_a_pause_ends_when_the_clock_is_set_back():
+    a, b = Side(1), Side(2)
+    b.twin = replace(b.twin, prekey=b"")
+    a.tick(DAY)
+    a.ring.offer_for(a.contact(b), a.now)
+    a.ring.heard_format_1(b.address, b.twin, b"", a.now)
+    assert not a.ring.offer_for(a.contact(b), a.now)
+    a.tick(-DAY)
+    assert a.ring.offer_for(a.contact(b), a.now)
