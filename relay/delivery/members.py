@@ -19,12 +19,15 @@ local until_ms = redis.call('ZSCORE', KEYS[1], ARGV[1])
 local lived = 0
 if until_ms and tonumber(until_ms) > now then lived = 1 end
 redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', now)
+redis.call('ZREMRANGEBYSCORE', KEYS[1], now + ARGV[2] + 900000, '+inf') -- from before the clock was set back
 redis.call('ZADD', KEYS[1], now + ARGV[2], ARGV[1])
 if ARGV[3] == '1' then
   redis.call('INCR', KEYS[2])
   redis.call('PUBLISH', ARGV[4], ARGV[1])
 end
-return {lived, tonumber(redis.call('GET', KEYS[2]) or '0'), redis.call('ZRANGE', KEYS[1], 0, -1)}
+local joins = tonumber(redis.call('GET', KEYS[2]) or '0')
+if joins < tonumber(ARGV[5]) then redis.call('SET', KEYS[2], ARGV[5] + 1) end -- it must not repeat
+return {lived, joins, redis.call('ZRANGE', KEYS[1], 0, -1), tonumber(until_ms or '0'), now + ARGV[2]}
 """
 
 
@@ -36,11 +39,13 @@ class Beat:
         lived: whether we were believed to live until now.
         joins: how often a process has begun, ever.
         others: the other processes that live.
+        rolled_back: whether the store has lost what an earlier beat wrote.
     """
 
     lived: bool
     joins: int
     others: frozenset[str]
+    rolled_back: bool = False
 
 
 class Members:
@@ -51,6 +56,7 @@ class Members:
         self._store: Any = store
         self._process = process
         self._life_ms = int(life_s * 1000)
+        self._joins = self._until_ms = 0
 
     async def beat(self, *, joining: bool = False) -> Beat:
         """Say that we live.
@@ -58,11 +64,14 @@ class Members:
         Raises:
             RedisError, OSError: the store does not answer.
         """
-        lived, joins, living = await cast(
-            Awaitable[Any],
-            self._store.eval(_BEAT, 2, PROCESSES, JOINS, self._process, self._life_ms, int(joining), PROCESSES_CHANNEL),
+        arguments = (self._process, self._life_ms, int(joining), PROCESSES_CHANNEL, self._joins)
+        lived, joins, living, found_ms, until_ms = await cast(
+            Awaitable[Any], self._store.eval(_BEAT, 2, PROCESSES, JOINS, *arguments)
         )
-        return Beat(bool(lived), int(joins), frozenset(name.decode() for name in living) - {self._process})
+        rolled_back = joins < self._joins or 0 < found_ms < self._until_ms
+        self._joins, self._until_ms = self._joins + 1 if joins < self._joins else joins, until_ms
+        others = frozenset(name.decode() for name in living) - {self._process}
+        return Beat(bool(lived), self._joins, others, rolled_back)
 
     async def joins(self) -> int:
         """How often a process has begun, ever.

@@ -276,7 +276,11 @@ class RedisPresence:
             except STORE_ERRORS as error:
                 event(_LOG, logging.DEBUG, "cannot say that we live", reason=type(error).__name__)
                 continue
-            if not beat.lived:
+            if beat.rolled_back:
+                text = "the store has lost data: it was flushed, or went back to an earlier state"
+                event(_LOG, logging.ERROR, text, effect="stored messages may be lost or delivered again")
+                self._check_soon.set()
+            elif not beat.lived:
                 event(_LOG, logging.WARNING, "others took this process for dead", sessions=len(self._sessions))
                 self._check_soon.set()
             self._took(beat)

@@ -113,6 +113,12 @@ for key, box in pairs(boxes) do
   if box.ttl and now + box.ttl > box.lives then
     box.lives = now + box.ttl + LONGER
     redis.call('EXPIRE', key, text(box.ttl + LONGER))
+  elseif box.ttl and box.lives > now + box.ttl + 2 * LONGER then -- written for a longer life, or under a clock that was ahead
+    local left = redis.call('TTL', key)
+    if left >= 0 and left < box.ttl then
+      box.lives = now + box.ttl + LONGER
+      redis.call('EXPIRE', key, text(box.ttl + LONGER))
+    end
   end
 end
 if save_shares(all, now) and not all and KEYS[3] ~= KEYS[5] then forget_shares(KEYS[3]) end

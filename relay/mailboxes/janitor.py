@@ -106,7 +106,7 @@ class Janitor:
         if limit in ("store", "store_share") or len(self._hurried) >= HURRIED_MAX or full in self._hurried:
             return
         now_s = self._now_s()
-        if self._not_before.get(full, 0.0) > now_s:
+        if now_s < self._not_before.get(full, 0.0) <= now_s + AGAIN_S:  # later: the clock was set back
             return
         self._not_before[full] = now_s + AGAIN_S
         while len(self._not_before) > HURRIED_MAX:

@@ -26,7 +26,13 @@ store that its holder survives."""
 _STOP_EARLY = 0.2
 """The holder stops when this part of the lease is left, so that it has stopped when another one starts."""
 
-_RENEW = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('PEXPIRE', KEYS[1], ARGV[2])"
+_RENEW = """
+if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) end
+if redis.call('PTTL', KEYS[1]) > ARGV[2] + 60000 then redis.call('PEXPIRE', KEYS[1], ARGV[2] + 60000) end
+return 0
+"""
+"""Also shortens the lease of another holder that would last too long because the store's clock was set back."""
+
 RELEASE = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('DEL', KEYS[1])"
 
 _LOG = get_logger("relay.lease")

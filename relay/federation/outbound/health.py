@@ -17,6 +17,8 @@ from typing import Any
 
 import orjson
 
+from rmb_peer.runtime.answer import CLOCK_S_MAX
+
 RETRY_AFTER_S_MAX = 300.0
 """Longest pause that another relay may ask for: many envelopes expire within an hour."""
 
@@ -78,6 +80,10 @@ class RelayHealth:
         asked_s = min(max(after_s, 0.0), RETRY_AFTER_S_MAX)
         retry_at_s = now_s + max(own_s, asked_s)
         return RelayHealth(self.failures + 1, retry_at_s, reason, error[:ERROR_CHARS_MAX], now_s, self.answered)
+
+    def corrected(self, now_s: float) -> "RelayHealth":
+        """Without its pause if that began in the future: the clock has been set back since."""
+        return self.at_once() if self.failed_at_s > now_s + CLOCK_S_MAX else self
 
     def succeeded(self) -> "RelayHealth":
         """After a success. The last error stays, for the operator."""

@@ -100,7 +100,7 @@ class KnownRelays:
 
     def saved_health(self, view: OutboxView) -> RelayHealth:
         """What the store says about a relay."""
-        return read_health(view.health, self._now_s(), self._settings.retry_s_max)
+        return read_health(view.health, self._now_s(), self._settings.retry_s_max).corrected(self._now_s())
 
     def accepted(self, name: str, count: int) -> None:
         """A relay has taken envelopes."""

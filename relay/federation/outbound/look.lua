@@ -7,6 +7,8 @@ local owner = redis.call('GET', KEYS[3]) or ''
 if tonumber(ARGV[2]) > 0 and (owner == ARGV[1] or (owner == '' and count > 0)) then
   redis.call('SET', KEYS[3], ARGV[1], 'PX', ARGV[2])
   owner = ARGV[1]
+elseif tonumber(ARGV[2]) > 0 and owner ~= '' and redis.call('PTTL', KEYS[3]) > ARGV[2] + 60000 then
+  redis.call('PEXPIRE', KEYS[3], ARGV[2] + 60000) -- the store's clock was set back, and the owner may be gone
 end
 local oldest = ''
 if count > 0 then oldest = redis.call('XRANGE', KEYS[1], '-', '+', 'COUNT', 1)[1][1] end

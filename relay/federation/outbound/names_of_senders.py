@@ -25,7 +25,7 @@ class NamesOfSenders:
         """Count a name for a sender; false when it has too many others."""
         names = self._names.get(sender) or {}
         if name not in names and len(names) >= self._names_max:
-            names = {other: used_s for other, used_s in names.items() if used_s + self._keep_s > now_s}
+            names = {other: used_s for other, used_s in names.items() if abs(now_s - used_s) < self._keep_s}
         allowed = name in names or len(names) < self._names_max
         if allowed:
             names[name] = now_s

@@ -42,7 +42,7 @@ class Ranker:
         failures = self._failures.get(name)
         if failures is None:
             return 0
-        while failures and failures[0] <= now_s - self._period_s:
+        while failures and abs(now_s - failures[0]) >= self._period_s:  # the clock may have been set back
             failures.popleft()
         return len(failures)
 

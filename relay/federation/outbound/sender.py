@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable, Sequence
 
 from relay.federation.outbound.fallbacks import Fallbacks
-from relay.federation.outbound.health import BreakerState, Pause, RelayHealth
+from relay.federation.outbound.health import RETRY_AFTER_S_MAX, BreakerState, Pause, RelayHealth
 from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.outbox import START, Orders, Outboxes, OutboxFailed
 from relay.federation.outbound.post_speaker import twin_of
@@ -144,6 +144,7 @@ class RelaySender:
         """Do what there is to do now, or sleep."""
         await self._obey()
         now_s = self._now_s()
+        await self._set_health(self.health.corrected(now_s))
         if not self._leased():
             await self._sleep(now_s + STORE_RETRY_S)
         elif self._orders.paused:
@@ -203,7 +204,8 @@ class RelaySender:
 
     def _end_holds(self, now_s: float) -> None:
         """Destinations that have waited long enough are tried again, from the oldest envelope on."""
-        over = [twin for twin, until_s in self._held.items() if until_s <= now_s]
+        latest_s = now_s + max(self._pause.most_s, RETRY_AFTER_S_MAX)  # unless the clock was set back
+        over = [twin for twin, until_s in self._held.items() if not now_s < until_s <= latest_s]
         for twin in over:
             del self._held[twin]
         if over:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from relay.delivery.members import Members
+from relay.store.keys import PROCESSES
 from tests.support.relay import until
 from tests.support.services import valkey
 
@@ -63,3 +64,17 @@ async def test_joining_is_announced(store: Any) -> None:
             news.append(message["data"])
     assert news == [b"one", b"end"]
     await channels.aclose()
+
+
+async def test_a_rollback_is_reported_once(store) -> None:
+    members = Members(store, "one", life_s=LONG_S)
+    joins = (await members.beat(joining=True)).joins
+    for lose in (store.flushall, store.flushall, lambda: store.zincrby(PROCESSES, -1000, "one")):
+        await lose()
+        assert [(await members.beat()).rolled_back for _ in range(2)] == [True, False]
+    assert await members.joins() > joins
+
+
+async def test_a_process_from_before_the_clock_was_set_back_is_removed(store) -> None:
+    await Members(store, "gone", life_s=365 * 86400).beat(joining=True)
+    assert not (await Members(store, "one", life_s=LONG_S).beat(joining=True)).others

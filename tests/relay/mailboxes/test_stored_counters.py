@@ -300,3 +300,16 @@ async def test_whatever_happens_the_counters_are_right(actions: list[Any], drop:
                 assert real.get("7", (0, 0))[0] <= limits.twin_count and real.get("7", (0, 0))[1] <= limits.twin_bytes
         await recount(client, now_s=10**10)
         assert await counted(client) == await really_stored(client)
+
+
+async def test_a_mailbox_recovers_after_the_relay_clock_was_ahead(store: Store) -> None:
+    """It is still checked for expired entries, and does not expire with new ones in it."""
+    server, client = store
+    now_s = 1000 + 365 * 86400
+    async with redis_mailboxes(server.url, now_s=lambda: now_s) as boxes:
+        await boxes.append(A, b"1", 300)
+        now_s = 1000
+        assert await Upkeep(client).check(A.twin, [A], now_s) == [A]
+        await client.expire("stream:7", 100)  # time passes in the store
+        await boxes.append(A, b"2", 300)
+        assert await client.ttl("stream:7") > 300

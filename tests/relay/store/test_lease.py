@@ -165,3 +165,9 @@ async def test_an_error_of_the_work_is_told(store: Redis) -> None:
     with pytest.raises(ValueError, match="broken"):
         await lease().keep(work)
     assert await lease().take()
+
+
+async def test_a_lease_from_before_the_clock_was_set_back_is_shortened(store: Redis) -> None:
+    gone, waiting = Lease(store, "work", lease_s=365 * 86400), Lease(store, "work", lease_s=LONG_S)
+    assert (await gone.take(), await waiting.take()) == (True, False)
+    assert 0 < await store.ttl(waiting._key) <= LONG_S + 60
