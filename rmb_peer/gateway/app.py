@@ -160,6 +160,8 @@ class Gateway:
                 depths=queues.depths,
                 wall_clock=time.time,
                 clock=time.monotonic,
+                store_clock=queues.store_time_s,
+                rollbacks=lambda: queues.rollbacks.count,
             )
             if self._config.http is not None:
                 address = await stack.enter_async_context(
@@ -206,6 +208,7 @@ class Gateway:
         keyring = who.new_keyring()
         keeper = Keeper(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
+        queues.rollbacks.listeners.append(keeper.write_all)
         relays = Relays(self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max)
         writer, remembered = OutboxWriter(queues), Remembered(queues)
         uid_key = await self._unless_stopped(queues.uid_key())

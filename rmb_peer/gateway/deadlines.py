@@ -6,9 +6,11 @@ process. The store decides in one script whether an answer or the error came fir
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable
 
 from rmb_peer.protocol.errors import NoAnswer
+from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues.base import Damaged, DeadLetter, Delivery, DeliveryResult, LocalQueues, Overdue, RequestEnding
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import local_error
@@ -19,7 +21,7 @@ GRACE_S = 2
 half a second, and a late answer may still be on its last steps."""
 
 EVERY_S = 1.0
-"""How often deadlines are checked: one command to the store. Estimate."""
+"""How often deadlines are checked: two commands to the store. Estimate."""
 
 REQUESTS_MAX = 256
 """Requests in one check: as many as in one take."""
@@ -27,14 +29,25 @@ REQUESTS_MAX = 256
 ERRORS_MAX = 2000
 """Errors in one script, which takes the store some tens of milliseconds; the rest follows in the next."""
 
+AHEAD_S_MAX = LIFETIME_S_MAX + 60
+"""No deadline is further ahead, unless the clock was set back after it was written."""
+
 _LOG = get_logger("gateway")
 
 
 class Deadlines:
     """Watches the deadlines in the store."""
 
-    def __init__(self, queues: LocalQueues, wall_clock: Callable[[], float], journal: Journal | None = None) -> None:
-        """Watch the deadlines in `queues` by a clock of Unix seconds."""
+    def __init__(
+        self,
+        queues: LocalQueues,
+        wall_clock: Callable[[], float],
+        journal: Journal | None = None,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """Watch the deadlines in `queues` by a clock of Unix seconds; `clock` is monotonic."""
+        self._clock = clock
+        self._ahead_since_s: float | None = None
         self._queues = queues
         self._wall_clock = wall_clock
         self._journal = journal or Journal()
@@ -51,7 +64,7 @@ class Deadlines:
         Returns:
             how many there were; when it is not 0 there may be more.
         """
-        overdue = await self._queues.overdue(self._wall_clock(), REQUESTS_MAX)
+        overdue = await self._queues.overdue(self._wall_clock(), REQUESTS_MAX) or await self._future_dated()
         errors: list[Delivery] = []
         letters: list[DeadLetter] = []
         over: list[str] = []
@@ -68,6 +81,21 @@ class Deadlines:
                 self._journal.note(error.ending.uid, "expired", twin=error.ending.twin, told=outcome.value)
         await self._queues.forget(over)
         return len(overdue)
+
+    async def _future_dated(self) -> list[Overdue]:
+        """Requests from before the clock was set back whose lifetime has since passed on the monotonic clock.
+
+        Their deadlines are not rewritten, because it may be the present time that is wrong.
+        """
+        ahead = await self._queues.due_after(self._wall_clock() + AHEAD_S_MAX, REQUESTS_MAX)
+        if not ahead:
+            self._ahead_since_s = None
+            return []
+        if self._ahead_since_s is None:
+            self._ahead_since_s = self._clock()
+            event(_LOG, logging.WARNING, "requests are dated in the future: the clock was ahead, or is behind now")
+        waited_s = self._clock() - self._ahead_since_s - GRACE_S
+        return [one for one in ahead if isinstance(one.waiting, Damaged) or one.waiting.ttl_s <= waited_s]
 
     def _error(self, request: Overdue, twin: int) -> Delivery:
         waiting = request.waiting

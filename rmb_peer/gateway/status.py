@@ -4,6 +4,7 @@ It only reads. Before the registry has answered there are no parts yet, and the 
 """
 
 import asyncio
+import logging
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -25,12 +26,15 @@ from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol import errors
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.journal import CODES, Journal
+from rmb_peer.runtime.answer import CLOCK_S_MAX
+from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 PUBLISH_EVERY_S = 5.0
 """How often the status is written when no link changes: one command, and one look at the lengths of our streams.
 Estimate."""
 
+_LOG = get_logger("gateway")
 
 REFUSALS = {
     "not allowed": errors.NotAllowed,
@@ -81,6 +85,8 @@ class Observation:
         depths: Callable[[], Awaitable[dict[str, int]]],
         wall_clock: Callable[[], float],
         clock: Callable[[], float],
+        store_clock: Callable[[], Awaitable[float]] | None = None,
+        rollbacks: Callable[[], int] = int,
     ) -> None:
         """Set up.
 
@@ -92,6 +98,8 @@ class Observation:
             depths: how much our own streams hold.
             wall_clock: Unix seconds.
             clock: monotonic seconds.
+            store_clock: Unix seconds by the store.
+            rollbacks: how often the store has lost data since the start.
         """
         self.parts: Parts | None = None
         self.ordered: OrderedLists | None = None
@@ -104,7 +112,12 @@ class Observation:
         self._depths: dict[str, int] = {}
         self._wall_clock = wall_clock
         self._clock = clock
+        self._store_clock = store_clock
+        self._rollbacks = rollbacks
+        self._started_s = clock()
         self._started_at_s = wall_clock()
+        self._ahead_of_store_s = 0
+        self._logged_clock = False
 
     async def run(self, check: Callable[[], Awaitable[None]], changed: SingleWaiterEvent) -> None:
         """Publish the status until cancelled.
@@ -124,7 +137,34 @@ class Observation:
     async def publish(self) -> None:
         """Write the status now."""
         self._depths = await self._measure()
+        await self._check_clock()
+        rollbacks = self._rollbacks()
         await self._queues.publish(orjson.dumps(self.live()))
+        if self._rollbacks() != rollbacks:  # publishing has detected one
+            await self._queues.publish(orjson.dumps(self.live()))
+
+    async def _check_clock(self) -> None:
+        if self._store_clock is not None:
+            before_s, store_s, after_s = self._wall_clock(), await self._store_clock(), self._wall_clock()
+            if abs(after_s - before_s) < 1:  # a slow response says little about the store's clock
+                self._ahead_of_store_s = round(after_s - store_s)
+        jump_s = self._wall_clock() - (self._clock() - self._started_s) - self._started_at_s
+        if abs(jump_s) > CLOCK_S_MAX:
+            self._started_at_s += jump_s
+            event(_LOG, logging.WARNING, "the clock was set, or the machine was suspended", jump_s=round(jump_s))
+        problem = self._clock_problem()
+        if problem is not None and not self._logged_clock:
+            event(_LOG, logging.WARNING, "wrong clock", reason=problem)
+        self._logged_clock = problem is not None
+
+    def _clock_problem(self) -> str | None:
+        for link in self.parts.endpoint.pool.status() if self.parts else ():
+            if link.wrong_clock is not None:
+                return link.wrong_clock
+        if abs(apart_s := self._ahead_of_store_s) <= CLOCK_S_MAX:
+            return None
+        side = "ahead of" if apart_s > 0 else "behind"
+        return f"this machine is {abs(apart_s)} s {side} its store: set the clock that is wrong, best by NTP"
 
     def live(self) -> dict[str, Any]:
         """Everything that changes while it runs, as JSON values."""
@@ -137,6 +177,9 @@ class Observation:
             "version": __version__,
             "started_at_s": self._started_at_s,
             "store_trouble": self._trouble(),
+            "store_rollbacks": self._rollbacks(),
+            "ahead_of_store_s": self._ahead_of_store_s,
+            "clock_problem": self._clock_problem(),
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it
             "last_error": None if error is None else {"at_s": error[0], "text": error[1]},
             "counts": dict(self._journal.counts),
@@ -225,6 +268,9 @@ class Observation:
         lines += _of_workers(live["workers"])
         lines += _of_topics(live["topics"], live["topic_counts"])
         lines += family("rmb_gateway_store_up", "gauge", "0 while the store fails.", [({}, not live["store_trouble"])])
+        rollbacks: list[prometheus.Sample] = [({}, live["store_rollbacks"])]
+        lines += family("rmb_gateway_store_rollbacks_total", "counter", "Times that the store lost data.", rollbacks)
+        lines += family("rmb_gateway_clock_ok", "gauge", "0 while a clock is wrong.", [({}, not live["clock_problem"])])
         lines += family(
             "rmb_gateway_store_entries",
             "gauge",

@@ -76,6 +76,10 @@ def _problems(live: Mapping[str, Any], store_problem: str | None) -> list[str]:
     found = []
     if store_problem or live["store_trouble"]:
         found.append(f"The store {store_problem or 'failed: ' + live['store_trouble']}")
+    if problem := live.get("clock_problem"):
+        found.append(f"Wrong clock: {problem}")
+    if rollbacks := live.get("store_rollbacks"):
+        found.append(f"The store was flushed or went back to an earlier state ({rollbacks} since the start)")
     for relay in live["relays"]:
         if not relay["connected"]:
             why = relay["last_error"]["text"] if relay["last_error"] else "it has not answered yet"

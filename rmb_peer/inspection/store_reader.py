@@ -282,7 +282,9 @@ class StoreReader:
         live = _object(self._redis.get(keys.STATUS_LIVE))
         connected = self._gateway_connected()
         age_s = now_s - float(live["at_s"]) if isinstance(live.get("at_s"), int | float) else None
-        fresh = age_s is not None and age_s < STALE_TIMES * float(live.get("every_s") or 5)
+        if age_s is not None and isinstance(ahead_s := live.get("ahead_of_store_s"), int):
+            age_s += ahead_s
+        fresh = age_s is not None and abs(age_s) < STALE_TIMES * float(live.get("every_s") or 5)
         running = (fresh if connected is None else connected) and live.get("state") != "stopped"
         return {
             "running": running,

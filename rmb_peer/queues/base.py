@@ -214,6 +214,10 @@ class LocalQueues(Protocol):
         delivered."""
         ...
 
+    async def due_after(self, at_s: float, count_max: int) -> list[Overdue]:
+        """Requests whose deadline is later than `at_s`, the earliest first; none if the store cannot tell."""
+        return []
+
     async def forget(self, uids: Sequence[str]) -> None:
         """Remove all records of these requests."""
         ...

@@ -17,7 +17,7 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys, leases
 from rmb_peer.queues.lease_events import LeaseEvent, LeaseStep, report
-from rmb_peer.queues.lease_settings import RETRIES_DEFAULT
+from rmb_peer.queues.lease_settings import LEASE_S_MAX, RETRIES_DEFAULT
 from rmb_peer.queues.leases import GiveUp, LeaseList, TryAgain
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.logs import event, get_logger
@@ -45,6 +45,7 @@ LATER_BATCH = 8
 SWEEP_S_MAX = 60.0
 """Longest sweep. The next one goes on where it stopped."""
 
+_NO_SUCH_KEY = -2
 _MEMBER = re.compile(rb"(\d+):(\d+):")
 _LOG = get_logger("leases")
 
@@ -103,7 +104,8 @@ class Janitor:
             RedisError: the store is away or refuses.
         """
         now_s = int((await self._redis.time())[0])
-        count = await self._release_due(now_s)
+        count = await self._release_due(now_s, now_s, "-inf")
+        count += await self._release_due(now_s, "+inf", now_s + 2 * leases.PAUSE_S_MAX)  # the clock was set back
         await self._find_unannounced()
         dead = await self._dead_leases()
         for _ in range(ROUNDS_MAX):
@@ -147,9 +149,12 @@ class Janitor:
         workers = sorted({lease.worker for lease in announced})
         async with self._redis.pipeline(transaction=False) as pipe:
             for worker in workers:
-                pipe.exists(keys.ALIVE_PREFIX + worker)
-            alive = dict(zip(workers, await pipe.execute(), strict=True))
-        return [lease for lease in announced if not alive[lease.worker]]
+                pipe.ttl(keys.ALIVE_PREFIX + worker)
+            left_s = dict(zip(workers, await pipe.execute(), strict=True))
+        for worker in workers:
+            if left_s[worker] > leases.TRIES_S_MAX:  # longer than any request lives: the clock was set back
+                await self._redis.expire(keys.ALIVE_PREFIX + worker, int(LEASE_S_MAX))
+        return [lease for lease in announced if left_s[lease.worker] == _NO_SUCH_KEY]
 
     async def _look_into(self, lease: LeaseList, now_s: int) -> _Abandoned | None:
         entry = await cast(Awaitable[bytes | None], self._redis.lindex(lease.list_name, 0))
@@ -177,11 +182,11 @@ class Janitor:
             self._report(fate, lease.command, lease.worker)
         return bool(done)
 
-    async def _release_due(self, now_s: int) -> int:
-        """Put entries whose pause is over back into their queue, the newest first, so that the oldest is the next."""
+    async def _release_due(self, now_s: int, latest: float | str, earliest: float | str) -> int:
+        """Put entries due in this span back into their queue, the newest first, so that the oldest is the next."""
         count = stuck = 0
         while True:
-            members = await self._redis.zrevrangebyscore(keys.LATER, now_s, "-inf", start=stuck, num=LATER_BATCH)
+            members = await self._redis.zrevrangebyscore(keys.LATER, latest, earliest, start=stuck, num=LATER_BATCH)
             for member in cast(list[bytes], members):
                 released = await self._release(member, now_s)
                 count += released or 0

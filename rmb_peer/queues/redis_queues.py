@@ -29,6 +29,7 @@ from rmb_peer.queues.dead_letters import DeadLetterLimits, DeadLetterTrimmer
 from rmb_peer.queues.large_values import LargeValues
 from rmb_peer.queues.messages import DESTINATIONS_MAX
 from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.rollbacks import Rollbacks
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.queues.shares import WaitingLimits
@@ -84,6 +85,7 @@ class RedisQueues(LocalQueues):
     Attributes:
         dead_letters: keeps them within their limits while its `run` runs.
         service_lists: what waits in them.
+        rollbacks: detects that the store has lost data.
     """
 
     def __init__(
@@ -111,6 +113,8 @@ class RedisQueues(LocalQueues):
         self._deliver = Script(script_source("deliver.lua"), _DELIVER_KEYS, _DELIVER_SETTINGS)
         self._remember = Script(script_source("remember.lua"), _REMEMBER_KEYS, (keys.BACKLOG_PREFIX, keys.OPEN_PREFIX))
         self._taker = Taker(address, self._store, self._large_values, self._bury_entry, answer_s_max=ANSWER_S_MAX)
+        self.rollbacks = Rollbacks(self._retrying)
+        self._taker.on_rollback = self.rollbacks.suspect
         self.dead_letters = DeadLetterTrimmer(self._store, dead_letter_limits)
         self.service_lists = ServiceLists(self._store, waiting_limits)
         self._journal_bytes = 0
@@ -165,9 +169,13 @@ class RedisQueues(LocalQueues):
         return [None if value is None else _waiting_of(uid, value) for uid, value in zip(uids, values, strict=True)]
 
     async def overdue(self, now_s: float, count_max: int) -> list[Overdue]:
-        uids = await self._retrying.call(
-            ("ZRANGE", keys.DEADLINES, "-inf", repr(now_s), "BYSCORE", "LIMIT", 0, count_max)  # both ends belong to it
-        )
+        return await self._due_between("-inf", repr(now_s), count_max)
+
+    async def due_after(self, at_s: float, count_max: int) -> list[Overdue]:
+        return await self._due_between(f"({at_s!r}", "+inf", count_max)
+
+    async def _due_between(self, first: str, last: str, count_max: int) -> list[Overdue]:
+        uids = await self._retrying.call(("ZRANGE", keys.DEADLINES, first, last, "BYSCORE", "LIMIT", 0, count_max))
         if not uids:
             return []
         commands: list[Command] = []
@@ -238,6 +246,7 @@ class RedisQueues(LocalQueues):
         else:
             answers = await self._retrying.run(self._deliver, tuple(arguments), large)
         self._taker.large.difference_update(large_entries)
+        self._taker.in_flight.difference_update(entries)
         outcomes = []
         for delivery, answer in zip(deliveries, answers, strict=True):
             if isinstance(answer, int):
@@ -280,13 +289,25 @@ class RedisQueues(LocalQueues):
 
     async def uid_key(self) -> bytes:
         commands: list[Command] = [("SET", keys.UID_KEY, self._random_bytes(32), "NX"), ("GET", keys.UID_KEY)]
-        return cast(bytes, (await self._retrying.call_many(commands))[1])
+        key = cast(bytes, (await self._retrying.call_many(commands))[1])
+        self.rollbacks.keep(keys.UID_KEY, ("SET", keys.UID_KEY, key))
+        return key
 
     async def announce(self, status: dict[str, str]) -> None:
-        await self._retrying.call(("HSET", keys.STATUS, *(part for pair in status.items() for part in pair)))
+        await self._write_lasting("HSET", keys.STATUS, *(part for pair in status.items() for part in pair))
 
     async def publish(self, live: bytes) -> None:
-        await self._retrying.call(("SET", keys.STATUS_LIVE, live))
+        await self.rollbacks.publish(live)
+
+    async def _write_lasting(self, name: str, key: str, *values: bytes | str) -> None:
+        """Write a key now, and again after each rollback."""
+        self.rollbacks.keep(key, (name, key, *values))
+        await self._retrying.call((name, key, *values))
+
+    async def store_time_s(self) -> float:
+        """The store's clock, in Unix seconds."""
+        seconds, microseconds = await self._retrying.call(("TIME",))
+        return int(seconds) + int(microseconds) / 1e6
 
     async def append_journal(self, chunk: bytes, limits: JournalLimits, now_s: float) -> None:
         oldest = str(int((now_s - limits.age_s_max) * 1000))
@@ -321,7 +342,7 @@ class RedisQueues(LocalQueues):
         return None
 
     async def keep_own_record(self, record: bytes) -> None:
-        await self._retrying.call(("SET", keys.OWN_RECORD, record))
+        await self._write_lasting("SET", keys.OWN_RECORD, record)
 
     async def own_record(self) -> bytes | None:
         return cast(bytes | None, await self._retrying.call(("GET", keys.OWN_RECORD)))

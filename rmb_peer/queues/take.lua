@@ -1,7 +1,8 @@
 -- Moves items from the two input lists into the outbox, oldest first, taking turns between the lists.
 -- KEYS: waited-for requests, requests, waited-for replies, replies, outbox, number of takes
 -- ARGV: bytes from which on an item is large, what the key of a large one begins with, largest count, bytes after which
---   to stop; behind a blocking move also: the number that this take must get, and "q" or "r" for the list of the move
+--   to stop, both parts of the highest outbox id that the gateway has seen, a random number;
+--   behind a blocking move also: the number that this take must get, and "q" or "r" for the list of the move
 -- Returns: the number of this take, or of the last one when nothing is taken; 1 if it stopped at a limit, else 0; then for
 --   each item: outbox id, "q" or "r" (in capitals if the item has a key of its own), content ("" if it was not read).
 --   Nil, and nothing is taken, when it would get another number than it must.
@@ -23,8 +24,8 @@ local number = redis.pcall("INCR", TAKES)
 if type(number) ~= "number" or number < 1 then -- a damaged number costs a look into the outbox, and no item
   number = 0
   redis.call("SET", TAKES, 0)
-  if ARGV[5] then return false end
-elseif ARGV[5] and number ~= tonumber(ARGV[5]) then
+  if ARGV[8] then return false end
+elseif ARGV[8] and number ~= tonumber(ARGV[8]) then
   redis.call("DECR", TAKES)
   return false
 end
@@ -34,10 +35,30 @@ local count_max, bytes_max = tonumber(ARGV[3]), tonumber(ARGV[4])
 local taken, bytes = { number, 0 }, 0
 local source = { kind = "q", at = 0, last = 2, left = 0, each = 0 }
 local other = { kind = "r", at = 2, last = 4, left = 0, each = 0 }
-if ARGV[6] == "r" then source, other = other, source end
+if ARGV[9] == "r" then source, other = other, source end
+
+-- Uids and `once` are derived from outbox ids, so an id must not recur when the store or its clock goes back. Ids therefore
+-- stay above the highest one seen, and their sequence part takes a random step.
+local time, step = redis.call("TIME"), tonumber(ARGV[7])
+local ms, sequence = time[1] * 1000 + math.floor(time[2] / 1000), step
+if ms <= tonumber(ARGV[5]) then ms, sequence = tonumber(ARGV[5]), ARGV[6] + step end
+
+local function append(kind, item)
+  sequence = sequence + 1
+  return redis.pcall("XADD", OUTBOX, string.format("%d-%d", ms, sequence), kind, item)
+end
 
 local function add(kind, item)
-  local id = redis.pcall("XADD", OUTBOX, "*", kind, item)
+  local id = append(kind, item)
+  if type(id) == "table" then -- the stream has had a higher id than the gateway knows
+    local info = redis.pcall("XINFO", "STREAM", OUTBOX)
+    for i = 1, #info, 2 do
+      if info[i] == "last-generated-id" then
+        ms, sequence = info[i + 1]:match("^%d+") + 1, step
+        id = append(kind, item)
+      end
+    end
+  end
   local at = #taken
   taken[at + 1], taken[at + 2], taken[at + 3] = id, kind, item
   return id

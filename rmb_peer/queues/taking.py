@@ -15,10 +15,14 @@ Then the outbox holds items that were not returned. Therefore each take that mov
 
 A take behind a move does nothing if another take has come first since it was sent; an ordinary one follows then. So at
 most one of them takes, and it comes before an ordinary one that is under way: items come in the order of the outbox.
+
+A number below the last one shows that the store has gone back. The outbox is then read from its start, without the
+entries that are still in flight.
 """
 
 import asyncio
 import logging
+import os
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -28,7 +32,7 @@ from rmb_peer.queues.large_values import LARGE_BYTES, LargeValues
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import Packed, pack
 from rmb_peer.store.script import Script
@@ -38,6 +42,9 @@ TAKE_BYTES_MAX = 8 * 1024 * 1024
 
 WAIT_S = 5.0
 """How long one blocking move waits before it is repeated; bounds how late a dead connection is noticed."""
+
+_SEQUENCE_MAX = 2**52
+"""Of an outbox id: Lua's numbers are exact up to twice this."""
 
 _KEYS = [
     keys.TAKING_REQUESTS,
@@ -80,6 +87,8 @@ class Taker:
 
     Attributes:
         large: entries whose content has a key of its own. Remove them from here when they are settled.
+        in_flight: entries that were returned. Remove them likewise.
+        on_rollback: called when the store is found to have gone back.
     """
 
     def __init__(
@@ -109,6 +118,9 @@ class Taker:
         )
         self._script = Script(script_source("take.lua"), _KEYS, (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX))
         self.large: set[str] = set()
+        self.in_flight: set[str] = set()
+        self.on_rollback: Callable[[], None] = lambda: None
+        self._highest = (0, 0)  # of all outbox ids seen
         self._found: list[TakenItem] = []  # in the outbox, not returned yet; large ones have no content yet
         self._last_entry = b"0-0"  # of the outbox, up to which all were found
         self._takes = 0  # number of the last take whose items were found
@@ -125,6 +137,7 @@ class Taker:
         while True:
             if self._found:
                 if items := await self._next_found(count_max):
+                    self.in_flight.update([item.entry for item in items])
                     return items
             elif not self._outbox_is_read:
                 await self._read_outbox(count_max)
@@ -142,10 +155,24 @@ class Taker:
         """Wait until a move has fetched an item, or `WAIT_S` are over."""
         for watch in self._watches:
             if watch.moving is None:
-                watch.begin(self._script.packed((count_max, TAKE_BYTES_MAX, self._takes + 1, watch.kind)), self._moved)
+                arguments: Command = (*self._arguments(count_max), self._takes + 1, watch.kind)
+                watch.begin(self._script.packed(arguments), self._moved)
         await self._moved.wait()
         self._moved.clear()
         self._collect_moves()
+
+    def _arguments(self, count_max: int) -> tuple[int, ...]:
+        """The arguments of `take.lua` for one take."""
+        ms, sequence = self._highest = max(self._highest, entry_order(self._last_entry))
+        if sequence > _SEQUENCE_MAX:
+            ms, sequence = ms + 1, 0
+        return count_max, TAKE_BYTES_MAX, ms, sequence, int.from_bytes(os.urandom(3))
+
+    def _rewind(self) -> None:
+        """The store has gone back: its outbox may hold entries again that were settled."""
+        self._highest = max(self._highest, entry_order(self._last_entry))
+        self._last_entry, self._takes = b"0-0", 0
+        self.on_rollback()
 
     def _collect_moves(self) -> None:
         """Accept what was taken behind moves that have ended. Where that is nothing, an ordinary take has to follow."""
@@ -163,7 +190,11 @@ class Taker:
 
     async def _take(self, count_max: int) -> None:
         self._outbox_is_read = False  # if the answer gets lost, the items are there
-        taken = await self._store.run(self._script, (count_max, TAKE_BYTES_MAX))
+        takes = self._takes
+        taken = await self._store.run(self._script, self._arguments(count_max))
+        if taken[0] < takes + (len(taken) > 2):
+            self._rewind()
+            return
         self._is_quiet = True
         self._collect_moves()
         # If it is not the next one, an earlier answer is missing: its items are in the outbox, in front of these.
@@ -193,13 +224,19 @@ class Taker:
                 ("XRANGE", keys.OUTBOX, b"(" + self._last_entry, "+", "COUNT", count_max),
             ]
         )
+        number = int(takes) if takes is not None and takes.isdigit() else 0
+        if number < self._takes:
+            self._rewind()
+            return
         if not rows:
-            self._takes = int(takes) if takes is not None and takes.isdigit() else 0
+            self._takes = number
             self._outbox_is_read, self._is_quiet = True, False
             return
         last_remembered = entry_order(remembered or b"")
         found = []
         for entry, values in rows:
+            if entry.decode() in self.in_flight:
+                continue
             fields = dict(zip(values[::2], values[1::2], strict=True))
             kind, raw = next(iter(fields.items()), (b"", b""))
             if kind in _KINDS or kind in _LARGE_KINDS:

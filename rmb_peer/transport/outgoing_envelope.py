@@ -65,6 +65,7 @@ class LinkStatus:
         last_error: the last trouble, such as the end of a connection: when (monotonic seconds), and what.
         let_in: whether the relay has taken our session. Over rmb.1 a connection is all that it says.
         sent_away_s: how long we stay away because the relay said so.
+        wrong_clock: how our clock differs from the time that the relay gave at the last connection attempt.
     """
 
     url: str
@@ -75,3 +76,4 @@ class LinkStatus:
     last_error: tuple[float, str] | None
     let_in: bool = False
     sent_away_s: float = 0.0
+    wrong_clock: str | None = None

@@ -125,6 +125,8 @@ class RelayLink:
         """How long the last connection stood, after its handshake."""
         self._round_trip_s: float | None = None
         self._last_error: tuple[float, str] | None = None
+        self._dated: tuple[float, Answer] | None = None
+        """The relay's last response, and when it came on the monotonic clock."""
 
     @property
     def unconfirmed(self) -> int:
@@ -163,7 +165,14 @@ class RelayLink:
             last_error=self._last_error,
             let_in=self.connected and speaker is not None and speaker.understood,
             sent_away_s=max(0.0, self._sent_away_until_s - self._clock()),
+            wrong_clock=self._wrong_clock(),
         )
+
+    def _wrong_clock(self) -> str | None:
+        if self._dated is None:
+            return None
+        at_s, answer = self._dated
+        return answer.wrong_clock(self._wall_clock() - (self._clock() - at_s))
 
     def wake(self) -> None:
         """There may be something to send."""
@@ -232,7 +241,8 @@ class RelayLink:
         return answer.by_relay
 
     def _compare_clocks(self, answer: Answer) -> None:
-        if (advice := answer.wrong_clock(self._wall_clock())) is not None:
+        self._dated = self._clock(), answer
+        if (advice := self._wrong_clock()) is not None:
             self._report("wrong clock", advice)
 
     async def _one_connection(self) -> None:

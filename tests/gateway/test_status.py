@@ -52,3 +52,29 @@ async def test_a_link_that_changes_is_published_at_once(monkeypatch: Any) -> Non
             assert (await store.published.get())["state"] == state
     running.cancel()
     await asyncio.wait({running})
+
+
+async def test_a_wrong_clock_is_named_until_it_is_corrected(caplog: Any) -> None:
+    store, now_s = Store(), 8200.0
+
+    async def store_clock() -> float:
+        return 1000.0
+
+    observation = Observation(
+        queues=cast(LocalQueues, store),
+        journal=Journal(),
+        why_refused=none,
+        trouble=lambda: None,
+        depths=no_depths,
+        wall_clock=lambda: now_s,
+        clock=lambda: 0.0,
+        store_clock=store_clock,
+    )
+    await observation.publish()
+    assert "7200 s ahead of its store" in (await store.published.get())["clock_problem"]
+    assert "wrong clock" in caplog.text
+    now_s = 1000.0
+    await observation.publish()
+    live = await store.published.get()
+    assert (live["clock_problem"], live["started_at_s"]) == (None, 1000.0)
+    assert "the clock was set" in caplog.text

@@ -212,3 +212,12 @@ async def test_it_waits_for_a_store_that_comes_back(tmp_path: Path) -> None:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
         await client.aclose()
+
+
+async def test_leases_and_pauses_from_before_the_clock_was_set_back_end(redis: Any) -> None:
+    year_s = 365 * 86400
+    await hold(redis, "w1", entry())
+    await redis.expire(keys.ALIVE_PREFIX + "w1", year_s)
+    await redis.zadd(keys.LATER, {b"1:1:y" + entry(): time.time() + year_s, b"2:1:z" + entry(): time.time() + 50})
+    assert await Janitor(redis).sweep() == await redis.llen("msgbus.y") == 1
+    assert 0 < await redis.ttl(keys.ALIVE_PREFIX + "w1") <= 3600

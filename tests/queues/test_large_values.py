@@ -173,7 +173,7 @@ async def test_a_missing_answer_costs_no_large_item(tmp_path: Path) -> None:
     async with setup(tmp_path) as (queues, program, _):
         await queues.uid_key()
         await program.lpush(keys.TAKING_REQUESTS, LARGE)
-        await queues._store.run(queues._taker._script, (100, 10**6))  # nobody sees the answer
+        await queues._store.run(queues._taker._script, (100, 10**6, 0, 0, 0))  # nobody sees the answer
         await program.lpush(keys.LOCAL_REQUESTS, b"next")
         items = [item for _ in range(2) for item in await queues.take(10)]
         assert [item.raw for item in items] == [LARGE, b"next"]
@@ -202,7 +202,7 @@ async def test_one_take_returns_a_bounded_number_of_bytes(tmp_path: Path, monkey
     async with setup(tmp_path) as (queues, program, url):
         for _ in range(5):
             await program.lpush(keys.TAKING_REQUESTS, LARGE)
-            await queues._store.run(queues._taker._script, (100, 10**6))
+            await queues._store.run(queues._taker._script, (100, 10**6, 0, 0, 0))
         again = await queues_of(url)
         assert [len(await again.take(10)) for _ in range(3)] == [2, 2, 1]
         await again.close()
@@ -214,7 +214,7 @@ async def test_a_large_item_that_is_gone_becomes_a_dead_letter(tmp_path: Path, f
     async with setup(tmp_path) as (queues, program, _):
         await program.lpush(keys.TAKING_REQUESTS, LARGE)
         await program.lpush(keys.LOCAL_REQUESTS, b"next")
-        await queues._store.run(queues._taker._script, (100, 10**8))
+        await queues._store.run(queues._taker._script, (100, 10**8, 0, 0, 0))
         (key, *_) = await large_keys(program)
         await program.delete(key)
         if foreign:

@@ -83,7 +83,7 @@ async def test_both_lists_at_once_never_wait_for_a_move_to_give_up(tmp_path: Pat
 async def push_and_lose_the_answer(queues: RedisQueues, program: Any, item: str) -> None:
     """Push an item that a take moves into the outbox without anybody hearing of it."""
     await program.lpush(keys.LOCAL_REQUESTS, item)
-    await queues._store.run(queues._taker._script, (100, 10**6))
+    await queues._store.run(queues._taker._script, (100, 10**6, 0, 0, 0))
 
 
 async def test_a_missing_answer_is_noticed(tmp_path: Path) -> None:
@@ -106,7 +106,7 @@ async def test_a_missing_answer_is_noticed_while_nothing_comes(tmp_path: Path, m
     async with setup(tmp_path) as (queues, program):
         waiting = await armed(queues, program)
         await program.lpush(keys.TAKING_REQUESTS, "1")
-        await queues._store.run(queues._taker._script, (100, 10**6))
+        await queues._store.run(queues._taker._script, (100, 10**6, 0, 0, 0))
         assert [item.raw for item in await waiting] == [b"1"]
 
 

@@ -32,3 +32,17 @@ async def valkey(folder: Path, port: int | None = None) -> AsyncIterator[tuple[E
     finally:
         await client.aclose()
         await server.stop()
+
+
+async def snapshot(redis: Redis) -> dict[bytes, bytes]:
+    """A copy of all keys, without their expiry."""
+    return {key: value for key in await redis.keys() if (value := await redis.dump(key))}
+
+
+async def put_back(redis: Redis, copy: dict[bytes, bytes]) -> None:
+    """Replace all keys by a `snapshot`, atomically."""
+    async with redis.pipeline(transaction=True) as pipe:
+        pipe.flushall()
+        for key, value in copy.items():
+            pipe.restore(key, 0, value)
+        await pipe.execute()

@@ -7,6 +7,7 @@ from redis import Redis
 from redis.exceptions import RedisError
 
 from rmb_peer.commands.examining.findings import Finding, doubtful, good, wrong
+from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.inspection.store_reader import StoreReader
@@ -83,6 +84,12 @@ def _gateway(store: StoreReader) -> Iterator[Finding]:
     status = store.status()
     if status["running"]:
         yield good("gateway", f"twin {status['identity'].get('twin', 'unknown')} runs on this store")
+        if problem := status["live"].get("clock_problem"):
+            text, _, advice = printable(str(problem)).partition(": ")
+            yield wrong("gateway clock", text, advice)
+        if status["live"].get("store_rollbacks"):
+            text = "it was flushed or went back to an earlier state while the gateway ran"
+            yield doubtful("store", text, "the gateway's log says when; messages of that time may be lost or repeated")
     else:
         yield doubtful("gateway", "none runs on this store", START)
 
