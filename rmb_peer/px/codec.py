@@ -26,6 +26,7 @@ _KINDS: dict[str, Any] = {
     "chosen": msg.Chosen,
     "beat": msg.Beat,
     "beaten": msg.Beaten,
+    "recalled": msg.Recalled,
     "submit": msg.Submit,
     "expected": msg.Expected,
     "ask_mark": msg.AskMark,
@@ -88,7 +89,7 @@ def decode_message(data: bytes | memoryview, *, trusted: bool = True) -> tuple[s
     except DecodeError as error:
         raise Malformed(str(error)) from None
     name = out.WhichOneof("kind")
-    if not trusted and name in ("accept", "chosen", "promise", "snapshot"):
+    if not trusted and name in ("accept", "chosen", "promise", "recalled", "snapshot"):
         raise VotersOnly(_KINDS[name].__name__)
     if name == "submit":
         _check_counts(out.submit)

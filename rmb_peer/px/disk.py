@@ -46,6 +46,7 @@ class Disk:
 
     Attributes:
         full: there is no room beyond the reserve.
+        written: the token of the last write that was handed in.
     """
 
     def __init__(
@@ -68,6 +69,8 @@ class Disk:
         self._wake = SingleWaiterEvent()
         self._seal_at_s, self._seal_is_due = inf, False
         self._backlog_bytes = self._looked_bytes = self._snapshot_bytes = self._records = 0
+        self.written = 0
+        self._closed_s: dict[int, float] = {}
         self._compacting = self._quick = self.full = False
 
     def write(self, write: ev.Write) -> None:
@@ -78,6 +81,7 @@ class Disk:
             elif type(record) is ev.Checkpoint and not record.installed:
                 self._states.append(self._application.snapshot() if self._application is not None else bytes)
         self._writes.append(write)
+        self.written = write.token
 
     def begin(self) -> None:
         """Begin as soon as the event loop has done what is waiting now."""
@@ -180,6 +184,7 @@ class Disk:
     async def compact(self) -> None:
         """Write snapshots and drop old history, until cancelled. The order does not wait for either."""
         while True:
+            await self._persist(self._note_snapshots)
             await self._persist(partial(self._journal.truncate, partial(self._may_go, self._handed_out())))
             try:
                 async with asyncio.timeout(min(TRUNCATE_S, self._settings.keep_s)):
@@ -189,15 +194,23 @@ class Disk:
             await self._persist(write_snapshot)
             self._compacting = False
 
+    def _note_snapshots(self) -> None:
+        """Note on the monotonic clock since when the history before each snapshot is known to be complete."""
+        now_s, known = time.monotonic(), self._closed_s
+        self._closed_s = {start.number: known.get(start.number, now_s) for start in self._journal.archive.starts()}
+
     def _write_snapshot(self, start: Start, checkpoint: ev.Checkpoint, state: Callable[[], bytes]) -> None:
         checkpoint = checkpoint._replace(snapshot=checkpoint.snapshot._replace(application=state()))
         self._snapshot_bytes = self._journal.write_snapshot(start, checkpoint)
 
-    def _may_go(self, handed_out: int, number: int, staying_bytes: int, written_s: float) -> bool:
-        """Who is slow gets as much again; more would let a reader that is stuck fill the disk."""
+    def _may_go(self, handed_out: int, number: int, staying_bytes: int) -> bool:
+        """Who is slow gets as much again; more would let a reader that is stuck fill the disk.
+
+        Age counts only while the member runs: a file's date and the wall clock may both be wrong.
+        """
         grace = 1 if number <= handed_out else 2
         keep_bytes, keep_s = grace * self._settings.keep_bytes, grace * self._settings.keep_s
-        return staying_bytes >= keep_bytes or written_s < time.time() - keep_s
+        return staying_bytes >= keep_bytes or self._closed_s.get(number, inf) < time.monotonic() - keep_s
 
 
 async def _in_thread(work: Callable[[], T]) -> T:

@@ -242,11 +242,11 @@ class Journal:
         write_durably(self._path(start.segment, SNAPSHOT), (head, body))
         return len(body)
 
-    def truncate(self, may_go: Callable[[int, int, float], bool]) -> None:
+    def truncate(self, may_go: Callable[[int, int], bool]) -> None:
         """Drop history that a snapshot stands for, the oldest first. May run beside `append`.
 
         Args:
-            may_go: judges a piece of it by its last number, the bytes that would stay, and its last write's Unix time.
+            may_go: judges a piece of it by its last number, and the bytes that would stay.
         """
         files = [
             (index, self._path(index, kind)) for kind in (SNAPSHOT, SEGMENT) for index in self.archive.numbered(kind)
@@ -258,8 +258,7 @@ class Journal:
         for start in self.archive.starts():
             older = {path: stats.pop(path) for index, path in files if index < start.segment and path in stats}
             if older:
-                written_s = max(stat.st_mtime for stat in older.values())
-                if not may_go(start.number, sum(stat.st_size for stat in stats.values()) - room_bytes, written_s):
+                if not may_go(start.number, sum(stat.st_size for stat in stats.values()) - room_bytes):
                     return
                 sync_path(self.folder)  # the snapshot's name first
                 for path in older:

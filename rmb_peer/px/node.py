@@ -29,6 +29,7 @@ from rmb_peer.px.local import serve_socket
 from rmb_peer.px.operating import Operating
 from rmb_peer.px.pipes import Pipes
 from rmb_peer.px.recovery import keep_what_is_whole
+from rmb_peer.px.safeguards import Safeguards
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
@@ -73,6 +74,7 @@ class Node:
         self._journal = Journal(settings.data, settings.name, card.application)
         try:
             self._restore()
+            self._safeguards = Safeguards(settings.data, self._member)
         except BaseException:
             self._journal.close()
             raise
@@ -128,6 +130,8 @@ class Node:
         Raises:
             NodeError, JournalError: the member cannot go on.
         """
+        if not self._settings.reader:
+            self._handle(ev.Verify(self._safeguards.suspect))
         work = (
             self._stop.wait(),
             self._links.run(),
@@ -196,11 +200,12 @@ class Node:
 
     def status(self) -> dict[str, Any]:
         """How this member is doing, and what it knows of the others."""
-        return self._operating.status()
+        status = self._operating.status()
+        return status | {"warnings": [*status["warnings"], *self._safeguards.warnings()]}
 
     def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
         """The answer to an operator's question; None if it is none."""
-        return self._operating.answer(question)
+        return self.status() if "status" in question else self._operating.answer(question)
 
     # --- time ---------------------------------------------------------------------------------------------------------
 
@@ -222,6 +227,7 @@ class Node:
             self._links.tick()
             self._disk.look()
             self._operating.tick()
+            self._safeguards.tick()
             await asyncio.sleep(TICK_S)
         await asyncio.sleep(TICK_S)  # until the new voters have it on their disks, too
 
@@ -263,6 +269,7 @@ class Node:
         if type(what) is ev.Synced:
             self._synced, held, self._held = what.token, self._held, []
             self._act(held)
+            self._safeguards.synced(what.token)
         self._handle(what)
 
     def _act(self, actions: Iterable[ev.Action]) -> None:
@@ -296,6 +303,10 @@ class Node:
                 self._load(snapshot)
             case ev.Diverged(member, number):
                 self._diverged(member, number)
+            case ev.RolledBack(witness):
+                self._safeguards.rolled_back(witness)
+            case ev.Verified():
+                self._safeguards.verified(self._disk.written, self._synced)
             case ev.Rejected():
                 self._links.note_rejected(*action)
 
@@ -343,7 +354,11 @@ class Node:
             )
             voters = self._member.replica.voters()
             if not is_majority(voters, set(voters) - self._differ):
-                self._fail(f"differs from the others up to number {number}: start it again with an empty data folder")
+                self._fail(
+                    f"differs from the others up to number {number}. Its journal may hold the only copy of confirmed "
+                    f"messages: save it with `px backup` and keep {self._settings.data} under another name. Started "
+                    "without that directory, the member fetches the others' order"
+                )
 
 
 def _without_standard_streams(settings: Settings) -> Settings:

@@ -247,7 +247,7 @@ def test_room_at_the_end_is_no_history(tmp_path) -> None:
     with closing(Journal(tmp_path)) as journal:
         list(journal.read())
         journal.append([])
-        journal.truncate(lambda _, staying_bytes, __: staying_bytes >= 1 << 16)
+        journal.truncate(lambda _, staying_bytes: staying_bytes >= 1 << 16)
     assert numbers(tmp_path, 1) == list(range(1, 34))
 
 

@@ -135,26 +135,48 @@ class Chosen(_message.Message):
     def __init__(self, first: _Optional[int] = ..., entries: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Beat(_message.Message):
-    __slots__ = ("round",)
+    __slots__ = ("round", "recall")
     ROUND_FIELD_NUMBER: _ClassVar[int]
+    RECALL_FIELD_NUMBER: _ClassVar[int]
     round: int
-    def __init__(self, round: _Optional[int] = ...) -> None: ...
+    recall: int
+    def __init__(self, round: _Optional[int] = ..., recall: _Optional[int] = ...) -> None: ...
 
 class Beaten(_message.Message):
-    __slots__ = ("round", "candidate", "able", "mark", "number", "digest")
+    __slots__ = ("round", "candidate", "able", "mark", "number", "digest", "time_ms", "seen_ballot", "seen_slot", "abstains")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_FIELD_NUMBER: _ClassVar[int]
     ABLE_FIELD_NUMBER: _ClassVar[int]
     MARK_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    SEEN_BALLOT_FIELD_NUMBER: _ClassVar[int]
+    SEEN_SLOT_FIELD_NUMBER: _ClassVar[int]
+    ABSTAINS_FIELD_NUMBER: _ClassVar[int]
     round: int
     candidate: Ballot
     able: bool
     mark: int
     number: int
     digest: bytes
-    def __init__(self, round: _Optional[int] = ..., candidate: _Optional[_Union[Ballot, _Mapping]] = ..., able: _Optional[bool] = ..., mark: _Optional[int] = ..., number: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
+    time_ms: int
+    seen_ballot: Ballot
+    seen_slot: int
+    abstains: bool
+    def __init__(self, round: _Optional[int] = ..., candidate: _Optional[_Union[Ballot, _Mapping]] = ..., able: _Optional[bool] = ..., mark: _Optional[int] = ..., number: _Optional[int] = ..., digest: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., seen_ballot: _Optional[_Union[Ballot, _Mapping]] = ..., seen_slot: _Optional[int] = ..., abstains: _Optional[bool] = ...) -> None: ...
+
+class Recalled(_message.Message):
+    __slots__ = ("token", "promised", "mark", "accepted")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    PROMISED_FIELD_NUMBER: _ClassVar[int]
+    MARK_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    promised: Ballot
+    mark: int
+    accepted: _containers.RepeatedCompositeFieldContainer[Report]
+    def __init__(self, token: _Optional[int] = ..., promised: _Optional[_Union[Ballot, _Mapping]] = ..., mark: _Optional[int] = ..., accepted: _Optional[_Iterable[_Union[Report, _Mapping]]] = ...) -> None: ...
 
 class Submit(_message.Message):
     __slots__ = ("messages", "passed_on")
@@ -253,7 +275,7 @@ class Snapshot(_message.Message):
     def __init__(self, slot: _Optional[int] = ..., configuration: _Optional[_Union[Configuration, _Mapping]] = ..., eras: _Optional[_Iterable[_Union[Era, _Mapping]]] = ..., number: _Optional[int] = ..., digest: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., receipts: _Optional[_Iterable[_Union[Receipt, _Mapping]]] = ..., application: _Optional[bytes] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("prepare", "promise", "refuse", "accept", "accepted", "decided", "want", "chosen", "beat", "beaten", "submit", "expected", "ask_mark", "mark_is", "confirm", "confirmed", "take_over", "reconfigure", "snapshot", "consumed", "cluster")
+    __slots__ = ("prepare", "promise", "refuse", "accept", "accepted", "decided", "want", "chosen", "beat", "beaten", "submit", "expected", "ask_mark", "mark_is", "confirm", "confirmed", "take_over", "reconfigure", "snapshot", "recalled", "consumed", "cluster")
     PREPARE_FIELD_NUMBER: _ClassVar[int]
     PROMISE_FIELD_NUMBER: _ClassVar[int]
     REFUSE_FIELD_NUMBER: _ClassVar[int]
@@ -273,6 +295,7 @@ class Message(_message.Message):
     TAKE_OVER_FIELD_NUMBER: _ClassVar[int]
     RECONFIGURE_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    RECALLED_FIELD_NUMBER: _ClassVar[int]
     CONSUMED_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     prepare: Prepare
@@ -294,9 +317,10 @@ class Message(_message.Message):
     take_over: TakeOver
     reconfigure: Reconfigure
     snapshot: Snapshot
+    recalled: Recalled
     consumed: int
     cluster: str
-    def __init__(self, prepare: _Optional[_Union[Prepare, _Mapping]] = ..., promise: _Optional[_Union[Promise, _Mapping]] = ..., refuse: _Optional[_Union[Refuse, _Mapping]] = ..., accept: _Optional[_Union[Accept, _Mapping]] = ..., accepted: _Optional[_Union[Accepted, _Mapping]] = ..., decided: _Optional[_Union[Decided, _Mapping]] = ..., want: _Optional[_Union[Want, _Mapping]] = ..., chosen: _Optional[_Union[Chosen, _Mapping]] = ..., beat: _Optional[_Union[Beat, _Mapping]] = ..., beaten: _Optional[_Union[Beaten, _Mapping]] = ..., submit: _Optional[_Union[Submit, _Mapping]] = ..., expected: _Optional[_Union[Expected, _Mapping]] = ..., ask_mark: _Optional[_Union[AskMark, _Mapping]] = ..., mark_is: _Optional[_Union[MarkIs, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., confirmed: _Optional[_Union[Confirmed, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., reconfigure: _Optional[_Union[Reconfigure, _Mapping]] = ..., snapshot: _Optional[_Union[Snapshot, _Mapping]] = ..., consumed: _Optional[int] = ..., cluster: _Optional[str] = ...) -> None: ...
+    def __init__(self, prepare: _Optional[_Union[Prepare, _Mapping]] = ..., promise: _Optional[_Union[Promise, _Mapping]] = ..., refuse: _Optional[_Union[Refuse, _Mapping]] = ..., accept: _Optional[_Union[Accept, _Mapping]] = ..., accepted: _Optional[_Union[Accepted, _Mapping]] = ..., decided: _Optional[_Union[Decided, _Mapping]] = ..., want: _Optional[_Union[Want, _Mapping]] = ..., chosen: _Optional[_Union[Chosen, _Mapping]] = ..., beat: _Optional[_Union[Beat, _Mapping]] = ..., beaten: _Optional[_Union[Beaten, _Mapping]] = ..., submit: _Optional[_Union[Submit, _Mapping]] = ..., expected: _Optional[_Union[Expected, _Mapping]] = ..., ask_mark: _Optional[_Union[AskMark, _Mapping]] = ..., mark_is: _Optional[_Union[MarkIs, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., confirmed: _Optional[_Union[Confirmed, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., reconfigure: _Optional[_Union[Reconfigure, _Mapping]] = ..., snapshot: _Optional[_Union[Snapshot, _Mapping]] = ..., recalled: _Optional[_Union[Recalled, _Mapping]] = ..., consumed: _Optional[int] = ..., cluster: _Optional[str] = ...) -> None: ...
 
 class Record(_message.Message):
     __slots__ = ("promised", "stored", "marked")

@@ -1,6 +1,6 @@
 """What one member has promised and accepted: the part of the agreement that must survive every crash."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from rmb_peer.px.core.ballot import FINAL, NO_BALLOT, Ballot
 from rmb_peer.px.core.entries import Entry, size_bytes
@@ -50,6 +50,19 @@ class Acceptor:
             self._slots[slot] = (ballot, entry)
             records.append(Stored(slot, ballot, entry))
         return records
+
+    def adopt(self, reports: Iterable[Report]) -> list[Record]:
+        """R11: hold another voter's entries where they bind a leader more than ours. No vote is sent for them."""
+        records: list[Record] = []
+        for slot, ballot, entry in reports:
+            if slot > self.mark and (slot not in self._slots or self._slots[slot][0] < ballot):
+                self._slots[slot] = (ballot, entry)
+                records.append(Stored(slot, ballot, entry))
+        return records
+
+    def last_slot(self) -> int:
+        """Return the highest slot that is chosen or accepted here."""
+        return max(self.mark, max(self._slots, default=0))
 
     def is_chosen(self, slot: int, ballot: Ballot) -> bool:
         """Whether the entry of a slot is the chosen one, if the leader of this ballot says that the slot is (R5)."""

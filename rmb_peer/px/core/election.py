@@ -44,13 +44,14 @@ class Election:
         if answer is not None and answer.candidate < ballot:
             self._answers[ballot.member] = answer._replace(candidate=ballot)
 
-    def end_round(self, voters: Collection[str], willing: bool) -> bool:
+    def end_round(self, voters: Collection[str], willing: bool, *, abstains: bool = False) -> bool:
         """Judge the answers and begin the next round. Returns whether this member should stand now."""
         answers = {member: beaten for member, beaten in self._answers.items() if beaten.round > self.round - PATIENCE}
         self._answers = answers.copy()
         self.round += 1
         self.heard = answers.keys()
-        reached, self.reaches = self.reaches, is_majority(voters, {self._me, *answers})
+        voting = {member for member, answer in answers.items() if not answer.abstains}
+        reached, self.reaches = self.reaches, is_majority(voters, voting if abstains else {self._me, *voting})
         able = [answer.candidate for member, answer in answers.items() if answer.able and member in voters]
         if not self.reaches:
             self.leader = max([self.leader, *able])  # we cannot judge who is gone, only hear who came

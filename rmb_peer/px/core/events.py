@@ -116,8 +116,14 @@ class Stopping(NamedTuple):
     """This member is about to stop and gives the lead away."""
 
 
+class Verify(NamedTuple):
+    """Check the journal against the other voters before voting (R11). `strict`: it is suspected to be a copy."""
+
+    strict: bool
+
+
 Event: TypeAlias = (
-    Received | Synced | Linked | Unlinked | LeftOut | Compact | DiskFull | Submitted | Read | Change | Stopping
+    Verify | Received | Synced | Linked | Unlinked | LeftOut | Compact | DiskFull | Submitted | Read | Change | Stopping
 )
 
 # --- out --------------------------------------------------------------------------------------------------------------
@@ -202,4 +208,28 @@ class Rejected(NamedTuple):
     reason: str
 
 
-Action: TypeAlias = Write | Send | Deliver | Load | Agreed | Busy | Gap | AnswerRead | Fetch | Diverged | Rejected
+class RolledBack(NamedTuple):
+    """This voter has seen a vote of ours that the journal lacks. We abstain until `Verified`."""
+
+    witness: str
+
+
+class Verified(NamedTuple):
+    """A suspect journal is complete again, as soon as the writes so far are durable."""
+
+
+Action: TypeAlias = (
+    RolledBack
+    | Verified
+    | Write
+    | Send
+    | Deliver
+    | Load
+    | Agreed
+    | Busy
+    | Gap
+    | AnswerRead
+    | Fetch
+    | Diverged
+    | Rejected
+)

@@ -139,7 +139,7 @@ class Leader:
             return change
         if not self.queue or self._lets_batch_grow():
             return None
-        return Batch(self.queue.batch(), max(self._clock_ms(), self._replica.state.time_ms))
+        return Batch(self.queue.batch(), self._clock_ms())
 
     def _lets_batch_grow(self) -> bool:
         """While the disk is busy, what arrives forms the next batch. Nothing else depends on that."""

@@ -10,10 +10,12 @@ from rmb_peer.px.core import events as ev
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.acceptor import AHEAD_MAX
 from rmb_peer.px.core.admission import Admission
+from rmb_peer.px.core.clocks import Clocks
 from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.follower import Follower
 from rmb_peer.px.core.leader import Leader
 from rmb_peer.px.core.outbox import Outbox
+from rmb_peer.px.core.rejoin import Rejoin
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.rhythm import Rhythm
 from rmb_peer.px.core.service import Service
@@ -30,6 +32,8 @@ class Member:
         me: see `member_id`.
         replica: the log and what is known of the others, to look at.
         admission: the filter for messages of other members.
+        clocks: the members' wall clocks.
+        rejoin: the check of the journal against the other voters.
     """
 
     def __init__(
@@ -50,7 +54,9 @@ class Member:
         self._out = Outbox(me, self._received)
         self.replica = Replica(me, names, beat_s, self._out)
         self.admission = Admission(self.replica)
-        self._leader = Leader(self.replica, self._out, clock_ms)
+        self.clocks = Clocks(clock_ms)
+        self.rejoin = Rejoin(self.replica, self._out, life)
+        self._leader = Leader(self.replica, self._out, self._timestamp_ms)
         self._service = Service(self.replica, self._leader, self._out, life)
         self._stopping = False
         self._rhythm = Rhythm(beat_s)
@@ -75,6 +81,7 @@ class Member:
             msg.Confirmed: service.on_confirmed,
             msg.Beat: self._on_beat,
             msg.Beaten: self._on_beaten,
+            msg.Recalled: self.rejoin.on_recalled,
             msg.TakeOver: self._on_take_over,
             msg.Reconfigure: leader.on_reconfigure,
         }
@@ -137,6 +144,9 @@ class Member:
             case ev.Unlinked(member):
                 self.replica.links.pop(member, None)
                 self.replica.marks.pop(member, None)
+                self.clocks.report(member, 0, self.replica.now_s)
+            case ev.Verify(strict):
+                self.rejoin.begin(strict=strict)
             case ev.Change(voters):
                 self._out.tell(self.replica.election.leader.member or self.me, msg.Reconfigure(tuple(voters)))
             case ev.Stopping():
@@ -162,9 +172,24 @@ class Member:
     # --- routing ------------------------------------------------------------------------------------------------------
 
     def _received(self, sender: str, message: msg.Message) -> None:
+        if type(message) is msg.Accepted:
+            self.rejoin.saw(sender, message.ballot, message.last)
+        elif type(message) is msg.Promise:
+            self.rejoin.saw(sender, message.ballot, 0)
+        elif self.rejoin.token:
+            if type(message) is msg.Accept:
+                message = msg.Decided(message.ballot, message.mark)
+            elif type(message) in (msg.Prepare, msg.Confirm):
+                return
         self._handlers[type(message)](sender, message)
 
+    def _timestamp_ms(self) -> int:
+        return self.clocks.timestamp_ms(self.replica.voters(), self.replica.now_s)
+
     def _actions(self) -> list[ev.Action]:
+        if self.rejoin.token:
+            self._leader.resign()
+            self.rejoin.try_to_finish()
         self._leader.propose()
         self._service.answer_reads()
         return self._out.take(self.replica.acceptor.mark, self.replica.now_s)
@@ -176,12 +201,14 @@ class Member:
         replica = self.replica
         stuck = replica.disk_is_full or self._out.disk_is_stuck(replica.now_s, STUCK_BEATS * self._beat_s)
         behind = max(replica.marks.values(), default=0) - replica.acceptor.mark
-        return not (self._stopping or stuck or behind > (AHEAD_MAX if replica.state.configuration else 0))
+        unable = self._stopping or stuck or self.rejoin.token
+        return not (unable or behind > (AHEAD_MAX if replica.state.configuration else 0))
 
     def _beat(self) -> None:
         election = self.replica.election
+        self.rejoin.beat()
         followed, willing = election.leader, self._willing()
-        stands = election.end_round(self.replica.voters(), willing)
+        stands = election.end_round(self.replica.voters(), willing, abstains=bool(self.rejoin.token))
         self.admission.beat()
         self._leader.resign_below(election.leader)
         if stands:
@@ -197,18 +224,25 @@ class Member:
             self._rhythm.stir()
         asked = [member for member in dict.fromkeys((*self.replica.voters(), *self.replica.links)) if member != self.me]
         self._rhythm.beat(self.replica.now_s, asked)
+        missing = self.rejoin.missing()
         for member in asked:
-            self._out.tell(member, msg.Beat(election.round))
+            self._out.tell(member, msg.Beat(election.round, self.rejoin.token if member in missing else 0))
 
     def _on_beat(self, sender: str, message: msg.Beat) -> None:
         election, state, mark = self.replica.election, self.replica.state, self.replica.acceptor.mark
         able = election.reaches and self._willing()
-        self._out.tell(sender, msg.Beaten(message.round, election.candidate, able, mark, state.number, state.digest))
+        progress = (message.round, election.candidate, able, mark, state.number, state.digest)
+        beaten = msg.Beaten(*progress, self.clocks.own_ms(), *self.rejoin.seen(sender), bool(self.rejoin.token))
+        self._out.tell(sender, beaten)
+        if message.recall:
+            self.rejoin.respond(sender, message.recall)
 
     def _on_beaten(self, sender: str, message: msg.Beaten) -> None:
         replica = self.replica
         replica.election.answered(sender, message)
         replica.marks[sender] = message.mark
+        self.clocks.report(sender, message.time_ms, replica.now_s)
+        self.rejoin.on_beaten(sender, message)
         if message.able and (message.round, message.mark) == (replica.election.round, replica.acceptor.mark):
             self._rhythm.answered(sender)
         if replica.state.differs(message.number, message.digest):

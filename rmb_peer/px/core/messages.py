@@ -2,7 +2,7 @@
 
 from typing import NamedTuple, TypeAlias
 
-from rmb_peer.px.core.ballot import Ballot
+from rmb_peer.px.core.ballot import NO_BALLOT, Ballot
 from rmb_peer.px.core.entries import Entry, Submission
 from rmb_peer.px.core.state import Snapshot
 
@@ -86,9 +86,10 @@ class Chosen(NamedTuple):
 
 
 class Beat(NamedTuple):
-    """Are you there?"""
+    """Are you there? A `recall` other than 0 also requests `Recalled` with that token."""
 
     round: int
+    recall: int = 0
 
 
 class Beaten(NamedTuple):
@@ -101,6 +102,10 @@ class Beaten(NamedTuple):
         mark: the sender knows what is chosen up to this slot.
         number: the last message it has handed out.
         digest: the running hash up to that message.
+        time_ms: the sender's wall clock; 0 from older releases.
+        seen_ballot: the highest that the sender has seen the receiver promise.
+        seen_slot: the highest that it has seen the receiver accept.
+        abstains: the sender does not vote at the moment (R11).
     """
 
     round: int
@@ -109,6 +114,19 @@ class Beaten(NamedTuple):
     mark: int
     number: int
     digest: bytes
+    time_ms: int = 0
+    seen_ballot: Ballot = NO_BALLOT
+    seen_slot: int = 0
+    abstains: bool = False
+
+
+class Recalled(NamedTuple):
+    """The sender's promise, mark and votes above it, for a member that checks its journal (R11)."""
+
+    token: int
+    promised: Ballot
+    mark: int
+    accepted: tuple[Report, ...]
 
 
 class Submit(NamedTuple):
@@ -174,6 +192,7 @@ Message: TypeAlias = (
     | Snapshot
     | Beat
     | Beaten
+    | Recalled
     | Submit
     | Expected
     | AskMark

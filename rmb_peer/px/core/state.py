@@ -8,6 +8,7 @@ from typing import NamedTuple
 from blake3 import blake3
 
 from rmb_peer.px.core.clients import Clients, Receipt
+from rmb_peer.px.core.clocks import SKEW_MS_MAX
 from rmb_peer.px.core.entries import Batch, Configuration, Submission
 
 DIGEST_BYTES = 16
@@ -45,7 +46,7 @@ class State:
         clients: what is in the order already.
         number: of the last message.
         digest: over all messages so far.
-        time_ms: of the last batch; never goes back.
+        time_ms: of the last batch. It goes back only by more than `SKEW_MS_MAX`, when a wrong clock was corrected.
     """
 
     def __init__(self) -> None:
@@ -74,7 +75,8 @@ class State:
                 self.clients.add(Receipt(rest.client, rest.seq, rest.last, first + len(data)))
                 data += rest.data
                 new.append(rest)
-        self.time_ms = max(self.time_ms, batch.time_ms)
+        if not 0 < self.time_ms - batch.time_ms <= SKEW_MS_MAX:
+            self.time_ms = batch.time_ms
         if new:
             self.number += len(data)
             hashed = [self.digest] * (1 + 2 * len(data))

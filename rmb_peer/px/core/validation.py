@@ -37,7 +37,7 @@ def is_valid(message: msg.Message) -> bool:
 
 def _has_valid_content(message: msg.Message) -> bool:
     match message:
-        case msg.Promise(_, mark, reports):
+        case msg.Promise(_, mark, reports) | msg.Recalled(_, _, mark, reports):
             in_window = all(mark < report.slot <= mark + AHEAD_MAX for report in reports)
             return in_window and _are_entries(report.entry for report in reports)
         case msg.Chosen(_, entries):

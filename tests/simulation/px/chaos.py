@@ -17,7 +17,7 @@ IN_FLIGHT_MAX = 150
 class Chaos(Cluster):
     """One run: everything follows from the seed."""
 
-    def __init__(self, seed: int, *, founded: bool | None = None, often: str = "") -> None:
+    def __init__(self, seed: int, *, founded: bool | None = None, often: str = "", rollbacks: bool = False) -> None:
         """`often` names the kind of event that comes ten times as often."""
         self.random = random.Random(seed)
         super().__init__("abcde"[: self.random.choice((3, 3, 4, 5))])
@@ -39,6 +39,11 @@ class Chaos(Cluster):
             self.disk_fills: 0.5,
             self.clock_jumps: 0.2,
         }
+        self.voters_min = 3 if rollbacks else 1  # a sole voter has nobody to ask
+        self.copies: dict[str, tuple[str, list]] = {}
+        if rollbacks:  # in place of lost disks: together they could take the votes of a majority
+            del self.weights[self.disk_is_lost], self.weights[self.byte_changes]
+            self.weights |= {self.journal_is_copied: 1, self.journal_goes_back: 1, self.member_verifies: 0.3}
         self.kept_slots = r.choice((1, 3, acceptor.KEPT_SLOTS))
         self.loss = r.choice((0.02, 0.1, 0.3))
         if often:
@@ -121,9 +126,29 @@ class Chaos(Cluster):
 
     def operator_changes(self) -> None:
         """An operator wants any other set of voters."""
-        voters = self.random.sample(self.nodes, self.random.randint(1, len(self.nodes)))
+        voters = self.random.sample(self.nodes, self.random.randint(self.voters_min, len(self.nodes)))
         for node in self.nodes:
             node.handle(ev.Change(tuple(voter.id for voter in voters)))
+
+    def journal_is_copied(self) -> None:
+        node = self.random.choice(self.nodes)
+        if any(type(record) is ev.Marked for record in node.records()):
+            self.copies.setdefault(node.name, node.copy())
+
+    def journal_goes_back(self) -> None:
+        """Of one member at a time, which takes longer than any message is on its way."""
+        node = self.random.choice(self.nodes)
+        if node.name in self.copies and not any(other.suspect for other in self.nodes):
+            self.flying.clear()
+            node.roll_back(self.copies.pop(node.name))
+            self.link()
+
+    def member_verifies(self) -> None:
+        """As after every start of a real member."""
+        node = self.random.choice(self.nodes)
+        node.crash(node.unsynced())
+        node.handle(ev.Verify(strict=False))
+        self.link()
 
     def disk_is_lost(self) -> None:
         self._votes_are_lost(lambda node: node.blank())

@@ -26,9 +26,11 @@ class Node:
         self.carry = carry
         self.beat_s = beat_s
         self.now_s = 0.0
+        self.wall_ms = 0
         self.disks = 0
         self.lives = 0
         self.queries = 0
+        self.suspect = False
         self.blank()
 
     def blank(self, *blocks: tuple[ev.Record, ...]) -> None:
@@ -45,6 +47,21 @@ class Node:
         list(reader.restore(self._since_checkpoint()))
         self.blank((chosen_part(reader, b""),))
 
+    def copy(self) -> tuple[str, list]:
+        """The data directory as it is now."""
+        return self.id, self.blocks[: self.synced]
+
+    def roll_back(self, copy: tuple[str, list], *, noticed: bool = True) -> None:
+        """Start on an earlier copy; `noticed` as with a copied directory, else as with a snapshot of the disk."""
+        self.blocks, self.synced, self.suspect = list(copy[1]), len(copy[1]), noticed
+        self.referee.rolled_back(self)
+        self.start()
+
+    def promise_on_disk(self):
+        reader = onlooker()
+        list(reader.restore(self._since_checkpoint()))
+        return reader.replica.acceptor.promised
+
     def start(self) -> None:
         """Begin with what is on the disk."""
         self.held: list[ev.Send] = []
@@ -55,6 +72,9 @@ class Node:
         self.referee.restarts(self)
         self.act(self.member.restore(self._since_checkpoint()))
         self.referee.restarted(self)
+        self.verified_at = None
+        if self.suspect:
+            self.handle(ev.Verify(strict=True))
 
     def _since_checkpoint(self) -> list[ev.Record]:
         records = self.records()
@@ -76,7 +96,7 @@ class Node:
             self.blocks[: self.synced] = [*[()] * (self.synced - 1), tuple(records[found[-1] :])]
 
     def clock_ms(self) -> int:
-        return int(self.now_s * 1000)
+        return self.wall_ms + int(self.now_s * 1000)
 
     def crash(self, surviving: int) -> None:
         """Lose all but so many of the blocks that were not synced."""
@@ -90,6 +110,8 @@ class Node:
             self.synced += 1
             for record in block:
                 self.referee.durable(self, record)
+        if self.verified_at is not None and self.synced >= self.verified_at:
+            self.suspect, self.verified_at = False, None
         if tell and count:
             token = self.synced - self.first_token
             out = [send for send in self.held if send.after <= token]
@@ -137,6 +159,10 @@ class Node:
                 case ev.Fetch(member, first):
                     if (answer := self._fetch(first)) is not None:
                         self._send(ev.Send(member, answer))
+                case ev.RolledBack():
+                    self.suspect, self.verified_at = True, None
+                case ev.Verified():
+                    self.verified_at = len(self.blocks)
                 case ev.Diverged():
                     raise AssertionError(f"{self.id} and {action.member} differ up to {action.number}")
 

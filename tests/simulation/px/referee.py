@@ -37,6 +37,7 @@ class Referee:
         self.answered = 0
         self.reads = {}
         self.states = {}  # slot -> what it has built
+        self.forgetful = set()  # members whose disks went back
         self.installed = 0  # snapshots that came from other members
 
     # --- I1 agreement -------------------------------------------------------------------------------------------------
@@ -46,7 +47,9 @@ class Referee:
         self.installed += type(record) is ev.Checkpoint and record.installed
         if type(record) is ev.Promised:
             self.durable_promise[node.id] = max(self.durable_promise[node.id], record.ballot)
-        if type(record) is ev.Stored and record.ballot != FINAL:
+        if type(record) is ev.Stored and record.ballot < self.durable_promise[node.id]:
+            self.propose(record.slot, record.ballot, record.entry)  # adopted (R11): it binds leaders, but is no vote
+        elif type(record) is ev.Stored and record.ballot != FINAL:
             key = (record.slot, record.ballot)
             self.propose(record.slot, record.ballot, record.entry)
             self.votes[key].add(node.id)
@@ -108,6 +111,12 @@ class Referee:
                 if node.id not in self.votes[slot, message.ballot]:
                     raise Broken(f"disk first: {node.id} sends {message} before slot {slot} is durable")
 
+    def rolled_back(self, node) -> None:
+        """A disk is an earlier copy. What was chosen stays chosen, and its votes may still be counted."""
+        self.promised[node.id] = NO_BALLOT
+        self.durable_promise[node.id] = node.promise_on_disk()
+        self.forgetful.add(node.id)
+
     def restarts(self, node) -> None:
         self.handed_out[node.id] = 0
 
@@ -116,7 +125,7 @@ class Referee:
             raise Broken(f"I5: {node.id} has forgotten its promise")
         acceptor = node.member.replica.acceptor
         for (slot, _), members in self.votes.items():
-            if slot > acceptor.mark and node.id in members and slot not in acceptor._slots:
+            if slot > acceptor.mark and node.id in members - self.forgetful and slot not in acceptor._slots:
                 raise Broken(f"I4: {node.id} has forgotten its vote on slot {slot}")
 
     # --- I2 validity, I3 same output, I4 durable ----------------------------------------------------------------------

@@ -1,0 +1,110 @@
+"""R11: a member whose journal may be an earlier copy abstains until it holds everything that it may have voted for.
+
+Each forgotten promise or vote that counted is also on the disk of another voter, at least on that of its leader.
+"""
+
+from rmb_peer.px.core import messages as msg
+from rmb_peer.px.core.ballot import NO_BALLOT, Ballot
+from rmb_peer.px.core.events import RolledBack, Verified
+from rmb_peer.px.core.outbox import Outbox
+from rmb_peer.px.core.replica import Replica
+
+GRACE_BEATS = 10
+"""Without a sign of a rollback, voters that do not respond within so many beats are not waited for."""
+
+_NOTHING_SEEN = (NO_BALLOT, 0)
+
+
+class Rejoin:
+    """Both sides of the check: what was seen of other members' votes, and the recovery of our own.
+
+    Attributes:
+        token: identifies the check in progress; 0 while this member votes.
+        strict: there is a sign of a rollback, so every voter must respond.
+    """
+
+    def __init__(self, replica: Replica, outbox: Outbox, life: int) -> None:
+        self.token = 0
+        self.strict = False
+        self._replica = replica
+        self._out = outbox
+        self._last_token = life
+        self._beats = 0
+        self._responses: dict[str, msg.Recalled] = {}
+        self._seen: dict[str, tuple[Ballot, int]] = {}
+        self._handled: dict[str, tuple[Ballot, int]] = {}
+
+    # --- for other members --------------------------------------------------------------------------------------------
+
+    def saw(self, member: str, ballot: Ballot, slot: int) -> None:
+        """Remember that a voter had this promise, and this slot, on its disk."""
+        known_ballot, known_slot = self._seen.get(member, _NOTHING_SEEN)
+        if member in self._seen or member in self._replica.voters():
+            self._seen[member] = (max(ballot, known_ballot), max(slot, known_slot))
+
+    def seen(self, member: str) -> tuple[Ballot, int]:
+        """Return the highest ballot and slot that a member has voted for, as far as was seen since the start."""
+        return self._seen.get(member, _NOTHING_SEEN)
+
+    def respond(self, member: str, token: int) -> None:
+        """Send our promise and votes, once they are durable."""
+        acceptor = self._replica.acceptor
+        self._out.answer(member, msg.Recalled(token, acceptor.promised, acceptor.mark, acceptor.open()))
+
+    # --- for this member ----------------------------------------------------------------------------------------------
+
+    def begin(self, *, strict: bool) -> None:
+        """Abstain, and ask the other voters. Before the cluster is founded R9 applies instead."""
+        if self._replica.state.configuration is not None:
+            if not self.token:
+                self.token = self._last_token = self._last_token + 1
+                self._beats = 0
+            self.strict |= strict
+            self.try_to_finish()
+
+    def missing(self) -> list[str]:
+        """Return the voters whose response is awaited."""
+        replica = self._replica
+        return [voter for voter in replica.voters() if self.token and voter not in (replica.me, *self._responses)]
+
+    def beat(self) -> None:
+        """Count towards the end of the grace period."""
+        self._beats += 1
+        self.try_to_finish()
+
+    def on_beaten(self, sender: str, message: msg.Beaten) -> None:
+        """Compare the journal with what a voter has seen of it."""
+        replica, seen = self._replica, (message.seen_ballot, message.seen_slot)
+        if replica.state.configuration is None or sender not in replica.voters():
+            return
+        forgot = message.seen_ballot > replica.acceptor.promised or message.seen_slot > replica.acceptor.last_slot()
+        if forgot and self._handled.get(sender) != seen:
+            self._handled[sender] = seen
+            self._out.act(RolledBack(sender))
+            self.begin(strict=True)
+        if not message.time_ms:  # an older release, which reports no more than this
+            self.on_recalled(sender, msg.Recalled(self.token, NO_BALLOT, message.mark, ()))
+
+    def on_recalled(self, sender: str, message: msg.Recalled) -> None:
+        """Record a voter's response."""
+        if self.token and message.token == self.token and sender in self._replica.voters():
+            self._responses.setdefault(sender, message)
+            if message.mark > self._replica.acceptor.mark:
+                self._replica.want(sender)
+
+    def try_to_finish(self) -> None:
+        """Vote again if all have responded and their chosen entries are here; adopt their promises and votes first."""
+        replica, acceptor = self._replica, self._replica.acceptor
+        if not self.token or (self.missing() and (self.strict or self._beats <= GRACE_BEATS)):
+            return
+        ahead = {member for member, response in self._responses.items() if response.mark > acceptor.mark}
+        if ahead and (self.strict or self._beats <= GRACE_BEATS or ahead & replica.election.heard):
+            return
+        for response in self._responses.values():
+            self._out.write(acceptor.promise(response.promised) or ())
+        for member, response in self._responses.items():
+            if member not in ahead:
+                self._out.write(acceptor.adopt(response.accepted))
+        if self.strict:
+            self._out.act(Verified())
+        self.token, self.strict, self._responses = 0, False, {}

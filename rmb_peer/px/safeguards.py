@@ -1,0 +1,85 @@
+"""What a member records and reports about a journal that went back, and about wrong clocks."""
+
+import logging
+from pathlib import Path
+
+from rmb_peer.px import origin
+from rmb_peer.px.core.entries import name_of
+from rmb_peer.px.core.member import Member
+from rmb_peer.runtime.logs import event, get_logger
+
+_log = get_logger("px")
+
+
+class Safeguards:
+    """Keeps a suspicion across restarts until the core has verified the journal (R11).
+
+    Attributes:
+        suspect: the journal may lack votes that this member has cast.
+    """
+
+    def __init__(self, directory: Path, member: Member) -> None:
+        self._directory = directory
+        self._member = member
+        self._verified_with: int | None = None
+        self._logged: set[str] = set()
+        self.suspect = origin.is_suspect(directory) and member.replica.state.configuration is not None
+        if self.suspect:
+            text = "the data directory is a copy; checking it against the other voters before voting"
+            event(_log, logging.WARNING, text, directory=str(directory))
+        else:
+            self._mark(suspect=False)
+
+    def rolled_back(self, witness: str) -> None:
+        """Record that a voter has seen a vote that the journal lacks."""
+        text = "the journal is an earlier copy; recovering its votes from the other voters before voting"
+        event(_log, logging.ERROR, text, witness=name_of(witness))
+        self._verified_with = None
+        self._mark(suspect=True)
+
+    def verified(self, written: int, synced: int) -> None:
+        """End the suspicion once the write with the token `written` is durable."""
+        self._verified_with = written
+        self.synced(synced)
+
+    def synced(self, token: int) -> None:
+        """Note that the writes up to this token are durable."""
+        if self._verified_with is not None and token >= self._verified_with:
+            self._verified_with = None
+            self._mark(suspect=False)
+            event(_log, logging.INFO, "the journal holds all that the other voters know; voting again")
+
+    def _mark(self, *, suspect: bool) -> None:
+        self.suspect = suspect
+        try:
+            origin.mark(self._directory, suspect=suspect)
+        except OSError as error:  # a full disk must not stop the member
+            event(_log, logging.WARNING, "cannot record the state of the data directory", reason=str(error))
+
+    def warnings(self) -> list[str]:
+        """Return the current warnings, for the status."""
+        return list(self._warnings().values())
+
+    def tick(self) -> None:
+        """Log each warning when it appears."""
+        warnings = self._warnings()
+        for subject in warnings.keys() - self._logged:
+            event(_log, logging.WARNING, warnings[subject])
+        self._logged = set(warnings)
+
+    def _warnings(self) -> dict[str, str]:
+        member = self._member
+        warnings = {
+            other: f"the clock of {name_of(other)} is {abs(skew_ms) // 1000} s "
+            f"{'ahead of' if skew_ms > 0 else 'behind'} this member's: check NTP on both"
+            for other, skew_ms in member.clocks.skews_ms(member.replica.now_s).items()
+        }
+        if member.rejoin.strict:
+            awaited = ", ".join(map(name_of, member.rejoin.missing()))
+            warnings[""] = "this member does not vote, because its journal may be an earlier copy: " + (
+                f"start {awaited}. Only if it is certainly the latest state, remove "
+                f"{self._directory / origin.ORIGIN} and restart"
+                if awaited
+                else "it is fetching what it lacks"
+            )
+        return warnings
