@@ -11,13 +11,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from rmb_peer.order.core import entries
 from rmb_peer.order.member import RETRY_S, founded
+from rmb_peer.order.resuming import checksum, in_cluster, last_shared
 from rmb_peer.order.store import OrderStore, Position
 from rmb_peer.px.core.validation import is_name
-from rmb_peer.px.socket_client import Agreed, Gap, MemberUnavailable, connected
+from rmb_peer.px.socket_client import Agreed, Gap, MemberSocket, MemberUnavailable, connected
 from rmb_peer.queues import keys
 from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
 from rmb_peer.runtime.logs import event, get_logger
@@ -40,11 +40,24 @@ class Group:
     Attributes:
         position: as the store last told it.
         obstacle: why its list takes nothing; empty while it does.
+        ahead: by how many numbers the list is ahead of the member, while that is being checked.
+        notice: what its reader has yet to be told about a store that went back.
     """
 
     name: str
     position: Position
     obstacle: str = ""
+    ahead: int = 0
+    notice: str = ""
+
+    def moved(self, position: Position, intended: Position | None = None) -> None:
+        """Take the store's position. One that went back, other than as `intended`, shows that it has lost writes."""
+        before, self.position = self.position, position
+        if position != intended and position.cluster in ("", before.cluster) and position.number < before.number:
+            self.notice = (
+                f"the gateway's store went back from number {before.number} to {position.number}: later numbers are "
+                "delivered again, and messages that had no receipt yet may be lost"
+            )
 
 
 class _Moved(Exception):
@@ -67,7 +80,7 @@ class HandOver:
             positions = await self._store.positions([group.name for group in self.groups])
             together: defaultdict[Position, list[Group]] = defaultdict(list)
             for group, position in zip(self.groups, positions, strict=True):
-                group.position = position
+                group.moved(position)
                 together[position].append(group)
             try:
                 async with asyncio.TaskGroup() as readers:
@@ -79,22 +92,28 @@ class HandOver:
     async def _read(self, groups: list[Group], readers: asyncio.TaskGroup) -> None:
         """Follow the log for groups that have the same position."""
 
+        checksums: dict[int, int] = {}
+
         async def advance(position: Position, values: dict[str, _Values]) -> None:
             if len(groups) == 1:
-                await self._push_patiently(groups[0], position, values.get(groups[0].name, []))
+                await self._push_patiently(groups[0], position, values.get(groups[0].name, []), checksums)
                 return
-            await asyncio.gather(*(self._push(group, position, values.get(group.name, [])) for group in groups))
+            await asyncio.gather(
+                *(self._push(group, position, values.get(group.name, []), checksums) for group in groups)
+            )
             for group in [group for group in groups if group.obstacle]:
                 groups.remove(group)
                 readers.create_task(self._read([group], readers))
 
         async with connected(self._socket) as line:
-            before = groups[0].position
-            position, notice = _resume(before, await founded(line))
-            if notice is not None:
-                event(_LOG, logging.WARNING, "the px cluster is another one", reason=notice)
-                self._counts["gaps"] += len(groups)
-                await advance(position, {group.name: [_mark(group.name, position.number, notice)] for group in groups})
+            position, notice = await self._resume(groups, line)
+            if notices := {group.name: text for group in groups if (text := notice or group.notice)}:
+                await advance(position, {name: [_mark(name, position.number, text)] for name, text in notices.items()})
+                for group in groups:
+                    if text := notices.get(group.name, ""):
+                        event(_LOG, logging.WARNING, "an ordered list is interrupted", group=group.name, reason=text)
+                        self._counts["gaps"] += 1
+                        group.notice = ""
             line.follow(position.number + 1)
             while groups:
                 found: list[Agreed | Gap] = []
@@ -102,12 +121,31 @@ class HandOver:
                     async with asyncio.timeout(QUIET_S):
                         found = await line.followed()
                 values: dict[str, _Values] = {group.name: [] for group in groups}
+                checksums = {one.number: checksum(one) for one in found if isinstance(one, Agreed)}
                 for one in found:
                     position = Position(position.cluster, one.last if isinstance(one, Gap) else one.number)
                     if await self._sort_in(one, values):
                         await advance(position, values)
                         values = {group.name: [] for group in groups}
                 await advance(position, values)
+
+    async def _resume(self, groups: list[Group], line: MemberSocket) -> tuple[Position, str | None]:
+        """Return where groups with the same position continue, and the notice if the log is no longer theirs."""
+        before, status = groups[0].position, await founded(line)
+        position, notice = in_cluster(before, status)
+        last = status["number"]
+        for group in groups:
+            group.ahead = max(0, position.number - last)
+        if position.number > last:  # only a majority can tell a member that lags from a cluster that went back
+            last = await line.read()
+        trails = [await self._store.trail(group.name, before.cluster) for group in groups]
+        shared = await last_shared(self._socket, position.number, last, max(trails, key=len))
+        for group in groups:
+            group.ahead = 0
+        if shared < position.number:
+            notice = f"the px cluster went back to an earlier state: the numbers above {shared} are delivered again, "
+            notice += "and may now belong to other messages"
+        return position._replace(number=shared), notice
 
     async def _sort_in(self, found: Agreed | Gap, values: dict[str, _Values]) -> bool:
         """Add what the log has to the values of the groups that it concerns. Returns whether that was large."""
@@ -154,18 +192,20 @@ class HandOver:
         event(_LOG, logging.WARNING, "an ordered list lacks messages", group=group, first=gap.first, last=gap.last)
         return _mark(group, gap.last, f"the px member no longer keeps the numbers {gap.first} to {gap.last}", gap)
 
-    async def _push(self, group: Group, after: Position, values: _Values) -> int:
+    async def _push(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> int:
         """Push as many as the list takes; returns how many."""
-        group.position, pushed, group.obstacle = await self._store.hand_over(group.name, group.position, after, values)
+        handed = await self._store.hand_over(group.name, group.position, after, values, checksums)
+        position, pushed, group.obstacle = handed
+        group.moved(position, after)
         self._counts["handed over"] += pushed
         if not group.obstacle and group.position != after:
             raise _Moved
         return pushed
 
-    async def _push_patiently(self, group: Group, after: Position, values: _Values) -> None:
+    async def _push_patiently(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> None:
         pause_s = FULL_S_FIRST
         while True:
-            pushed = await self._push(group, after, values)
+            pushed = await self._push(group, after, values, checksums)
             if not group.obstacle:
                 return
             values = values[pushed:]
@@ -178,19 +218,6 @@ class HandOver:
 
 def _member_name(found: Agreed) -> str | None:
     return found.member if found.member and is_name(found.member) else None
-
-
-def _resume(position: Position, status: dict[str, Any]) -> tuple[Position, str | None]:
-    """Where a list goes on in the member's log, and what its reader must be told before."""
-    cluster, recovered = status["cluster"], status.get("recovered") or {}
-    if position.cluster == cluster or not position.number:
-        return Position(cluster, position.number), None
-    if recovered.get("cluster") != position.cluster:
-        return Position(cluster, 0), "the px cluster was replaced: numbers begin again at 1"
-    kept = recovered["number"]
-    if position.number <= kept:
-        return Position(cluster, position.number), None
-    return Position(cluster, kept), f"the px cluster was recovered without the numbers above {kept}: it gives them anew"
 
 
 def _mark(group: str, number: int, text: str, gap: Gap | None = None) -> tuple[int, bytes]:

@@ -19,6 +19,8 @@ from rmb_peer.store.address import StoreAddress
 LOOK_S = 1.0
 """How often the member and the lengths of the lists are looked at."""
 
+AHEAD = "ahead of the px member, which lags or went back: waiting for a majority to tell which"
+
 
 class OrderedLists:
     """Hands messages of programs to a px member, and what is agreed to the lists of the groups."""
@@ -76,9 +78,9 @@ class OrderedLists:
                 {
                     "name": group.name,
                     "number": group.position.number,
-                    "behind": max(0, number - group.position.number),
+                    "behind": -group.ahead or max(0, number - group.position.number),
                     "entries": length,
-                    "obstacle": group.obstacle or None,
+                    "obstacle": AHEAD if group.ahead else group.obstacle or None,
                 }
                 for group, length in zip(self._hand_over.groups, self._lengths, strict=True)
             ],
@@ -96,7 +98,11 @@ class OrderedLists:
             *family("rmb_gateway_order_messages_total", "counter", "Ordered messages, by what happened.", counts),
         ]
         for name, field, text in (
-            ("rmb_gateway_order_behind", "behind", "Numbers of the log that a list has still to go through."),
+            (
+                "rmb_gateway_order_behind",
+                "behind",
+                "Numbers of the log that a list has still to go through; negative if it is ahead.",
+            ),
             ("rmb_gateway_order_list_entries", "entries", "What waits in a list for its reader."),
         ):
             lines += family(name, "gauge", text, [({"group": one["name"]}, one[field]) for one in status["groups"]])

@@ -3,7 +3,7 @@
 Every call waits for a store that is away, and may be repeated.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import orjson
@@ -24,6 +24,9 @@ TAKE_ENTRIES = 4
 
 LIST_BYTES_MAX = 64 << 20
 """A group's list is full with this, or with `keys.LIST_ENTRIES_MAX` entries."""
+
+TRAIL_MAX = 1024
+"""Positions kept for each group, to find where a cluster that went back departs from its list."""
 
 WAIT_S = 5.0
 
@@ -65,6 +68,13 @@ class Position(NamedTuple):
         return cls(cluster, int(number or 0))
 
 
+class Landmark(NamedTuple):
+    """A position that a list has passed, and the checksum of the log's message there."""
+
+    number: int
+    checksum: int
+
+
 class HandedOver(NamedTuple):
     """How a hand-over ended.
 
@@ -91,7 +101,9 @@ class OrderStore:
             script_source("order_finish.lua"), outbox, (keys.LIST_ENTRIES_MAX, keys.CALLER_GONE, keys.UNREAD_ERROR_S)
         )
         self._hand_over = Script(
-            script_source("order_hand_over.lua"), (keys.ORDER_POSITIONS,), (keys.LIST_ENTRIES_MAX, LIST_BYTES_MAX)
+            script_source("order_hand_over.lua"),
+            (keys.ORDER_POSITIONS,),
+            (keys.LIST_ENTRIES_MAX, LIST_BYTES_MAX, TRAIL_MAX),
         )
 
     async def until_there_is_work(self) -> None:
@@ -121,8 +133,19 @@ class OrderStore:
         """How far each group is."""
         return list(map(Position.read, await self._store.call(("HMGET", keys.ORDER_POSITIONS, *groups))))
 
+    async def trail(self, group: str, cluster: str) -> list[Landmark]:
+        """Return a group's last positions in a cluster, newest first."""
+        stored = await self._store.call(("LRANGE", keys.ORDER_TRAIL_PREFIX + group, 0, -1))
+        fields = (one.decode().rsplit(" ", 2) for one in stored)
+        return [Landmark(int(number), int(checksum)) for name, number, checksum in fields if name == cluster]
+
     async def hand_over(
-        self, group: str, before: Position, after: Position, values: Sequence[tuple[int, bytes]]
+        self,
+        group: str,
+        before: Position,
+        after: Position,
+        values: Sequence[tuple[int, bytes]],
+        checksums: Mapping[int, int] | None = None,
     ) -> HandedOver:
         """Push to a group's list and move its position, if that still is `before`.
 
@@ -131,10 +154,13 @@ class OrderStore:
             before: the position that is expected.
             after: the one behind all values.
             values: each with the number up to which the log is read with it.
+            checksums: of the log's messages, by number.
         """
-        arguments: list[str | bytes] = [group, keys.ORDER_PREFIX + group, before.stored(), after.stored()]
+        checksums = checksums or {}
+        arguments: list[str | bytes] = [group, keys.ORDER_PREFIX + group, keys.ORDER_TRAIL_PREFIX + group]
+        arguments += (before.stored(), after.stored(), str(checksums.get(after.number, "")))
         for number, value in values:
-            arguments += (Position(after.cluster, number).stored(), value)
+            arguments += (Position(after.cluster, number).stored(), str(checksums.get(number, "")), value)
         large = any(len(value) >= LARGE_BYTES for _, value in values)
         position, pushed, obstacle = await self._store.run(self._hand_over, tuple(arguments), large)
         return HandedOver(Position.read(position), pushed, obstacle.decode())

@@ -165,6 +165,9 @@ ORDER_OUTBOX = "rmb:order:outbox"
 ORDER_STAMP = "rmb:order:stamp"
 """String. Under which client id and count that batch is handed in; lives as long as the batch."""
 
+ORDER_TRAIL_PREFIX = "rmb:order:trail:"
+"""List for each group: its last positions, newest first, each with the checksum of the message there."""
+
 ORDER_POSITIONS = "rmb:order:positions"
 """Hash. By group: the cluster, and the number up to which its log is in the group's list."""
 

@@ -1,25 +1,34 @@
 -- Pushes agreed messages to the list of a group, as far as it has room, and notes how far the log is read: both or neither.
 -- KEYS: the positions of all groups
--- ARGV: entries a list may hold, and bytes; the group, its list, the position that the caller expects, the one after all
---   messages, then for each message: the position after it, its value
+-- ARGV: entries a list may hold, and bytes; the length of a trail; the group, its list, its trail, the position that the
+--   caller expects, the one after all messages and its checksum, then for each message: the position after it, its
+--   checksum, its value. A checksum may be empty
 -- Returns: the position now, how many were pushed, and why not all: "full", the store's error, or "" (another position)
-local entries_max, bytes_max, group, list = tonumber(ARGV[1]), tonumber(ARGV[2]), ARGV[3], ARGV[4]
+local entries_max, bytes_max, trail_max = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
+local group, list, trail, before = unpack(ARGV, 4, 7)
 local position = redis.call("HGET", KEYS[1], group) or ""
-if position ~= ARGV[5] then return { position, 0, "" } end
-local pushed, why = 0, ""
-if #ARGV > 6 then
+if position ~= before then return { position, 0, "" } end
+local pushed, why, checksum = 0, "", ""
+if #ARGV > 9 then
   local length = redis.pcall("LLEN", list)
   if type(length) == "table" then return { position, 0, length.err } end
   local bytes = length > 0 and tonumber(redis.pcall("MEMORY", "USAGE", list, "SAMPLES", 0)) or 0 -- some hosts forbid it
-  for i = 7, #ARGV, 2 do
+  for i = 10, #ARGV, 3 do
     if length + pushed >= entries_max or bytes >= bytes_max then
       why = "full"
       break
     end
-    redis.call("LPUSH", list, ARGV[i + 1])
-    position, pushed, bytes = ARGV[i], pushed + 1, bytes + #ARGV[i + 1]
+    redis.call("LPUSH", list, ARGV[i + 2])
+    position, checksum, pushed, bytes = ARGV[i], ARGV[i + 1], pushed + 1, bytes + #ARGV[i + 2]
   end
 end
-if why == "" then position = ARGV[6] end
-if position ~= ARGV[5] then redis.call("HSET", KEYS[1], group, position) end
+if why == "" then position, checksum = ARGV[8], ARGV[9] end
+if position ~= before then
+  redis.call("HSET", KEYS[1], group, position)
+  local function number(text) return tonumber(string.match(text or "", " (%d+)")) or -1 end
+  while number(redis.call("LINDEX", trail, 0)) > number(position) do redis.call("LPOP", trail) end
+  if checksum ~= "" and redis.call("LPUSH", trail, position .. " " .. checksum) > trail_max then
+    redis.call("RPOP", trail)
+  end
+end
 return { position, pushed, why }

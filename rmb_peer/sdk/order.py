@@ -9,6 +9,7 @@ async with Client() as client, client.order("bookings") as order:
 import asyncio
 import contextlib
 import uuid
+from collections import OrderedDict
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any, Self
@@ -93,6 +94,7 @@ class Order:
         self._open: dict[str | None, asyncio.Future[OrderedEntry]] = {}
         self._collecting: asyncio.Task[None] | None = None
         self._in_hand: bytes | None = None
+        self._recent: OrderedDict[int, int] = OrderedDict()  # by number, the hashes of the entries that were yielded
 
     async def __aenter__(self) -> Self:
         return self
@@ -127,7 +129,8 @@ class Order:
         Raises:
             ValueError: the value is something else.
             NotTaken: no gateway took it in time. It has been taken back, and may be sent again.
-            NoAnswer: the gateway has it, and orders it as soon as it can. Do not send it again.
+            NoAnswer: the gateway has it, and orders it as soon as it can, unless the store has lost
+                it. Look for it in the list before you send it again.
             GatewayError: the gateway refuses, for example because it is too large.
             StoreUnavailable: Redis cannot be used.
         """
@@ -153,10 +156,11 @@ class Order:
     async def __aiter__(self) -> AsyncIterator[OrderedMessage]:
         """The messages of this gateway's list, for one reader at a time. A store that goes away is waited for.
 
-        A message leaves the list when the next one is asked for: a reader that dies gets it once more.
+        A message leaves the list when the next one is asked for: a reader that dies gets it once more. Entries
+        that this object has yielded, and that return because the store went back, are skipped.
 
         Raises:
-            OrderGap: the list lacks messages here. Iterate again to go on behind them.
+            OrderGap: the list lacks messages here, or its numbers go back. Iterate again to go on behind them.
             BadAnswer: something else than a gateway pushed to the list. Iterate again to drop it.
             GatewayError: the gateway does not fill this list.
             StoreUnavailable: Redis cannot be used at the start.
@@ -168,7 +172,22 @@ class Order:
             drop: list[Command] = [] if self._in_hand is None else [("LREM", self._list, -1, self._in_hand)]
             self._in_hand = (await store.call_many([*drop, look]))[-1]
             if self._in_hand is not None:
-                yield self._message(self._in_hand)
+                message = self._message(self._in_hand)
+                if self._is_new(message.number, hash(self._in_hand)):
+                    yield message
+
+    def _is_new(self, number: int, digest: int) -> bool:
+        recent = self._recent
+        if recent.get(number) == digest:
+            return False
+        if number <= (last := next(reversed(recent), -1)):
+            self._in_hand = None  # it stays in the list, for the next iteration
+            recent.clear()
+            raise OrderGap(f"number {number} follows {last}: the store or the px cluster went back", range(0))
+        recent[number] = digest
+        if len(recent) > keys.LIST_ENTRIES_MAX:
+            recent.popitem(last=False)
+        return True
 
     def _message(self, raw: bytes) -> OrderedMessage:
         try:
@@ -177,6 +196,8 @@ class Order:
         except (BadRequest, ValueError) as error:
             raise BadAnswer(f"{self._list} holds something that no gateway wrote: {error}") from None
         if entry.error is not None:
+            if not entry.missed:
+                self._recent.clear()
             raise OrderGap(entry.error[1], range(entry.missed[0], entry.missed[1] + 1) if entry.missed else range(0))
         number, payload = entry.number or 0, entry.data or b""
         return OrderedMessage(number, twin, payload, entry.schema, entry.reference, entry.now_s, entry.member)

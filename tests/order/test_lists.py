@@ -20,6 +20,7 @@ from rmb_peer.px.core import clients
 from rmb_peer.px.settings import read_settings
 from rmb_peer.queues import keys
 from rmb_peer.queues.opening import connect
+from rmb_peer.queues.ordered_messages import OrderedEntry, write_entry
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken, OrderGap
@@ -152,11 +153,13 @@ async def test_every_script_may_run_twice(place: Place, monkeypatch) -> None:
 
 
 async def test_a_store_that_goes_back_swallows_nothing(place: Place) -> None:
-    """Its list is filled again, and the next message is not taken for a repeat."""
+    """Its list says so and is filled again, and the next message is not taken for a repeat."""
     async with member(place.config), place.gateway():
         await place.push(b"one")
         assert ((await place.pop())["num"], await place.data(1)) == (1, [b"one"])
         await place.redis.flushall()
+        mark = await place.pop(LIST)
+        assert (mark["num"], mark["err"]["code"]) == (0, 410)
         assert await place.data(1) == [b"one"]
         await place.push(b"two")
         assert ((await place.pop())["num"], await place.data(1)) == (2, [b"two"])
@@ -289,6 +292,43 @@ async def test_a_cluster_that_is_restored(place: Place, lost: int) -> None:
                 mark = await place.pop(LIST)
                 assert (mark["num"], mark["err"]["code"], mark["missed"]) == (1, 410, None)
             assert await place.data(1) == [b"new"]
+
+
+@pytest.mark.parametrize("unseen", [0, 1, 3])
+async def test_a_cluster_that_goes_back_to_a_copy(place: Place, unseen: int) -> None:
+    """The list continues where the logs part, also if the cluster has passed its position meanwhile."""
+    data = read_settings(place.config).data
+    async with place.order() as order:
+        for messages in ([b"kept"], [b"lost", b"lost too"]):
+            async with member(place.config), place.gateway():
+                for message in messages:
+                    await order.send(message)
+                    assert await place.data(1) == [message]
+            if messages == [b"kept"]:
+                shutil.copytree(data, data.with_name("copy"))
+        shutil.rmtree(data)
+        data.with_name("copy").rename(data)
+        async with member(place.config):
+            async with place.gateway("other"):
+                for _ in range(unseen):
+                    await order.send(b"unseen")
+            async with place.gateway():
+                await order.send(b"new")
+                mark = await place.pop(LIST)
+                assert (mark["num"], mark["err"]["code"]) == (1, 410)
+                assert await place.data(unseen + 1) == [b"unseen"] * unseen + [b"new"]
+
+
+async def test_a_reader_skips_repeats_and_reports_numbers_that_go_back(place: Place) -> None:
+    """As after a store went back while no gateway ran."""
+    entries = [(1, b"a"), (2, b"b"), (1, b"a"), (2, b"b"), (3, b"c"), (2, b"other")]
+    await place.redis.lpush(LIST, *(write_entry(OrderedEntry(None, "g", "7", *entry)) for entry in entries))
+    async with place.order() as order:
+        messages = aiter(order)
+        assert [(await anext(messages)).payload for _ in range(3)] == [b"a", b"b", b"c"]
+        with pytest.raises(OrderGap, match="2 follows 3"):
+            await anext(messages)
+        assert (await anext(aiter(order))).payload == b"other"
 
 
 async def test_the_command_says_what_is_wrong(place: Place) -> None:

@@ -22,6 +22,9 @@ from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 OUTCOME_S = 60
 """How long the outcome of an entry waits for the process that handed it in."""
 
+OUTCOMES_MAX = 100_000
+"""More than are written in that time."""
+
 LOADING_S = 3600
 PIECE = 500
 """Elements of a key in one piece of a checkpoint."""
@@ -46,23 +49,31 @@ class Position(NamedTuple):
         cluster: whose log it follows; empty if it is no copy, or came from a backup, whose keys differ in age.
         number: of the last entry applied.
         whole: whether it has caught up since it began. Until then it may hold records that were replaced long ago.
+        checksum: see `checksum_of`; empty if it is not known for this number.
     """
 
     cluster: str
     number: int
     whole: bool
+    checksum: str = ""
+
+
+def checksum_of(number: int, data: bytes) -> str:
+    """Return what tells an entry from another one that got the same number."""
+    return f"{number}:{zlib.crc32(data)}"
 
 
 async def position_of(redis: Any) -> Position:
     """That of the copy in a store."""
     pipe = redis.pipeline(transaction=False)
     pipe.get(keys.REGISTRY_FEED)
-    pipe.hmget(keys.AGREED_POSITION, ["number", "whole"])
-    feed, (number, whole) = await answer_of(pipe.execute())
+    pipe.hmget(keys.AGREED_POSITION, ["number", "whole", "checksum"])
+    feed, (number, whole, stored) = await answer_of(pipe.execute())
     name = (feed or b"").decode()
     if number is None or not name.startswith(SHARED_FEED_PREFIX):
         return Position("", 0, whole=False)
-    return Position(name.removeprefix(SHARED_FEED_PREFIX), int(number), whole == b"1")
+    checksum = stored.decode() if stored and stored.startswith(number + b":") else ""  # older releases leave it stale
+    return Position(name.removeprefix(SHARED_FEED_PREFIX), int(number), whole == b"1", checksum)
 
 
 class Copy(RegistryStore):
@@ -77,6 +88,7 @@ class Copy(RegistryStore):
         self._feed = SHARED_FEED_PREFIX + cluster
         self._now_s = 0.0
         self._at = self._next = 0
+        self._checksum = ""
         self._begin = self._redis.register_script(read_lua(_HERE, "begin"))
         self._piece = self._redis.register_script(read_lua(_HERE, "piece"))
         self._adopt = self._script(read_lua(_HERE, "adopt"))
@@ -89,7 +101,7 @@ class Copy(RegistryStore):
         guards = (keys.AGREED_POSITION, keys.REGISTRY_FEED)
 
         async def run(keys: Sequence[str] = (), args: Sequence[Any] = ()) -> Any:
-            result = await step(keys=[*guards, *keys], args=[self._feed, self._at, self._next, *args])
+            result = await step(keys=[*guards, *keys], args=[self._feed, self._at, self._next, self._checksum, *args])
             self._at = self._next
             return result
 
@@ -100,6 +112,13 @@ class Copy(RegistryStore):
         names = [keys.AGREED_POSITION, keys.REGISTRY_FEED, *_beside(EARLIER)]
         await answer_of(self._begin(keys=names, args=[self._feed]))
 
+    async def abandon(self, number: int) -> None:
+        """Give up a copy of entries that the log no longer has, with their outcomes; `begin` must follow."""
+        for first in range(number, max(0, number - OUTCOMES_MAX), -PIECE):
+            names = [keys.agreed_outcome(self._feed, one) for one in range(first, max(0, first - PIECE), -1)]
+            await answer_of(self._redis.unlink(*names))
+        await answer_of(self._redis.hdel(keys.AGREED_POSITION, "number"))
+
     async def mark_whole(self, number: int) -> None:
         """Let it be read."""
         self._at = self._next = number
@@ -107,7 +126,7 @@ class Copy(RegistryStore):
 
     async def apply(self, number: int, data: bytes) -> None:
         """Apply the next entry, and leave its outcome in the store."""
-        self._at, self._next = number - 1, number
+        self._at, self._next, self._checksum = number - 1, number, checksum_of(number, data)
         try:
             outcome = await self._outcome_of(entries.decode(data))
         except RegistryUnavailable:
@@ -164,7 +183,7 @@ class Copy(RegistryStore):
         for place, piece in enumerate(checkpoint):
             key, command, words = await asyncio.to_thread(_read_piece, piece)
             await answer_of(self._piece(keys=[count, key + suffix], args=[LOADING_S, place, command, *words]))
-        self._at, self._next = at, number
+        self._at, self._next, self._checksum = at, number, ""
         await answer_of(self._install(keys=[count, *_beside(suffix)], args=[len(checkpoint)]))
 
 

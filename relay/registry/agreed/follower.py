@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from relay.registry.agreed.copy import BadCheckpoint, Copy, position_of
+from relay.registry.agreed.copy import BadCheckpoint, Copy, Position, checksum_of, position_of
 from relay.registry.agreed.earlier import bring_in_earlier
 from relay.registry.agreed.log import RegistryLog
 from relay.registry.store import answer_of, until_happened
@@ -41,6 +41,7 @@ class Follower:
         self._log = log
         self._socket = socket
         self._changed = changed
+        self._socket_noted = False
         self.number = 0
 
     async def run(self) -> None:
@@ -71,6 +72,11 @@ class Follower:
 
     async def _follow(self, copy: Copy, cluster: str) -> None:
         position = await position_of(self._redis)
+        if position.cluster == cluster and await self._log_went_back(position):
+            text = "the px cluster went back to an earlier state; rebuilding the copy and resubmitting its twins"
+            event(_LOG, logging.ERROR, text, copy=position.number, log=self._log.last)
+            await copy.abandon(position.number)
+            position = await position_of(self._redis)
         if position.cluster != cluster or not position.whole:
             await self._node.read()
             await self._check_no_clash()
@@ -82,13 +88,24 @@ class Follower:
             await copy.mark_whole(self.number)
             event(_LOG, logging.INFO, "the copy of the registry is whole", cluster=cluster, number=self.number)
             return
-        if not self.number:
+        if not self._socket_noted:
             await self._note_socket()
         self.number = position.number
         await self._apply_all(copy)
 
+    async def _log_went_back(self, position: Position) -> bool:
+        """Return whether the copy has applied an entry that the log lacks."""
+        log, number = self._log, position.number
+        if number > log.last:  # only a majority can tell a member that lags from a cluster that went back
+            self.number = number
+            await self._node.read()
+        if number > log.last:
+            return True
+        return number > log.base and position.checksum not in ("", checksum_of(number, log.entry(number)))
+
     async def _note_socket(self) -> None:
         await answer_of(self._redis.hset(keys.AGREED_POSITION, "socket", bytes(self._socket.absolute())))
+        self._socket_noted = True
 
     async def _check_no_clash(self) -> None:
         """Two registries cannot be joined: mail and admission of one twin 7 would go to the other."""

@@ -54,7 +54,9 @@ class RegistryLog:
     def apply(self, number: int, data: bytes) -> None:
         """See `Application`."""
         if number != self.last + 1:
-            raise NodeError(f"entry {number} follows a snapshot that ends at {self.last}; empty the data directory")
+            raise NodeError(
+                f"entry {number} follows a snapshot that ends at {self.last}; move the data directory aside"
+            )
         self._tail.append(data)
         self._tail_bytes += len(data)
         self.grown.set()

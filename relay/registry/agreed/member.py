@@ -58,11 +58,14 @@ class RelayMember:
         self._running: tuple[Node, RegistryLog, Follower] | None = None
 
     def state(self) -> tuple[bool, int]:
-        """Whether the member runs in this process and reaches a majority, and how many entries the copy lacks."""
+        """Whether the member runs in this process and reaches a majority, and how many entries the copy lacks.
+
+        The count is negative while the copy is ahead of the member.
+        """
         if self._running is None:
             return False, 0
         node, log, follower = self._running
-        return bool(node.status()["majority"]), max(0, log.last - follower.number)
+        return bool(node.status()["majority"]), log.last - follower.number
 
     @asynccontextmanager
     async def running(self, tasks: asyncio.TaskGroup) -> AsyncIterator[None]:

@@ -1,0 +1,60 @@
+"""Where a list continues in the member's log, and what its reader must be told first."""
+
+import zlib
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from rmb_peer.order.store import Landmark, Position
+from rmb_peer.px.socket_client import Agreed, Gap, connected
+
+
+def checksum(found: Agreed) -> int:
+    """Return what tells a message from another one that got the same number."""
+    return zlib.crc32(found.data, zlib.crc32(b"%d" % found.time_ms))
+
+
+def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, str | None]:
+    """Return the position in the member's cluster, and a notice if that lacks what the list has had."""
+    cluster, recovered = status["cluster"], status.get("recovered") or {}
+    if position.cluster == cluster or not position.number:
+        return Position(cluster, position.number), None
+    if recovered.get("cluster") != position.cluster:
+        return Position(cluster, 0), "the px cluster was replaced: numbers begin again at 1"
+    kept = recovered["number"]
+    if position.number <= kept:
+        return Position(cluster, position.number), None
+    return Position(cluster, kept), f"the px cluster was recovered without the numbers above {kept}: it gives them anew"
+
+
+async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Landmark]) -> int:
+    """Return the number up to which the log is known to be the one that a list was filled from.
+
+    Args:
+        socket: the member's.
+        number: the list's position.
+        last: the log's last number; a confirmed one if it is below `number`.
+        trail: the list's earlier positions, newest first.
+    """
+    trail = [landmark for landmark in trail if landmark.number <= number]
+    if not trail:
+        return min(number, last)
+    if number <= last and await _holds(socket, trail[0]):
+        return number
+    low, high = 0, len(trail)
+    while low < high:
+        middle = (low + high) // 2
+        if trail[middle].number <= last and await _holds(socket, trail[middle]):
+            high = middle
+        else:
+            low = middle + 1
+    return trail[low].number if low < len(trail) else 0
+
+
+async def _holds(socket: Path, landmark: Landmark) -> bool:
+    """A message that is no longer kept cannot be compared; a list that needs more of that history gets a gap."""
+    async with connected(socket) as line:
+        line.follow(landmark.number)
+        while not (found := await line.followed()):
+            pass
+    return isinstance(found[0], Gap) or checksum(found[0]) == landmark.checksum
