@@ -25,6 +25,8 @@ MESSAGES = [
     Snapshot(9, ENTRIES[1], (Era("ab", 0),), 100, b"d" * 16, 5, (Receipt(b"c", 1, 2, 99),), b"state"),
     msg.Beat(0),
     msg.Beaten(0, BALLOT, True, 6, 100, b"d" * 16),
+    msg.Beaten(0, BALLOT, True, 6, 100, b"d" * 16, 5, BALLOT, 7, True),
+    msg.Recalled(9, BALLOT, 3, (msg.Report(4, BALLOT, ENTRIES[0]),)),
     msg.Submit((SUBMISSION,), True),
     msg.Expected(b"c", 3),
     msg.AskMark(1),

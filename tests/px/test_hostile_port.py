@@ -46,10 +46,11 @@ def every_message(rng, replica, sender):
     messages = [
         *(msg.Prepare(ballot), msg.Refuse(ballot), msg.TakeOver(), msg.Reconfigure((replica.me, sender))),
         msg.Promise(ballot, mark, (msg.Report(mark + 1, ballot, entries[0]),)),
+        msg.Recalled(1, ballot, mark, (msg.Report(mark + 1, ballot, entries[0]),)),
         *(msg.Accept(ballot, mark + 1, entries, mark), msg.Accepted(ballot, mark + 1, mark + 2)),
         *(msg.Decided(ballot, mark + 2), msg.Want(1), msg.Chosen(mark + 1, entries)),
         state.snapshot(mark + 3)._replace(application=b"[]"),
-        *(msg.Beat(1), msg.Beaten(replica.election.round, ballot, True, mark, state.number, state.digest)),
+        *(msg.Beat(1, 1), msg.Beaten(replica.election.round, ballot, True, mark, state.number, state.digest)),
         *(msg.Submit((submission,)), msg.Expected(b"x", 1), msg.AskMark(1), msg.MarkIs(1, mark)),
         *(msg.Confirm(ballot, 1), msg.Confirmed(ballot, 1), 0),
     ]

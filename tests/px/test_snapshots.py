@@ -4,12 +4,15 @@ import asyncio
 import errno
 import os
 import shutil
+import time
+from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.px import disk, history, node
+from rmb_peer.px import disk, history, node, origin
 from rmb_peer.px.backup import check_folder
 from rmb_peer.px.core import acceptor
+from rmb_peer.px.core.rejoin import GRACE_BEATS
 from rmb_peer.px.node import JournalError, Node, NodeError
 from tests.px.members import until
 from tests.px.test_journal import flip
@@ -69,7 +72,7 @@ async def test_a_reader_goes_from_the_journal_to_what_comes_later(members, monke
 
 
 async def test_history_goes_by_age(members, monkeypatch) -> None:
-    """Also when nothing is written."""
+    """Also when nothing is written; but not because the wall clock is far from a file's date."""
     monkeypatch.setattr(disk, "SEGMENT_BYTES", 20_000)
     members.make("a")
     members.start("a")
@@ -77,7 +80,36 @@ async def test_history_goes_by_age(members, monkeypatch) -> None:
     first = members.settings("a").data / "00000001.px"
     await until(first.with_name("00000002.snapshot").exists)
     os.utime(first, (0, 0))
+    looks, ahead_s = [], 0
+    monkeypatch.setattr(disk, "time", SimpleNamespace(monotonic=lambda: looks.append(0) or time.monotonic() + ahead_s))
+    await until(lambda: len(looks) > 20)
+    assert first.exists()
+    ahead_s = 2 * members.settings("a").keep_s + 1
     await until(lambda: not first.exists())
+
+
+async def test_a_copied_directory_waits_for_every_voter(members) -> None:
+    """Also across a restart. The number that only it and one other member had is not given again."""
+    members.make("abc")
+    members.start("abc")
+    await members.vote("abc")
+    await members.stop("bc")
+    data = members.settings("b").data
+    shutil.copytree(data, data.with_name("copy"))
+    members.start("b")
+    assert await members["a"].submit(b"kept") == 1
+    await members.stop("ab")
+    shutil.rmtree(data)
+    data.with_name("copy").rename(data)
+    Node(members.settings("b"), members.words["b"])._journal.close()
+    members.start("bc")
+    another = asyncio.ensure_future(members["b"].submit(b"another"))
+    await until(lambda: members["b"]._member.replica.election.round > 2 * GRACE_BEATS)
+    await until(lambda: "earlier copy: start a." in str(members["b"].status()["warnings"]))
+    assert not members["c"].status()["majority"]
+    members.start("a")
+    assert await another == 2
+    await until(lambda: not origin.is_suspect(data))
 
 
 async def test_a_damaged_journal_votes_under_a_new_identity(members) -> None:
