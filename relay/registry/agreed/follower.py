@@ -74,7 +74,7 @@ class Follower:
         position = await position_of(self._redis)
         if position.cluster == cluster and await self._log_went_back(position):
             text = "the px cluster went back to an earlier state; rebuilding the copy and resubmitting its twins"
-            event(_LOG, logging.ERROR, text, copy=position.number, log=self._log.last)
+            event(_LOG, logging.ERROR, text, copy_at=position.number, log_at=self._log.last)
             await copy.abandon(position.number)
             position = await position_of(self._redis)
         if position.cluster != cluster or not position.whole:

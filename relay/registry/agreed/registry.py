@@ -11,6 +11,7 @@ from typing import Any, Never, TypeVar
 
 from relay.registry.agreed import entries
 from relay.registry.agreed.copy import position_of
+from relay.registry.agreed.follower import RETRY_S
 from relay.registry.store import WATCH_POLL_S, Changes, Claimed, RegistryStore, StoreScript, answer_of
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
@@ -138,8 +139,13 @@ class AgreedRegistry(RegistryStore):
                     number = await line.read()
                     cluster: str = status["cluster"]
                     position = partial(position_of, self._redis)
-                    await _poll(position, lambda at: at.cluster == cluster and at.whole and at.number >= number)
-                    return cluster
+                    while True:
+                        at = await _poll(
+                            position, lambda at: at.cluster == cluster and at.whole and at.number >= number
+                        )
+                        if at.number == number or at.number <= await line.read():
+                            return cluster
+                        await asyncio.sleep(RETRY_S)  # the log went back; the follower rebuilds the copy
             except RegistryUnavailable as error:
                 return error
 

@@ -108,6 +108,25 @@ async def test_what_is_lost_comes_back(lost, stores, config, monkeypatch) -> Non
         assert [await one.get(twin.id) for twin in twins] == twins
 
 
+@pytest.mark.parametrize("unseen", ["", "xyz"])
+async def test_a_log_that_goes_back_to_a_copy_is_noticed(unseen, stores, config) -> None:
+    """The store's twins keep their ids, unless another relay has given these away meanwhile."""
+    data, copy = config.with_suffix(".data"), config.with_name("copy")
+    async with agreed(stores[0], config) as one:
+        await put(one, "kept")
+    shutil.copytree(data, copy)
+    async with agreed(stores[0], config) as one:
+        twin = await put(one, "lost")
+    shutil.rmtree(data)
+    copy.rename(data)
+    if unseen:
+        async with agreed(stores[1], config) as other:
+            twin, *_ = [await put(other, name) for name in unseen]
+    async with agreed(stores[0], config) as one:
+        assert (await put(one, "new")).id == (5 if unseen else 3)
+        assert await one.get(2) == twin
+
+
 async def test_a_hosted_registry_is_brought_in_whole(stores, config) -> None:
     """Ids stay, also those without a record yet; those of deleted twins are not given again."""
     before = RegistryStore(stores[0])
