@@ -51,7 +51,7 @@ def lock_folder(folder: Path) -> BinaryIO:
     Raises:
         EmbeddedServerFailed: another program has the lock.
     """
-    file = (folder / "lock").open("wb")
+    file = (folder / "lock").open("ab")
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError:

@@ -2,17 +2,20 @@
 
 import argparse
 import asyncio
+import os
+import shutil
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from redis.exceptions import ResponseError
 
-from rmb_peer.embedded.folder import EmbeddedServerFailed
+from rmb_peer.embedded.folder import EmbeddedServerFailed, lock_folder
 from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey, url_in
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.output_files import for_directory_owner, ownership_advice
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.store.backup import PAUSE_S_DEFAULT, Copied, Kept, back_up, restore
@@ -32,7 +35,7 @@ T = TypeVar("T")
 
 def add_backup_flags(parser: argparse.ArgumentParser) -> None:
     """The file to write, and how long the store may pause."""
-    parser.add_argument("file", metavar="FILE", type=path_type, help="the backup; an older one is replaced at the end")
+    parser.add_argument("file", metavar="FILE", type=path_type, help="the backup; replaces only an older backup")
     parser.add_argument(
         "--pause-s",
         type=_seconds,
@@ -66,26 +69,41 @@ def back_up_command(prog: str, kept: Kept, arguments: argparse.Namespace, url: s
     return _run(prog, copy, told, arguments.file, url, folder)
 
 
-def restore_command(prog: str, kept: Kept, file: Path, url: str | None, folder: Path, advice: str = "") -> int:
-    """Fill an empty store from a backup; arguments as for `back_up_command`. `advice` is printed after a success."""
+def restore_command(
+    prog: str,
+    kept: Kept,
+    file: Path,
+    url: str | None,
+    folder: Path,
+    advice: str = "",
+    *,
+    work: "Callable[[Redis], tuple[Copied, list[str]]] | None" = None,
+) -> int:
+    """Fill a store from a backup; arguments as for `back_up_command`. `advice` is printed after a success.
 
-    def copy(redis: "Redis", alone: bool) -> Copied:
+    `work` restores instead of the plain `restore`, and also returns lines to print.
+    """
+
+    def copy(redis: "Redis", alone: bool) -> tuple[Copied, list[str]]:
         if url is None:  # our own server: have it validate each value in depth
             with suppress(ResponseError):  # recent versions of Valkey always do, and have no such setting
                 redis.config_set("sanitize-dump-payload", "yes")
-        return restore(redis, kept, file)
+        return work(redis) if work else (restore(redis, kept, file), [])
 
-    def told(done: Copied) -> str:
+    def told(result: tuple[Copied, list[str]]) -> str:
+        done, lines = result
         expired = f"; {done.expired} more had expired" if done.expired else ""
-        return f"restored {done.keys} keys of a {kept.of} as of {done.header.made_at}{expired}\n{advice}".rstrip()
+        summary = f"restored {done.keys} keys of a {kept.of} as of {done.header.made_at}{expired}"
+        owner = ownership_advice(folder) if url is None else ""
+        return "\n".join(filter(None, [summary, *map(printable, lines), advice.rstrip(), printable(owner)]))
 
     return _run(prog, copy, told, file, url, folder)
 
 
 def _run(
     prog: str,
-    work: "Callable[[Redis, bool], Copied]",
-    told: Callable[[Copied], str],
+    work: "Callable[[Redis, bool], T]",
+    told: Callable[[T], str],
     file: Path,
     url: str | None,
     folder: Path,
@@ -98,7 +116,7 @@ def _run(
     except (LocalError, EmbeddedServerFailed) as error:
         reason = str(error)
     except OSError as error:
-        reason = f"cannot use {file}: {error.strerror or error}"
+        reason = f"cannot use {error.filename or file}: {error.strerror or error}"
     except MemoryError:
         reason = f"not enough memory for the largest key of {file}"
     except AWAY as error:
@@ -116,11 +134,30 @@ async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
     """Work with the store of a program that runs, or else start it for as long as that takes."""
     if await asyncio.to_thread(_answers, url_in(folder)):
         return await asyncio.to_thread(_with_client, url_in(folder), lambda redis: work(redis, False))
-    server = await EmbeddedValkey.start(folder, memory_bytes_max=0)
+    has_store = (folder / STORE_FOLDER).exists()
+    with for_directory_owner(folder), nullcontext() if has_store else _removed_on_failure(folder):
+        server = await EmbeddedValkey.start(folder, memory_bytes_max=0)
+        try:
+            return await asyncio.to_thread(_with_client, server.url, lambda redis: work(redis, True))
+        finally:
+            await server.stop()
+
+
+@contextmanager
+def _removed_on_failure(folder: Path) -> Iterator[None]:
+    """Remove the new store that a failed command has created, and the directories that were made for it."""
+    files = [folder / name for name in (f"{EmbeddedValkey.name}.log", "lock") if not os.path.lexists(folder / name)]
+    directories = [path for path in (folder, *folder.parents) if not path.exists()]
     try:
-        return await asyncio.to_thread(_with_client, server.url, lambda redis: work(redis, True))
-    finally:
-        await server.stop()
+        yield
+    except BaseException:
+        with suppress(OSError, EmbeddedServerFailed), lock_folder(folder):  # unless another program uses it by now
+            shutil.rmtree(folder / STORE_FOLDER, ignore_errors=True)
+            for path in files:
+                path.unlink(missing_ok=True)
+            for path in directories:
+                path.rmdir()
+        raise
 
 
 def _answers(url: str) -> bool:

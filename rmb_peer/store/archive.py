@@ -7,7 +7,6 @@ import hashlib
 import json
 import os
 import struct
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.output_files import check_output, replacing
 from rmb_peer.runtime.printable import printable
 
 MARK = "rmb-backup"
@@ -48,7 +48,7 @@ class Header:
         format: version of the data, see `data_format`.
         release: the program that wrote it.
         made_at: when, as ISO 8601.
-        server: the store's version; an older one may not take the data back.
+        server: the store's version; named when a restore is rejected.
     """
 
     of: str
@@ -101,23 +101,26 @@ def new_archive(path: Path, header: Header) -> Iterator[ArchiveWriter]:
 
     Raises:
         BackupBad: what was written cannot be read again.
-        OSError: it cannot be written.
+        OSError: it cannot be written, or the path is a file of another kind.
     """
-    handle, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    part = Path(name)
-    try:
-        with os.fdopen(handle, "wb") as file:
+    check_output(path, f"a backup of a {header.of}", lambda old: backup_of(old) == header.of)
+    with replacing(path) as part:
+        with part.open("wb") as file:
             writer = ArchiveWriter(file)
             writer.write(json.dumps({MARK: VERSION, **asdict(header)}).encode() + b"\n")
             yield writer
             writer.end()
-            file.flush()
-            os.fsync(file.fileno())
         check_archive(part)
-        part.replace(path)
-        _sync_folder(path.parent)
-    finally:
-        part.unlink(missing_ok=True)
+
+
+def backup_of(path: Path) -> str | None:
+    """`gateway` or `relay` if a file begins like a backup, even a damaged one or one of a later release."""
+    with path.open("rb") as file:
+        try:
+            first = json.loads(file.readline(_HEADER_BYTES_MAX))
+        except (ValueError, RecursionError):
+            return None
+    return str(first.get("of")) if isinstance(first, dict) and MARK in first else None
 
 
 def check_archive(path: Path, on_key: Callable[[bytes], None] = lambda key: None) -> tuple[Header, int]:
@@ -203,11 +206,3 @@ def _entries(file: BinaryIO, path: Path, *, with_values: bool = True) -> Iterato
                 digest.update(read(min(_CHUNK_BYTES, value_bytes - offset)))
         count += 1
         yield Entry(key, value, expires_ms)
-
-
-def _sync_folder(folder: Path) -> None:
-    handle = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

@@ -6,8 +6,10 @@ this program is killed.
 
 import time
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +19,7 @@ from rmb_peer import __version__
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.store.archive import BackupBad, Entry, Header, check_archive, entries_of, new_archive
 from rmb_peer.store.data_format import FORMAT, FORMAT_SINCE, RELEASE, RESTORING, VERSION, check_fields
+from rmb_peer.store.dump_payload import VERSION_OLDEST, empty_string, for_target, form_of
 
 if TYPE_CHECKING:
     from redis import Redis
@@ -60,11 +63,16 @@ class Kept:
     prefixes: tuple[bytes, ...] = ()
     made_anew: tuple[str, ...] = ()
 
+    @property
+    def staging(self) -> bytes:
+        """Begins the temporary names of keys while a restore replaces existing data."""
+        return f"{self.format_key}.staged:".encode()
+
     def keys(self, redis: "Redis") -> Iterator[bytes]:
         """Every key that belongs into a backup, once. That of the version does not."""
         seen = {key.encode() for key in (self.format_key, *self.made_anew)}
         for key in redis.scan_iter(count=1000):
-            if key not in seen and key.startswith(self.prefixes or b""):
+            if key not in seen and key.startswith(self.prefixes or b"") and not key.startswith(self.staging):
                 seen.add(key)
                 yield key
 
@@ -123,13 +131,64 @@ def back_up(redis: "Redis", kept: Kept, path: Path, *, pause_s: float | None) ->
     return Copied(header, archive.entries, 0.0 if pause_s is None else paused_s)
 
 
-def restore(redis: "Redis", kept: Kept, path: Path) -> Copied:
-    """Copy a backup into an empty store. Until it is complete, no gateway or relay starts on it.
+def restore(redis: "Redis", kept: Kept, path: Path, *, replace: bool = False) -> Copied:
+    """Copy a backup into a store. A failure changes nothing; if this program is killed, nothing starts on a part.
+
+    Args:
+        redis: the store.
+        kept: whose data.
+        path: the backup.
+        replace: whether existing data is deleted, in one transaction at the end. Otherwise the store must be empty.
 
     Raises:
         BackupFailed, BackupBad, DataUnfit: the backup does not fit, or the store holds something.
         OSError, exceptions.RedisError: the file, or the store, cannot be used.
     """
+    header = _check_backup(kept, path)
+    interrupted = redis.hexists(kept.format_key, RESTORING)
+    if not (replace or interrupted) and (redis.exists(kept.format_key) or next(kept.keys(redis), None) is not None):
+        raise BackupFailed("the store is not empty: restore into another data folder, or another database")
+    _server_version(redis)
+    target = _Target(redis, kept.staging if replace else b"", kept.staging, header)
+    skipped = {key.encode() for key in kept.made_anew}
+    target.check(entry for entry in entries_of(path) if entry.key not in skipped)
+    version: dict[Any, Any] = {VERSION: FORMAT, RELEASE: FORMAT_SINCE}
+    _unlink(redis, [key for key in redis.scan_iter(count=1000) if key.startswith(kept.staging)])
+    if not replace:
+        if interrupted:
+            _unlink(redis, list(kept.keys(redis)))
+        redis.hset(kept.format_key, mapping={**version, RESTORING: 1})
+    try:
+        expired = target.write(entry for entry in entries_of(path) if entry.key not in skipped)
+        if replace:
+            _swap(redis, kept, target.written, version)
+        else:
+            redis.hdel(kept.format_key, RESTORING)
+    except BaseException:
+        with suppress(exceptions.RedisError):  # then the marker stays, and the next restore cleans up
+            _unlink(redis, target.written)
+            if not replace:
+                redis.unlink(kept.format_key)
+        raise
+    return Copied(header, len(target.written), expired=expired)
+
+
+def _swap(redis: "Redis", kept: Kept, staged: list[bytes], version: dict[Any, Any]) -> None:
+    """Replace the existing keys by the staged ones, atomically."""
+    with redis.pipeline(transaction=True) as swap:
+        swap.unlink(kept.format_key, *kept.made_anew, *kept.keys(redis))
+        for key in staged:
+            swap.rename(key, key.removeprefix(kept.staging))
+        swap.hset(kept.format_key, mapping=version)
+        swap.execute(raise_on_error=False)  # RENAME fails for a key that has just expired; an aborted EXEC raises
+
+
+def _unlink(redis: "Redis", keys: list[bytes]) -> None:
+    for start in range(0, len(keys), BATCH_KEYS_MAX):
+        redis.unlink(*keys[start : start + BATCH_KEYS_MAX])
+
+
+def _check_backup(kept: Kept, path: Path) -> Header:
     foreign: list[bytes] = []
 
     def check_key(key: bytes) -> None:
@@ -142,23 +201,70 @@ def restore(redis: "Redis", kept: Kept, path: Path) -> Copied:
     if foreign:  # it would overwrite the data of another program in the same database
         raise BackupBad(f"{path} contains the key {foreign[0]!r}, which no backup of a {kept.of} has: use another file")
     check_fields({VERSION.encode(): str(header.format).encode(), RELEASE.encode(): header.release.encode()}, str(path))
-    if redis.hexists(kept.format_key, RESTORING):
-        for key in kept.keys(redis):
-            redis.unlink(key)
-    elif redis.exists(kept.format_key) or next(kept.keys(redis), None) is not None:
-        raise BackupFailed("the store is not empty: restore into another data folder, or another database")
-    _server_version(redis)
-    redis.hset(kept.format_key, mapping={VERSION: FORMAT, RELEASE: FORMAT_SINCE, RESTORING: 1})
-    now_ms = time.time() * 1000
-    restored = expired = 0
-    skipped = {key.encode() for key in kept.made_anew}
-    for batch in _batches(entry for entry in entries_of(path) if entry.key not in skipped):
-        alive = [entry for entry in batch if not entry.expires_ms or entry.expires_ms > now_ms]
-        expired += len(batch) - len(alive)
-        _write(redis, alive, header)
-        restored += len(alive)
-    redis.hdel(kept.format_key, RESTORING)
-    return Copied(header, restored, expired=expired)
+    return header
+
+
+class _Target:
+    """The store that a backup is restored into.
+
+    Attributes:
+        written: the keys that were sent to it.
+    """
+
+    def __init__(self, redis: "Redis", prefix: bytes, unused_key: bytes, header: Header) -> None:
+        self.written: list[bytes] = []
+        self._redis = redis
+        self._prefix = prefix
+        self._unused_key = unused_key
+        self._source = header.server or "the server of the backup"
+        self._reads = cache(lambda version: self._try(empty_string(version)) is None)
+
+    def check(self, entries: Iterable[Entry]) -> None:
+        """Have the store parse one value of each form, without storing it."""
+        if error := self._try(empty_string(VERSION_OLDEST)):
+            raise BackupFailed(f"the store rejects RESTORE ({error}): nothing was changed")
+        tried = set()
+        for entry in entries:
+            if (form := form_of(entry.value)) not in tried:
+                tried.add(form)
+                if error := self._try(self._payload(entry)):
+                    raise self._unreadable(entry, error)
+
+    def write(self, entries: Iterable[Entry]) -> int:
+        """Store the entries; returns how many had expired."""
+        now_ms, expired = time.time() * 1000, 0
+        for batch in _batches(entries):
+            alive = [entry for entry in batch if not entry.expires_ms or entry.expires_ms > now_ms]
+            expired += len(batch) - len(alive)
+            with self._redis.pipeline(transaction=False) as pipe:
+                for entry in alive:
+                    key, payload = self._prefix + entry.key, self._payload(entry)
+                    pipe.restore(key, entry.expires_ms, payload, replace=True, absttl=bool(entry.expires_ms))
+                    self.written.append(key)
+                results = pipe.execute(raise_on_error=False)  # a raised error would quote the value, perhaps a secret
+            for entry, result in zip(alive, results, strict=True):
+                if isinstance(result, Exception):
+                    raise BackupFailed(f"the store rejected the key {entry.key[:80]!r}: {result}")
+        return expired
+
+    def _try(self, payload: bytes) -> Exception | None:
+        """RESTORE with an expiry time in the past parses the value and discards it."""
+        try:
+            self._redis.restore(self._unused_key, 1, payload, absttl=True)
+        except exceptions.ResponseError as error:
+            return error
+        return None
+
+    def _payload(self, entry: Entry) -> bytes:
+        try:
+            return for_target(entry.value, self._reads)
+        except ValueError as error:
+            raise self._unreadable(entry, error) from None
+
+    def _unreadable(self, entry: Entry, error: Exception) -> BackupFailed:
+        return BackupFailed(
+            f"this store cannot read the key {entry.key[:80]!r} ({error}): restore into {self._source} or later"
+        )
 
 
 def _pause(redis: "Redis", pause_s: float) -> None:
@@ -220,23 +326,6 @@ def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
             yield batch
             batch, length = [], 0
     yield batch
-
-
-def _write(redis: "Redis", entries: list[Entry], header: Header) -> None:
-    if not entries:
-        return
-    with redis.pipeline(transaction=False) as orders:
-        for entry in entries:
-            orders.restore(entry.key, entry.expires_ms, entry.value, replace=True, absttl=bool(entry.expires_ms))
-        results = orders.execute(raise_on_error=False)  # a raised error would quote the value, which may be a secret
-    for entry, result in zip(entries, results, strict=True):
-        if not isinstance(result, Exception):
-            continue
-        if "DUMP payload" in str(result):
-            raise BackupFailed(
-                f"this store cannot read data of {header.server or 'the store of the backup'}: use one at least as new"
-            )
-        raise BackupFailed(f"the store rejected the key {entry.key[:80]!r}: {result}")
 
 
 def _server_version(redis: "Redis") -> str:

@@ -15,8 +15,11 @@ from tests.support.processes import run_here
         (("backup", "{x}/file", "--data", "{x}/none"), "there is no store in {x}/none"),
         (("backup", "{x}/file", "--data", "{x}"), "there is no store in {x}"),
         (("restore", "{x}/none", "--data", "{x}/new"), "cannot use {x}/none: No such file"),
-        (("restore", "{x}/text", "--data", "{x}/new"), "{x}/text is no backup"),
+        (("restore", "{x}/text", "--data", "{x}/new/data"), "{x}/text is no backup"),
         (("backup", "{x}/none/file", "--redis", "{store}"), "cannot use {x}/none/file: No such file"),
+        (("restore", "{x}/text", "--data", "{x}"), "{x}/text is no backup"),
+        (("backup", "{x}/text", "--redis", "{store}"), "{x}/text: it exists and is not a backup"),
+        (("backup", "-", "--redis", "{store}"), "cannot write to standard output"),
         (("backup", "{x}/file", "--redis", "redis://127.0.0.1:1"), "the store cannot be used: "),
         (("backup", "{x}/file", "--redis", "http://x"), "the store cannot be used: "),
     ],
@@ -32,4 +35,4 @@ async def test_mistakes(
     assert ended.code == 1
     assert reason.format(**places) in ended.err
     assert ended.err.count("\n") == 1
-    assert not (tmp_path / "file").exists()
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"text": "no backup"}

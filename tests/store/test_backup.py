@@ -153,3 +153,15 @@ def test_what_has_expired_stays_away(redis: Redis, tmp_path: Path) -> None:
     redis.flushall()
     assert restore(redis, ALL, tmp_path / "x").expired == 1
     assert set(redis.keys()) == {b"a", b"rmb:format"}
+
+
+def test_only_a_backup_of_the_same_program_is_replaced(redis, tmp_path):
+    """Through a symbolic link, which stays."""
+    redis.set("relay.a", 1)
+    (link := tmp_path / "latest").symlink_to("x")
+    back_up(redis, SOME, link, pause_s=30)
+    redis.set("relay.b", 1)
+    back_up(redis, SOME, link, pause_s=30)
+    with pytest.raises(OSError, match="not a backup of a gateway"):
+        back_up(redis, ALL, link, pause_s=30)
+    assert link.is_symlink() and len(list(entries_of(tmp_path / "x"))) == 2

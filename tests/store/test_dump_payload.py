@@ -1,0 +1,137 @@
+"""Backups of the embedded Valkey, restored into real servers: itself with older RDB versions, and Redis.
+
+`RMB_REDIS_SERVERS` names programs to test besides the `redis-server` on the PATH, separated by `:`.
+"""
+
+import os
+import random
+import shutil
+import subprocess
+import tempfile
+import time
+from contextlib import suppress
+
+import pytest
+from redis import Redis, exceptions
+
+from rmb_peer.store.backup import BackupFailed, Kept, back_up, restore
+from rmb_peer.store.dump_payload import for_target
+
+ALL = Kept("gateway", "rmb:format")
+SERVERS = [shutil.which("redis-server"), *filter(None, os.environ.get("RMB_REDIS_SERVERS", "").split(":"))]
+NUMBERS = [sign * 2**bits + step for bits in (0, 7, 12, 15, 23, 31, 62) for sign in (1, -1) for step in (-1, 0)]
+
+
+@pytest.fixture
+def source(store_of_worker):
+    """Every type in each of its encodings."""
+    rng = random.Random(1)
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        redis.mset({"string": b"\0\xff", "number": -70_000, "compressed": "ab" * 5000, "empty": ""})
+        sizes = (0, 63, 64, 125, 126, 4095, 4096, 16_377, 16_378, 16_379, 70_000)
+        redis.rpush("list", *NUMBERS, *map(rng.randbytes, sizes), "abc" * 3000, *range(3000))
+        redis.sadd("integers", *NUMBERS)
+        for name, count in (("small", 3), ("large", 600)):
+            redis.sadd(f"{name} set", 7, *(f"member {n}" for n in range(count)))
+            redis.hset(f"{name} hash", mapping={f"field {n}": -n for n in range(count)})
+            redis.zadd(f"{name} zset", {"top": "inf", "low": "-inf"} | {f"m{n}": n / 3 for n in range(count)})
+        for number in range(1, 250):
+            redis.xadd("stream", {"_": rng.randbytes(9) * 9, "n": number}, id=f"{2**40 + number}-1")
+        for group in ("workers", "idle"):
+            redis.xgroup_create("stream", group, id="0")
+        for consumer in ("ann", "7"):
+            redis.xreadgroup("workers", consumer, {"stream": ">"}, count=3)
+        redis.xdel("stream", f"{2**40 + 2}-1", f"{2**40 + 249}-1")  # one is pending, one is the last
+        redis.xgroup_create("empty stream", "workers", id="5-5", mkstream=True)
+        for key in ("string", "stream", "small set"):
+            redis.expire(key, 3600)
+        yield redis
+
+
+@pytest.fixture(params=SERVERS)
+def other(request):
+    if request.param is None:
+        pytest.skip("redis-server is not on the PATH")
+    with tempfile.TemporaryDirectory() as folder:
+        words = [request.param, "--port", "0", "--unixsocket", f"{folder}/s", "--save", ""]
+        with subprocess.Popen(words, cwd=folder, stdout=subprocess.DEVNULL) as server:
+            try:
+                while not os.path.exists(f"{folder}/s"):  # noqa: PTH110
+                    assert server.poll() is None
+                    time.sleep(0.01)
+                with Redis(unix_socket_path=f"{folder}/s") as redis:
+                    yield redis
+            finally:
+                server.kill()
+
+
+def stream_content(redis, key):
+    groups = [
+        (
+            [group[name] for name in ("name", "consumers", "last-delivered-id")],
+            [
+                (one["message_id"], one["consumer"], one["times_delivered"])
+                for one in redis.xpending_range(key, group["name"], "-", "+", 100)
+            ],
+        )
+        for group in redis.xinfo_groups(key)
+    ]
+    return redis.xrange(key), redis.xinfo_stream(key)["last-generated-id"], groups
+
+
+def content(redis):
+    read = {
+        b"string": redis.get,
+        b"list": lambda key: redis.lrange(key, 0, -1),
+        b"set": redis.smembers,
+        b"hash": redis.hgetall,
+        b"zset": lambda key: redis.zrange(key, 0, -1, withscores=True),
+        b"stream": lambda key: stream_content(redis, key),
+    }
+    return {key: (read[redis.type(key)](key), 0 < redis.ttl(key) <= 3600) for key in ALL.keys(redis)}
+
+
+@pytest.mark.parametrize("newest", [9, 10, 11])
+def test_older_versions_hold_the_same_values(source, newest):
+    before = content(source)
+    for key in before:
+        payload = for_target(source.dump(key), lambda version: version <= newest)
+        assert int.from_bytes(payload[-10:-8], "little") <= newest
+        source.restore(key, max(0, source.pttl(key)), payload, replace=True)
+    assert content(source) == before
+
+
+def test_a_backup_of_valkey_restores_into_redis(source, other, tmp_path):
+    back_up(source, ALL, tmp_path / "x", pause_s=30)
+    restore(other, ALL, tmp_path / "x")
+    assert content(other) == content(source)
+
+
+def test_a_type_that_redis_lacks_is_rejected_before_any_write(source, other, tmp_path):
+    if "valkey_version" in other.info():
+        pytest.skip("this redis-server is a Valkey")
+    source.hexpire("small hash", 3600, "field 1")
+    back_up(source, ALL, tmp_path / "x", pause_s=30)
+    with pytest.raises(BackupFailed, match=r"small hash.*expiring fields.*Valkey"):
+        restore(other, ALL, tmp_path / "x")
+    assert other.keys() == [] and "cmdstat_hset" not in other.info("commandstats")
+
+
+def test_a_store_that_fills_up_is_left_empty(source, other, tmp_path):
+    source.mset({f"large {number}": os.urandom(100_000) for number in range(30)})
+    back_up(source, ALL, tmp_path / "x", pause_s=30)
+    other.config_set("maxmemory", other.info()["used_memory"] + 2_000_000)
+    with pytest.raises((BackupFailed, exceptions.OutOfMemoryError), match="memory"):
+        restore(other, ALL, tmp_path / "x")
+    assert other.keys() == [] and "cmdstat_hset" in other.info("commandstats")
+
+
+def test_damaged_payloads_raise_only_value_error(source):
+    rng = random.Random(2)
+    for key in ("small set", "small hash", "small zset", "empty stream", "stream"):
+        payload = source.dump(key)
+        for _ in range(40):
+            at = rng.randrange(len(payload))
+            with suppress(ValueError):
+                for_target(payload[:at] + rng.randbytes(rng.randrange(3)) + payload[at + 1 :], lambda v: v == 9)
