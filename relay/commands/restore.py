@@ -1,32 +1,33 @@
 """`rmb-relay restore`: fills an empty store from a backup."""
 
 import argparse
+import time
+from typing import TYPE_CHECKING
 
+from relay.commands.access_review import read_access, review
 from relay.commands.backup import RELAY
 from relay.commands.common import make_parser
 from relay.commands.store import add_store_flags
+from relay.store.keys import PROCESSES
 from rmb_peer.embedded.keeping import restore_command
 from rmb_peer.runtime.settings import path_type
+from rmb_peer.store.backup import BackupFailed, Copied, restore
+from rmb_peer.store.data_format import RESTORING
+
+if TYPE_CHECKING:
+    from redis import Redis
 
 NAME = "restore"
-
-_UNDONE = """\
-Changes made after that time are undone, so access that was withdrawn may work again.
-Start the relay, then check and repeat (with the same --data or --redis):
-  suspended or deleted twins   rmb-relay twins list; rmb-relay twins suspend ID; rmb-relay twins delete ID
-  withdrawn invitations        rmb-relay invite --list; rmb-relay invite --revoke NAME
-  revoked or replaced keys     gateways that saw the newer record send it back. Ask the owners to check with
-                               rmb-peer twin show ID, and to repeat rmb-peer keys revoke or rmb-peer keys root
-"""
 
 _EPILOG = """\
 examples:
   rmb-relay restore relay.backup --data /var/lib/rmb-relay
   rmb-relay restore relay.backup --redis redis://10.0.0.5:6379
+  rmb-relay restore relay.backup --data /var/lib/rmb-relay --replace
 
-Start the relay afterwards. A store that holds something of a relay is left as it is.
-Revocations, suspensions and withdrawals of invitations made after the backup are undone: the output says how to
-repeat them.
+Start the relay afterwards. Without --replace, a store that holds something of a relay is left as it is.
+Revocations, suspensions and withdrawals of invitations made after the backup are undone: the output lists what is
+valid again, and how to withdraw it.
 
 exit codes:
   0  everything is restored
@@ -39,6 +40,9 @@ def build_parser() -> argparse.ArgumentParser:
     """The flags of this command."""
     parser = make_parser(NAME, "Fill an empty store from a backup of a relay.", _EPILOG)
     parser.add_argument("file", metavar="FILE", type=path_type, help="what rmb-relay backup wrote")
+    parser.add_argument(
+        "--replace", action="store_true", help="delete the data of the stopped relay, if the backup can be restored"
+    )
     add_store_flags(parser)
     return parser
 
@@ -46,4 +50,20 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run the command; see the help for exit codes."""
     arguments = build_parser().parse_args(argv)
-    return restore_command(f"rmb-relay {NAME}", RELAY, arguments.file, arguments.redis, arguments.data, _UNDONE)
+
+    def work(redis: "Redis") -> tuple[Copied, list[str]]:
+        before = None
+        if arguments.replace:
+            _check_stopped(redis)
+            if any(RELAY.keys(redis)) and not redis.hexists(RELAY.format_key, RESTORING):
+                before = read_access(redis, int(time.time()))
+        done = restore(redis, RELAY, arguments.file, replace=arguments.replace)
+        return done, review(read_access(redis, int(time.time())), before)
+
+    return restore_command(f"rmb-relay {NAME}", RELAY, arguments.file, arguments.redis, arguments.data, work=work)
+
+
+def _check_stopped(redis: "Redis") -> None:
+    seconds, _ = redis.time()
+    if redis.zcount(PROCESSES, seconds * 1000, "+inf"):
+        raise BackupFailed("a relay is running on this store: stop it, wait a few seconds, and try again")

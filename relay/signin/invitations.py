@@ -89,7 +89,7 @@ class Invitations:
         digest = hash_of(ticket)
         guest = f"{digest.hex()}:{twin}"
         try:
-            found = _ticket(await self._store.hget(INVITATIONS, digest.hex()))
+            found = read_ticket(await self._store.hget(INVITATIONS, digest.hex()))
             if found is None:
                 return not_admitted("this ticket is not known to the relay: ask its operator for another")
             if found.is_over(self._now_s()):
@@ -139,7 +139,7 @@ class Invitations:
         found = [
             (ticket, sorted(guests.get(field.decode(), ())))
             for field, value in (await self._store.hgetall(INVITATIONS)).items()
-            if (ticket := _ticket(value)) is not None
+            if (ticket := read_ticket(value)) is not None
         ]
         return sorted(found, key=lambda one: (one[0].made_at_s, one[0].name))
 
@@ -158,7 +158,7 @@ class Invitations:
     async def revoke(self, name: str) -> int:
         """Take back all invitations for somebody; how many there were."""
         everything = await self._store.hgetall(INVITATIONS)
-        gone = [field for field, value in everything.items() if (one := _ticket(value)) and one.name == name]
+        gone = [field for field, value in everything.items() if (one := read_ticket(value)) and one.name == name]
         if gone:
             guests = [one for one in await self._store.hkeys(INVITED) if one.partition(b":")[0] in gone]
             await self._store.hdel(INVITATIONS, *gone)
@@ -180,7 +180,8 @@ class Invitations:
         return About(**{**fields, "registry": tuple(fields["registry"])})
 
 
-def _ticket(value: bytes | None) -> Ticket | None:
+def read_ticket(value: bytes | None) -> Ticket | None:
+    """A value of the hash of invitations."""
     if value is None:
         return None
     fields = orjson.loads(value)

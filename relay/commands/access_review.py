@@ -1,0 +1,135 @@
+"""Lists who has access to a relay after a restore, so that its operator can repeat the withdrawals that were undone."""
+
+import shlex
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+import orjson
+from redis.exceptions import RedisError
+
+from relay.signin.invitations import read_ticket
+from relay.store import keys
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.ss58 import encode_account
+from rmb_peer.protocol.twin_record import SignedTwin
+
+if TYPE_CHECKING:
+    from redis import Redis
+
+LISTED_MAX = 20
+"""Entries that are shown of each kind; the rest is counted."""
+
+_NAME_CHARS_MAX = 100
+_MALFORMED = (ValueError, KeyError, TypeError, BadRequest)
+
+
+@dataclass(slots=True)
+class Access:
+    """What a store permits.
+
+    Attributes:
+        invitations: names by the hash of the ticket. Expired ones count if a guest may still use them.
+        twins: ids with a record in the hosted registry.
+        suspended: ids, of any registry.
+        signers: twin and key, and whether that is its root; only keys that have not expired.
+        unreadable: entries or whole keys that could not be read.
+    """
+
+    invitations: dict[bytes, str] = field(default_factory=dict)
+    twins: set[int] = field(default_factory=set)
+    suspended: set[int] = field(default_factory=set)
+    signers: dict[tuple[int, bytes], bool] = field(default_factory=dict)
+    unreadable: int = 0
+
+
+def read_access(redis: "Redis", now_s: int) -> Access:
+    """Read it from a store. Damaged data is counted: it must not stop the restore that replaces it."""
+    access = Access()
+    used = set[bytes]()
+
+    def each(items: Iterator[Any], add: Callable[[Any], object]) -> None:
+        try:
+            for item in items:
+                try:
+                    add(item)
+                except _MALFORMED:
+                    access.unreadable += 1
+        except RedisError:
+            access.unreadable += 1
+
+    def add_invitation(item: tuple[bytes, bytes]) -> None:
+        ticket = read_ticket(item[1])
+        if ticket is not None and (item[0] in used or not ticket.is_over(now_s)):
+            access.invitations[item[0]] = str(ticket.name)[:_NAME_CHARS_MAX]
+
+    def add_record(item: tuple[bytes, bytes]) -> None:
+        twin = SignedTwin.from_json(orjson.loads(item[1])).twin
+        access.twins.add(twin.id)
+        access.signers |= {(twin.id, key.key): False for key in twin.keys if now_s < key.until_s}
+        access.signers[twin.id, twin.account] = True
+
+    each(redis.hscan_iter(keys.INVITED, count=1000), lambda item: used.add(item[0].partition(b":")[0]))
+    each(redis.hscan_iter(keys.INVITATIONS, count=1000), add_invitation)
+    each(redis.hscan_iter(keys.REGISTRY_RECORDS, count=1000), add_record)
+    each(redis.sscan_iter(keys.SUSPENDED, count=1000), lambda twin: access.suspended.add(int(twin)))
+    return access
+
+
+def review(restored: Access, replaced: Access | None) -> list[str]:
+    """Lines for the operator: the difference to the replaced data, or without that all that may have been withdrawn."""
+    lines = _everything(restored) if replaced is None or replaced.unreadable else _difference(restored, replaced)
+    if restored.unreadable:
+        lines.append(f"{restored.unreadable} restored entries could not be read, and are not listed.")
+    return lines
+
+
+def _everything(restored: Access) -> list[str]:
+    return [
+        "Withdrawals of access made after that time are undone. Start the relay, then check what is valid now:",
+        *_invitations(list(restored.invitations.values())),
+        *_section(
+            "twins that are neither suspended nor deleted",
+            "rmb-relay twins suspend ID, rmb-relay twins delete ID; all: rmb-relay twins list",
+            _ids(restored.twins - restored.suspended),
+        ),
+        *_section("the only suspended twins", "others: rmb-relay twins suspend ID", _ids(restored.suspended)),
+        *_keys("working keys", [signer for signer, is_root in restored.signers.items() if not is_root]),
+        "  A root key that was replaced is valid again, too (its owner: rmb-peer keys root).",
+    ]
+
+
+def _difference(restored: Access, replaced: Access) -> list[str]:
+    withdrawn = [name for digest, name in restored.invitations.items() if digest not in replaced.invitations]
+    revoked = [signer for signer in restored.signers.keys() - replaced.signers.keys() if signer[0] in replaced.twins]
+    unsuspended, undeleted = replaced.suspended - restored.suspended, restored.twins - replaced.twins
+    if not (withdrawn or revoked or unsuspended or undeleted):
+        return ["No revocation, suspension or withdrawal in the replaced data was undone."]
+    return [
+        "This access had been withdrawn in the replaced data and is valid again. Start the relay, then withdraw it:",
+        *_invitations(withdrawn),
+        *_section("twins that were suspended", "rmb-relay twins suspend ID", _ids(unsuspended)),
+        *_section("twins that were deleted", "rmb-relay twins delete ID", _ids(undeleted)),
+        *_keys("revoked or replaced keys", revoked),
+    ]
+
+
+def _invitations(names: list[str]) -> list[str]:
+    commands = "rmb-relay invite --revoke NAME; all: rmb-relay invite --list"
+    return _section("invitations", commands, sorted(map(shlex.quote, set(names))))
+
+
+def _keys(title: str, signers: list[tuple[int, bytes]]) -> list[str]:
+    entries = [f"twin {twin}: {encode_account(key)}" for twin, key in sorted(signers)]
+    return _section(title, "their owners: rmb-peer twin show ID, rmb-peer keys revoke KEY, rmb-peer keys root", entries)
+
+
+def _ids(twins: set[int]) -> list[str]:
+    return [f"twin {twin}" for twin in sorted(twins)]
+
+
+def _section(title: str, commands: str, entries: list[str]) -> list[str]:
+    if not entries:
+        return [f"  {title}: none"]
+    more = [f"and {len(entries) - LISTED_MAX} more"] if len(entries) > LISTED_MAX else []
+    return [f"  {title} ({commands}):", *(f"    {entry}" for entry in (*entries[:LISTED_MAX], *more))]
