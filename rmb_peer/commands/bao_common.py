@@ -5,7 +5,7 @@ import json
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -21,7 +21,9 @@ from rmb_peer.bao.core import (
 from rmb_peer.bao.core.engines import Engine
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
 from rmb_peer.bao.files.parallel import THREADS_DEFAULT
+from rmb_peer.commands.shared.file_kinds import SECRET, kind_of
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.output_files import replacing
 
 PROG = "rmb-peer bao"
 
@@ -84,32 +86,47 @@ def pwrite(descriptor: int, offset: int, data: bytes) -> None:
 
 
 @contextmanager
-def output(name: str, keep_part: bool = False) -> Iterator[BinaryIO]:
+def output(name: str, keep_part: bool = False, inputs: Iterable[str | Path | None] = ()) -> Iterator[BinaryIO]:
     """Where an action writes: standard output, or a file that appears when everything is in it.
 
     Args:
         name: of the file, or `-`.
-        keep_part: write to the file itself, and leave in it what was written when the action fails.
+        keep_part: leave what was written when the action fails, unless that would replace other content.
+        inputs: the files that the action reads.
+
+    Raises:
+        WrongArgument: it would replace an input, a secret, or a configuration or backup by something else.
     """
     if name == STREAM:
         if sys.stdout.isatty():
             raise WrongArgument("this would write bytes to a terminal: say with -o where they shall go")
-        yield sys.stdout.buffer
-        sys.stdout.buffer.flush()
+        try:
+            yield sys.stdout.buffer
+        finally:
+            sys.stdout.buffer.flush()
         return
     path = Path(name)
-    if keep_part or (path.exists() and not path.is_file()):  # a device or pipe cannot be replaced
+    exists = path.exists()
+    if exists and any(path.samefile(one) for one in inputs if one is not None and one != STREAM):
+        raise WrongArgument(f"the output would replace the input {printable(name)}: choose another name")
+    if (exists and not path.is_file()) or (keep_part and not has_content(name)):  # a device cannot be replaced
         with path.open("wb") as target:
             yield target
         return
-    # A name of our own beside it, with the permissions of an ordinary new file.
-    beside = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        with beside.open("xb") as target:
+    kind = kind_of(path) if exists else None
+    rejection = WrongArgument(f"{printable(name)} is {kind}, and is not replaced: choose another name, or remove it")
+    if kind == SECRET:
+        raise rejection
+    with replacing(path, path.stat().st_mode & 0o777 | 0o600 if exists else 0o666) as part:
+        with part.open("wb") as target:
             yield target
-        beside.replace(path)
-    finally:
-        beside.unlink(missing_ok=True)
+        if kind is not None and kind_of(part) != kind:
+            raise rejection
+
+
+def has_content(name: str) -> bool:
+    """Whether an output is a regular file that is not empty."""
+    return name != STREAM and Path(name).is_file() and Path(name).stat().st_size > 0
 
 
 def selection_of(arguments: argparse.Namespace) -> tuple[ChunkRanges, tuple[int, int] | None]:

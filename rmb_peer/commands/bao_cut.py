@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO
 
-from rmb_peer.bao.core import CombinedStore, Decoder, Proven, Store, VerificationFailed, WrongArgument, extract
+from rmb_peer.bao.core import CombinedStore, Decoder, Proven, Store, VerificationFailed, extract
 from rmb_peer.bao.files.reading import FileBytes, stream_as_it_comes
 from rmb_peer.commands.bao_common import (
     PIECE_BYTES,
@@ -15,6 +15,7 @@ from rmb_peer.commands.bao_common import (
     JsonReport,
     damage_fields,
     engine_of,
+    has_content,
     output,
     selection_of,
     source_name,
@@ -41,7 +42,7 @@ def cut(arguments: argparse.Namespace) -> int:
                 complain(PROG, stored.wrong_size)
                 return EXIT_FAILED
             store = stored.store
-        target = stack.enter_context(output(arguments.out))
+        target = stack.enter_context(output(arguments.out, inputs=[arguments.file, arguments.outboard]))
         for piece in extract(store, arguments.root, selection, chunk_log=arguments.slice_log, engine=engine):
             target.write(piece)
             written += len(piece)
@@ -58,37 +59,34 @@ def decode(arguments: argparse.Namespace) -> int:
     selection, window = selection_of(arguments)
     decoder = Decoder(arguments.root, chunk_log=arguments.chunk_log, selection=selection, window=window, engine=engine)
     written, damage = 0, None
+    replaces = has_content(arguments.out)
     with ExitStack() as stack:
         if arguments.file == STREAM:
             source: BinaryIO = sys.stdin.buffer
         else:
             source = stack.enter_context(Path(arguments.file).open("rb", buffering=0))
-            if (
-                arguments.out != STREAM
-                and Path(arguments.out).exists()
-                and Path(arguments.out).samefile(arguments.file)
-            ):
-                raise WrongArgument("the output would replace the encoding")
-        # What is proven is written at once, and stays: a reader of our output shall not wait for the end.
-        target = stack.enter_context(output(arguments.out, keep_part=True))
-        advance = stack.enter_context(progress("decoding", None, not arguments.quiet))
         try:
-            for piece in stream_as_it_comes(source, PIECE_BYTES):
-                for proven in decoder.feed(piece):
-                    if isinstance(proven, Proven):
-                        target.write(proven.data)
-                        written += len(proven.data)
-                advance(len(piece))
-                if decoder.done:
-                    break
-            decoder.finish()
+            # What is proven is written at once, and stays: a reader of our output shall not wait for the end.
+            with (
+                output(arguments.out, keep_part=True, inputs=[arguments.file]) as target,
+                progress("decoding", None, not arguments.quiet) as advance,
+            ):
+                for piece in stream_as_it_comes(source, PIECE_BYTES):
+                    for proven in decoder.feed(piece):
+                        if isinstance(proven, Proven):
+                            target.write(proven.data)
+                            written += len(proven.data)
+                    advance(len(piece))
+                    if decoder.done:
+                        break
+                decoder.finish()
         except VerificationFailed as error:
             damage = error.damage
-        target.flush()
     outcome.fields |= {"out": arguments.out, "good": damage is None, "size": decoder.size}
     if damage is not None:
         outcome.fields["damage"] = [damage_fields(damage)]
-        complain(PROG, f"{source_name(arguments)}{damage}; {written} bytes before it are proven")
+        unchanged = f"; {arguments.out} was not changed" if replaces else ""
+        complain(PROG, f"{source_name(arguments)}{damage}; {written} bytes before it are proven{unchanged}")
     lines = [f"{written} bytes written to {arguments.out}"] if arguments.out != STREAM and damage is None else []
     outcome.tell(written, lines, output_is_taken=arguments.out == STREAM)
     return EXIT_OK if damage is None else EXIT_FAILED

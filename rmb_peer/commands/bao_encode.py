@@ -38,9 +38,7 @@ def encode(arguments: argparse.Namespace) -> int:
             root, size, written = _encode_stream(arguments, engine, stack.enter_context(output(out)))
         else:
             file = stack.enter_context(FileBytes(Path(source)))
-            if out != STREAM and Path(out).exists() and Path(out).samefile(source):
-                raise WrongArgument("the output would replace the content")
-            target = stack.enter_context(output(out))
+            target = stack.enter_context(output(out, inputs=[source]))
             root, size, written = _encode_one(arguments, engine, file, target)
     outcome.fields |= {"root": root.hex(), "chunk_log": arguments.chunk_log, "written_bytes": written, "out": out}
     outcome.tell(size, [root.hex()], output_is_taken=out == STREAM)

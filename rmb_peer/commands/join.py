@@ -9,7 +9,6 @@ import os
 import shlex
 import socket
 import sys
-import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,8 +21,10 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     print_fields,
 )
+from rmb_peer.commands.shared.file_kinds import is_relay_ticket
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.protocol.errors import BadRequest, LocalError
+from rmb_peer.runtime.output_files import check_output, for_directory_owner, replacing
 from rmb_peer.runtime.setting_values import plain, several
 from rmb_peer.runtime.settings import path_type
 
@@ -209,22 +210,18 @@ def _prepare_identity(folder: Path, invitation: "Invitation", redis: str | None)
             )
     else:
         _toml([str(folder), redis or ""])  # fail before anything is created
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if not (folder / MNEMONIC).exists():
-        write_secret(folder / MNEMONIC, mnemonic_of(os.urandom(16)))
+    if invitation.ticket is not None:
+        check_output(folder / TICKET, "the ticket of one relay", is_relay_ticket)
+    with for_directory_owner(folder):
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not (folder / MNEMONIC).exists():
+            write_secret(folder / MNEMONIC, mnemonic_of(os.urandom(16)))
 
 
 def _replace(path: Path, text: str) -> None:
     """Write a file atomically, with mode 600."""
-    handle, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    try:
-        with os.fdopen(handle, "w", encoding="utf-8") as file:
-            file.write(text)
-            file.flush()
-            os.fsync(handle)
-        Path(name).replace(path)
-    finally:
-        Path(name).unlink(missing_ok=True)
+    with for_directory_owner(path.parent), replacing(path) as part:
+        part.write_text(text, encoding="utf-8")
 
 
 def config_text(folder: Path, invitation: "Invitation", redis: str) -> str:

@@ -305,8 +305,8 @@ def test_a_bad_slice_changes_nothing_wrongly(content: Path, root: str, tmp_path:
         (("encode", "-", "--combined", "-o", "x"), "needs a file"),
         (("encode", "{content}", "--combined"), "say with -o"),
         (("encode", "{content}", "--combined", "-o", "x", "--order", "post"), "always"),
-        (("encode", "{content}", "-o", "{content}"), "would replace the content"),
-        (("decode", "{content}", "-o", "{content}", "--root", "{root}"), "would replace the encoding"),
+        (("encode", "{content}", "-o", "{content}"), "would replace the input"),
+        (("decode", "{content}", "-o", "{content}", "--root", "{root}"), "would replace the input"),
         (("encode", "{content}", "--chunk-log", "11"), "between 0 and 10"),
         (("encode", "{content}", "--threads", "0"), "between 1 and 64"),
         (("encode", "{content}", "--engine", "gpu"), "invalid choice"),
@@ -421,3 +421,39 @@ def test_help_names_every_action() -> None:
     text = build_parser().format_help()
     for action in ("encode", "hash", "verify", "slice", "decode", "repair"):
         assert f"rmb-peer bao {action}" in text or action == "hash"
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["abandon " * 11 + "about\n", "0x" + "1" * 64, 'relay = "wss://a"\n', '{"me": {}}', '{"rmb-backup": 1}\n\0'],
+    ids=["mnemonic", "seed", "toml", "json", "backup"],
+)
+def test_files_of_another_kind_are_not_replaced(text, tmp_path, capsys):
+    (small := tmp_path / "small").write_bytes(pattern(20_000))
+    root = blake3.blake3(small.read_bytes()).hexdigest()
+    assert bao("encode", small, "--combined", "-o", tmp_path / "combined") == 0
+    (out := tmp_path / "out").write_text(text)
+    assert bao("encode", small, "-o", out) == 2
+    assert bao("slice", tmp_path / "combined", "--root", root, "-o", out) == 2
+    assert bao("decode", tmp_path / "combined", "--root", root, "-o", out) == 2
+    assert out.read_text() == text and capsys.readouterr().err.count("is not replaced") == 3
+
+
+def test_a_slice_does_not_replace_its_inputs(content, root):
+    outboard = Path(f"{content}.bao4")
+    for out in (content, outboard):
+        assert bao("slice", content, outboard, "--root", root, "--len", 1, "-o", out) == 2
+    assert bao("verify", content, outboard, "--root", root) == 0
+
+
+def test_decode_replaces_a_file_only_on_success(tmp_path):
+    """A newer configuration replaces the older one, through a link, and stays private."""
+    (new := tmp_path / "new").write_text("a = 2")
+    (old := tmp_path / "old").write_text("a = 1")
+    old.chmod(0o600)
+    (link := tmp_path / "link").symlink_to(old)
+    assert bao("encode", new, "--combined", "-o", tmp_path / "combined") == 0
+    assert bao("decode", tmp_path / "combined", "--root", "0" * 64, "-o", link) == 1
+    assert old.read_text() == "a = 1"
+    assert bao("decode", tmp_path / "combined", "--root", blake3.blake3(b"a = 2").hexdigest(), "-o", link) == 0
+    assert (old.read_text(), stat.S_IMODE(old.stat().st_mode), link.is_symlink()) == ("a = 2", 0o600, True)

@@ -1,0 +1,56 @@
+"""Recognises the files that a command must not replace with its output."""
+
+import json
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from rmb_peer.runtime.copied_text import parse_toml
+from rmb_peer.runtime.setting_values import secret_text
+from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.store.archive import backup_of
+
+SECRET, CONFIGURATION, BACKUP = "a mnemonic or secret key", "a configuration", "a backup"
+
+TEXT_BYTES_MAX = 64 * 1024
+"""A larger file is neither a secret nor a configuration."""
+
+_MNEMONIC_OR_SEED = re.compile(r"0x[0-9a-fA-F]{64}|[a-z]{3,8}( [a-z]{3,8}){11}(( [a-z]{3,8}){3}){0,4}")
+_KEY = re.compile(r"^(-----BEGIN [A-Z ]*PRIVATE KEY-----|rmbtopic1)", re.MULTILINE)
+
+
+def kind_of(path: Path) -> str | None:
+    """`SECRET`, `CONFIGURATION` (TOML or a JSON object), `BACKUP`, or `None` for any other regular file.
+
+    Raises:
+        OSError: it cannot be read.
+    """
+    if backup_of(path) is not None:
+        return BACKUP
+    text = _text(path) or ""
+    if _MNEMONIC_OR_SEED.fullmatch(secret_text(text)) or _KEY.search(text):
+        return SECRET
+    for parse in (parse_toml, json.loads):
+        with suppress(ValueError, RecursionError):
+            if isinstance(settings := parse(text), dict) and settings:
+                return CONFIGURATION
+    return None
+
+
+def is_relay_ticket(path: Path) -> bool:
+    """Whether a file holds at most one ticket, with or without the name of its relay.
+
+    Raises:
+        OSError: it cannot be read.
+    """
+    if (text := _text(path)) is None or _KEY.search(text):
+        return False
+    lines = [words for line in text.splitlines() if (words := line.partition("#")[0].split())]
+    return len(lines) <= 1 and all(len(words) <= 2 for words in lines)
+
+
+def _text(path: Path) -> str | None:
+    try:
+        return read_text_file(path, TEXT_BYTES_MAX)
+    except (NotText, TooLarge):
+        return None

@@ -1,0 +1,45 @@
+"""`join` and `keys` replace no file of another kind, and leave nothing behind when they fail."""
+
+import errno
+import os
+
+import pytest
+
+from rmb_peer.commands import keys
+from rmb_peer.commands.join import TICKET, prepare
+from rmb_peer.protocol.invitation import Invitation
+
+INVITATION = Invitation("ws://localhost:1", bytes(32), ticket="new")
+
+
+@pytest.mark.parametrize("text", ["abandon " * 11 + "about", "rmbtopic1abc", "a.example one\nb.example two"])
+def test_join_replaces_only_the_ticket_of_one_relay(text, tmp_path):
+    (tmp_path / TICKET).write_text(text)
+    with pytest.raises(OSError, match="not the ticket"):
+        prepare(tmp_path, INVITATION, "embedded")
+    assert [path.read_text() for path in tmp_path.iterdir()] == [text]
+
+
+def test_join_keeps_a_link_to_the_ticket(tmp_path):
+    (tmp_path / "elsewhere").write_text("old\n")
+    (tmp_path / TICKET).symlink_to("elsewhere")
+    prepare(tmp_path, INVITATION, "embedded")
+    assert (tmp_path / "elsewhere").read_text() == "new\n"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
+def test_root_joins_for_the_owner_of_the_directory(tmp_path):
+    os.chown(tmp_path, 65534, 65534)
+    prepare(tmp_path / "gateway", INVITATION, "embedded")
+    assert [path.stat().st_uid for path in tmp_path.rglob("*")] == [65534] * 4
+
+
+def test_a_failed_keys_new_leaves_no_file(tmp_path, monkeypatch, capsys):
+    def full(descriptor):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.chdir(tmp_path)
+    assert keys.main(["new", "--out", "-"]) == 1
+    monkeypatch.setattr(os, "fsync", full)
+    assert keys.main(["new", "--out", "key"]) == 1
+    assert "cannot write key: No space" in capsys.readouterr().err and not list(tmp_path.iterdir())
