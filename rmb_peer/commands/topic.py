@@ -198,14 +198,18 @@ async def _read(descriptor: int) -> bytes:
 
 
 def _ticket(arguments: argparse.Namespace) -> int:
+    from rmb_peer.commands.shared.file_kinds import has_topic_tickets
     from rmb_peer.gossip.core.tickets import SECRET_BYTES, Ticket
     from rmb_peer.protocol.errors import BadRequest
+    from rmb_peer.runtime.output_files import check_output
 
     try:
         text = Ticket(arguments.topic, os.urandom(SECRET_BYTES), arguments.peer).to_text()
         if arguments.out is None:
             print(text)
             return EXIT_OK
+        if arguments.out.is_file() or not arguments.out.exists():  # appending to a pipe or device harms nothing
+            check_output(arguments.out, "a file of topic tickets", has_topic_tickets)
         with os.fdopen(os.open(arguments.out, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as file:
             file.write(f"\n# {arguments.topic!r}\n{text}\n".encode())
     except BadRequest as error:

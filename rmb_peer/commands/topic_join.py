@@ -129,8 +129,8 @@ async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]
 
     identity, peers = arguments.iroh, list[Address]()
     if arguments.ticket is not None:
-        text = "".join(plain(sys.stdin.readline() if arguments.ticket == "-" else arguments.ticket).split())
-        if text.lower().startswith(PREFIX):
+        text = _ticket_from_input() if arguments.ticket == "-" else arguments.ticket
+        if PREFIX in text.lower():
             raise ValueError("this ticket is for a topic of gateways: give it to the gateway with --topic-ticket-file")
         identity, peers = read_ticket(text)
     named: dict[bytes, list[str]] = {}
@@ -141,6 +141,22 @@ async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]
         relay = next((peer.relay[:200] for peer in peers if peer.relay), "URL")
         raise ValueError(f"no address of a node is known: add --peer ID@HOST:PORT, or --iroh-relay {relay}")
     return identity, peers
+
+
+def _ticket_from_input() -> str:
+    """Lines up to the end of the ticket, since a pipe may stay open. An empty line ends it, too."""
+    from rmb_peer.gossip.iroh_topic import read_ticket
+    from rmb_peer.protocol.pasted import PIECES_MAX
+
+    text = ""
+    for _ in range(PIECES_MAX):
+        text += (line := sys.stdin.readline())
+        with suppress(ValueError):
+            read_ticket(text)
+            break
+        if not line.strip():
+            break
+    return text
 
 
 def _seed(file: Path | None) -> bytes:

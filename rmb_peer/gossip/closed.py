@@ -1,15 +1,14 @@
 """Topics that the operator has closed, by a list of members or by a ticket: who is heard there, and who is told."""
 
 import hmac
-import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from rmb_peer.gossip.core.messages import Disconnect, Message, PeerId, TopicId
 from rmb_peer.gossip.core.publication import topic_id
-from rmb_peer.gossip.core.tickets import HINT_BYTES, Ticket, TopicKeys
+from rmb_peer.gossip.core.tickets import HINT_BYTES, PREFIX, Ticket, TopicKeys
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.setting_values import plain
+from rmb_peer.protocol.pasted import CHARS_MAX, words_of
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 FILE_BYTES_MAX = 1024 * 1024
@@ -74,7 +73,9 @@ class ClosedTopics:
 
 
 def read_tickets(file: Path | None) -> list[Ticket]:
-    """The tickets in a file: one in a line, `#` begins a comment.
+    """The tickets in a file: `#` begins a comment, and a ticket may be quoted or continue on the next lines.
+
+    Other words are rejected: they may be a ticket without its beginning, whose topic would then be open.
 
     Raises:
         BadRequest: it cannot be used; says why, and never shows a ticket.
@@ -88,12 +89,21 @@ def read_tickets(file: Path | None) -> list[Ticket]:
     except (NotText, TooLarge) as error:
         raise BadRequest(f"the file with tickets of topics, {file}, {error}") from None
     tickets: list[Ticket] = []
+    pending, first_line, problem = "", 0, None
     for number, line in enumerate(text.splitlines(), 1):
-        words = map(plain, re.split(r"[\s,;]+", line.partition("#")[0]))
-        try:
-            tickets += map(Ticket.from_text, filter(None, words))
-        except BadRequest as error:
-            raise BadRequest(f"{file}, line {number}: {error}") from None
+        for word in words_of(line.partition("#")[0]):
+            first_line = first_line if pending else number
+            pending += word
+            if len(pending) > CHARS_MAX or not PREFIX.startswith(pending[: len(PREFIX)].lower()):
+                expected = f"a ticket begins with {PREFIX}: make one with `rmb-peer topic ticket`"
+                raise BadRequest(f"{file}, line {first_line}: {problem or expected}")
+            try:
+                tickets.append(Ticket.from_text(pending))
+                pending, problem = "", None
+            except BadRequest as error:
+                problem = error
+    if problem is not None:
+        raise BadRequest(f"{file}, line {first_line}: {problem}")
     if not tickets:  # else what was meant to be closed would be open
         raise BadRequest(f"{file} holds no ticket: make one with `rmb-peer topic ticket`")
     return tickets

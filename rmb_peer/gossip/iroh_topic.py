@@ -18,6 +18,7 @@ from rmb_peer.gossip.core.tickets import from_base32, to_base32
 from rmb_peer.gossip.iroh_nodes import ALPN, IrohNodes, packed, unpacked
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.protocol.pasted import words_of
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 
 WAITING_MAX = 16_384
@@ -149,13 +150,15 @@ def ticket_text(topic: TopicId, nodes: Sequence[Address]) -> str:
 
 
 def read_ticket(text: str) -> tuple[TopicId, list[Address]]:
-    """The inverse.
+    """The inverse, for pasted text. It has no prefix or checksum, so only a command may precede it, and no word follow.
 
     Raises:
         ValueError: it is none.
     """
+    words = words_of(text)
+    start = max((at + 1 for at, word in enumerate(words) if word.lower() in ("join", "ticket")), default=0)
     try:
-        topic, nodes = postcard.decode_ticket(from_base32(text))
+        topic, nodes = postcard.decode_ticket(from_base32("".join(words[start:])))
     except (ValueError, InvalidPayloadData):
         raise ValueError("this is no ticket of iroh-gossip, or only a part of one") from None
     return topic, [unpacked(*node) for node in nodes]

@@ -29,6 +29,11 @@ def visible(text: str) -> str:
     return text if text.isascii() else "".join(char for char in text if unicodedata.category(char) != "Cf")
 
 
+def words_of(text: str) -> list[str]:
+    """The runs of ASCII letters and digits; invisible characters do not separate them."""
+    return _WORD.findall(visible(text))
+
+
 def find_tokens(text: str, prefix: str, parse: Callable[[str], T | None]) -> list[T | None]:
     """One result for each occurrence of the prefix, in any letter case; `None` for a damaged token.
 
@@ -37,7 +42,7 @@ def find_tokens(text: str, prefix: str, parse: Callable[[str], T | None]) -> lis
         prefix: begins a token; ASCII letters and digits.
         parse: gets what may follow the prefix, and returns `None` unless that is a complete token.
     """
-    words = " ".join(_WORD.findall(visible(text)))
+    words = " ".join(words_of(text))
     starts = re.finditer(" ?".join(prefix), words, re.IGNORECASE)
     return [_first(words[start.end() :], parse) for _, start in zip(range(TOKENS_MAX), starts, strict=False)]
 

@@ -5,6 +5,7 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
+from rmb_peer.protocol.pasted import words_of
 from rmb_peer.runtime.copied_text import parse_toml
 from rmb_peer.runtime.setting_values import secret_text
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
@@ -16,7 +17,9 @@ TEXT_BYTES_MAX = 64 * 1024
 """A larger file is neither a secret nor a configuration."""
 
 _MNEMONIC_OR_SEED = re.compile(r"0x[0-9a-fA-F]{64}|[a-z]{3,8}( [a-z]{3,8}){11}(( [a-z]{3,8}){3}){0,4}")
-_KEY = re.compile(r"^(-----BEGIN [A-Z ]*PRIVATE KEY-----|rmbtopic1)", re.MULTILINE)
+_TICKETS_BYTES_MAX = 16 * 1024 * 1024
+_TOPIC_TICKET = "rmbtopic1"
+_KEY = re.compile(rf"^(-----BEGIN [A-Z ]*PRIVATE KEY-----|{_TOPIC_TICKET})", re.MULTILINE)
 
 
 def kind_of(path: Path) -> str | None:
@@ -47,6 +50,20 @@ def is_relay_ticket(path: Path) -> bool:
         return False
     lines = [words for line in text.splitlines() if (words := line.partition("#")[0].split())]
     return len(lines) <= 1 and all(len(words) <= 2 for words in lines)
+
+
+def has_topic_tickets(path: Path) -> bool:
+    """Whether a file begins with a ticket of a topic, or has only comments.
+
+    Raises:
+        OSError: it cannot be read.
+    """
+    try:
+        lines = read_text_file(path, _TICKETS_BYTES_MAX).splitlines()
+    except (NotText, TooLarge):
+        return False
+    words = (word for line in lines for word in words_of(line.partition("#")[0]))
+    return next(words, _TOPIC_TICKET).lower().startswith(_TOPIC_TICKET)
 
 
 def _text(path: Path) -> str | None:

@@ -11,6 +11,7 @@ from nacl.secret import Aead
 from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.protocol.errors import BadRequest, InvalidPayloadData
 from rmb_peer.protocol.names import check_topic
+from rmb_peer.protocol.pasted import find_tokens
 
 PREFIX = "rmbtopic1"
 SECRET_BYTES = 32
@@ -55,22 +56,29 @@ class Ticket:
 
     @classmethod
     def from_text(cls, text: str) -> "Ticket":
-        """Read one.
+        """Read the one in a pasted text.
 
         Raises:
             BadRequest: it is none. The error shows nothing of the text.
         """
-        if not text.lower().startswith(PREFIX):
+        found = set(find_tokens(text, PREFIX, cls._parse))
+        if not found:
             raise BadRequest(f"a ticket begins with {PREFIX}: make one with `rmb-peer topic ticket`")
+        if (ticket := found.pop()) is None or found:
+            raise BadRequest("the ticket is cut off or mistyped, or there are several: copy one again")
+        return ticket
+
+    @classmethod
+    def _parse(cls, text: str) -> "Ticket | None":
         try:
-            data = from_base32(text[len(PREFIX) :])
+            data = from_base32(text)
             body = data[:-_CHECKSUM_BYTES]
             if body + _checksum(body) != data:
-                raise ValueError
+                return None
             count, rest = body[SECRET_BYTES], body[SECRET_BYTES + 1 :]
             return cls(rest[4 * count :].decode(), body[:SECRET_BYTES], struct.unpack_from(f">{count}I", rest))
         except (ValueError, IndexError, struct.error):
-            raise BadRequest("the ticket is cut off or mistyped: copy it again, in one line") from None
+            return None
 
 
 class TopicKeys:
