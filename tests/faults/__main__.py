@@ -2,16 +2,22 @@
 
 import argparse
 import asyncio
+import fnmatch
 import json
 import secrets
 import sys
 import tempfile
+import textwrap
 import time
 from dataclasses import asdict
 from pathlib import Path
 
 from rmb_peer.commands.shared.command_line import print_table
 from tests.faults.campaign import Campaign, Plan, Report, run
+from tests.faults.injection import NAMES
+from tests.faults.mixed import MixedPlan, SetupFailed, run_mixed
+from tests.faults.mixed_report import print_json, print_text
+from tests.faults.parts import PROGRAMS
 
 EXAMPLES = """examples:
   python -m tests.faults
@@ -20,50 +26,110 @@ EXAMPLES = """examples:
       several hundred kills: about ten minutes
   python -m tests.faults --seed 7 --json
       the same choices again, figures for a script
+  python -m tests.faults --duration 1800 --seed 1 --data run1
+      all flows and all kinds of faults for 30 minutes; keeps the logs
+  python -m tests.faults --duration 60 --kinds 'clock-*,kill' --programs other-venv/bin
+      some kinds of faults, against another release
 
 A third of the parts' lives is spent dead or paused when faults come faster than once in half a second; then little
 crosses, and the campaign takes longer than the faults alone."""
 
 
-def main() -> int:
-    """Run one campaign as the arguments say; 0 when nothing was lost or doubled, 1 otherwise, 2 for wrong arguments."""
+def _kinds(text: str) -> tuple[str, ...]:
+    for pattern in text.split(","):
+        if not fnmatch.filter(NAMES, pattern):
+            raise argparse.ArgumentTypeError(f"no fault matches {pattern!r}: --help lists them")
+    return tuple(name for pattern in text.split(",") for name in fnmatch.filter(NAMES, pattern))
+
+
+def _programs(text: str) -> Path:
+    for name in ("rmb-peer", "rmb-relay", "px"):
+        if not (Path(text) / name).is_file():
+            raise argparse.ArgumentTypeError(f"cannot find {Path(text) / name}: give the bin directory of a release")
+    return Path(text).absolute()
+
+
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tests.faults",
-        description="Kills, pauses and cuts off gateways, relays, Valkeys and services while requests cross.",
-        epilog=EXAMPLES,
+        description="Kills, pauses and cuts off gateways, relays, Valkeys and services while requests cross.\n"
+        "With --duration it also carries a topic and an ordered list, moves clocks and rolls stores back.",
+        epilog=f"{EXAMPLES}\n\n{textwrap.fill('kinds of faults: ' + ', '.join(NAMES), 116, break_on_hyphens=False)}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--requests", type=int, default=1000, metavar="N", help="in all (default: %(default)s)")
-    parser.add_argument("--faults", type=int, default=60, metavar="N", help="in all (default: %(default)s)")
-    parser.add_argument(
-        "--gap", type=float, default=0.8, metavar="SECONDS", help="mean time between two faults (default: %(default)s)"
-    )
-    parser.add_argument("--seed", type=int, help="of the choices of part, fault and instant (default: a new one)")
-    parser.add_argument(
+    add = parser.add_argument
+    add("--gap", type=float, metavar="SECONDS", help="mean time between two faults (default: 0.8; 4 with --duration)")
+    add("--seed", type=int, help="of the choices of part, fault and instant (default: a new one)")
+    add(
         "--workers",
         type=int,
         default=0,
         metavar="N",
         help="processes for signatures that each gateway has; then they speak format 1 (default: %(default)s)",
     )
-    parser.add_argument("--data", type=Path, metavar="FOLDER", help="keep what the parts wrote here")
-    parser.add_argument("--json", action="store_true", help="the figures as JSON")
-    arguments = parser.parse_args()
-    if arguments.requests < 2 or arguments.faults < 0 or arguments.gap <= 0 or arguments.workers < 0:
-        parser.error("give at least 2 requests, no negative number of faults or workers, and a gap above 0")
+    add("--programs", type=_programs, default=PROGRAMS, metavar="DIRECTORY", help="with rmb-peer, rmb-relay and px")
+    add("--data", type=Path, metavar="DIRECTORY", help="keep what the parts wrote here")
+    add("--json", action="store_true", help="the figures as JSON")
+    add = parser.add_argument_group("requests only").add_argument
+    add("--requests", type=int, metavar="N", help="in all (default: 1000)")
+    add("--faults", type=int, metavar="N", help="in all (default: 60)")
+    add = parser.add_argument_group("requests, a topic and an ordered list").add_argument
+    add("--duration", type=float, metavar="SECONDS", help="of the faults")
+    add("--kinds", type=_kinds, metavar="NAME,...", help="of faults; names or patterns with * (default: all)")
+    add("--without", type=_kinds, metavar="NAME,...", help="kinds of faults to leave out")
+    add("--pause", type=float, metavar="SECONDS", help="of the subscriber (default: 150, or 80%% of the duration)")
+    add("--settle", type=float, metavar="SECONDS", help="longest wait for messages at the end (default: 120)")
+    return parser
+
+
+def main(words: list[str] | None = None) -> int:
+    """Run one campaign: 0 when every promise held, 1 otherwise, 2 for wrong arguments, 3 if it could not start."""
+    parser = _parser()
+    arguments = parser.parse_args(words)
+    mixed = arguments.duration is not None
+    for name in ("requests", "faults") if mixed else ("kinds", "without", "pause", "settle"):
+        if getattr(arguments, name) is not None:
+            parser.error(f"--{name} {'cannot be combined with' if mixed else 'needs'} --duration")
+    for name, least in (("requests", 2), ("faults", 0), ("workers", 0)):
+        if (value := getattr(arguments, name)) is not None and value < least:
+            parser.error(f"--{name} must be at least {least}")
+    for name in ("gap", "duration", "pause", "settle"):
+        if (value := getattr(arguments, name)) is not None and not value > 0:
+            parser.error(f"--{name} must be above 0")
+    if mixed and arguments.data is not None and arguments.data.exists():
+        parser.error(f"{arguments.data} exists: with --duration, --data needs a new directory")
     seed = secrets.randbits(32) if arguments.seed is None else arguments.seed
-    plan = Plan(arguments.requests, arguments.faults, arguments.gap, seed, arguments.workers)
-    begin_s = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="rmb-faults-") as folder:
-        data = arguments.data or Path(folder)
+    with tempfile.TemporaryDirectory(prefix="rmb-faults-") as temporary:
+        data = (arguments.data or Path(temporary)).absolute()
         data.mkdir(parents=True, exist_ok=True)
-        report = asyncio.run(run(plan, data, _progress(plan)))
+        return (_run_mixed if mixed else _run_requests)(arguments, seed, data)
+
+
+def _run_requests(arguments: argparse.Namespace, seed: int, data: Path) -> int:
+    faults = 60 if arguments.faults is None else arguments.faults
+    plan = Plan(arguments.requests or 1000, faults, arguments.gap or 0.8, seed, arguments.workers, arguments.programs)
+    begin_s = time.monotonic()
+    report = asyncio.run(run(plan, data, _progress(plan)))
     took_s = time.monotonic() - begin_s
     if arguments.json:
         print(json.dumps(_figures(plan, report, took_s)))
     else:
         _tell(plan, report, took_s)
     return 0 if report.good else 1
+
+
+def _run_mixed(arguments: argparse.Namespace, seed: int, data: Path) -> int:
+    kinds = [name for name in arguments.kinds or NAMES if name not in (arguments.without or ())]
+    times = {f"{name}_s": value for name in ("gap", "pause", "settle") if (value := getattr(arguments, name))}
+    plan = MixedPlan(seed, arguments.duration, kinds, programs=arguments.programs, workers=arguments.workers, **times)
+    print(f"seed {seed}; follow the faults in {data / 'timeline.log'}", file=sys.stderr)
+    try:
+        result, faults = asyncio.run(run_mixed(plan, data))
+    except SetupFailed as error:
+        print(f"the campaign could not start: {error}", file=sys.stderr)
+        return 3
+    (print_json if arguments.json else print_text)(plan, result, faults)
+    return 1 if result.violations else 0
 
 
 def _progress(plan: Plan):  # type: ignore[no-untyped-def]  # rich is imported only where it is shown

@@ -7,23 +7,18 @@ Requests go both ways. The driver chooses part, fault and instant from a seed; t
 """
 
 import asyncio
-import os
 import random
 import signal
 from collections import Counter
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
-from rmb_peer.embedded.folder import free_port
-from rmb_peer.protocol.identity import Identity
-from rmb_peer.protocol.ss58 import encode_account
-from tests.faults.parts import Line, Part, line, python, valkey
+from tests.faults.network import SITES, Network, Tasks, open_lines
+from tests.faults.parts import PROGRAMS, Line, Part
 from tests.faults.programs_side import ProgramsSide, key_of
 from tests.faults.verdict import Verdict, judge
-from tests.support.programs import new_secret
 
 BURST = 20
 """Requests in one push."""
@@ -48,6 +43,7 @@ class Plan:
         fault_gap_s: mean time between two.
         seed: of the driver's choices.
         workers: processes for signatures that each gateway has.
+        programs: the directory with the product's programs.
     """
 
     requests: int
@@ -55,6 +51,7 @@ class Plan:
     fault_gap_s: float
     seed: int
     workers: int = 0
+    programs: Path = PROGRAMS
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,12 +87,11 @@ class Campaign:
         sides: the two sites' programs.
     """
 
-    def __init__(self, plan: Plan, folder: Path, relay_flags: Sequence[str] = ()) -> None:
+    def __init__(self, plan: Plan, folder: Path) -> None:
         self.plan = plan
         self.struck = 0
         self.sides: list[ProgramsSide] = []
         self._folder = folder
-        self._relay_flags = relay_flags
         self._random = random.Random(plan.seed)
         self._faults: Counter[str] = Counter()
         self._parts: list[Part] = []
@@ -109,9 +105,13 @@ class Campaign:
     async def run(self) -> Report:
         """Build everything, let it run, tear it down."""
         async with AsyncExitStack() as stack:
-            self._lines = [await stack.enter_async_context(line(f"line {number}")) for number in range(1, 5)]
-            tasks = await stack.enter_async_context(_Tasks())
-            self._build(tasks)
+            self._lines = await open_lines(stack)
+            tasks = await stack.enter_async_context(Tasks())
+            network = Network(self._folder, self._lines, self.plan.programs, self.plan.workers)
+            self._parts = list(network.parts.values())
+            self.sides = [ProgramsSide(name, network.ports[name]) for name in SITES]
+            for part in self._parts:
+                tasks.start(part.supervise())
             for side in self.sides:
                 stack.push_async_callback(side.close)
                 await side.ready()
@@ -120,34 +120,6 @@ class Campaign:
             await asyncio.gather(*(self._push_all(index) for index in range(2)), striking)
             await self._until_ended(programs)
             return await self._report()
-
-    def _build(self, tasks: "_Tasks") -> None:
-        secrets = [new_secret(), new_secret()]
-        ports = {name: free_port() for name in ("A", "B", "1", "2", "relay 1", "relay 2")}
-        names = [f"localhost:{here.port}" for here in self._lines]
-        twins = self._folder / "twins.toml"
-        twins.write_text(
-            "".join(_record(twin, secret, names[2 * twin - 2 : 2 * twin]) for twin, secret in enumerate(secrets, 1))
-        )
-        for name in ("A", "B", "1", "2"):
-            self._parts.append(Part(f"valkey {name}", valkey(self._folder / f"valkey-{name}", ports[name])))
-        for number in (1, 2):
-            domains = names[number - 1 :: 2]
-            words = ("--listen", f"127.0.0.1:{ports[f'relay {number}']}", "--redis", _url(ports[str(number)]))
-            more = ("--registry", twins.as_uri(), "--log-format", "json", *self._relay_flags)
-            self._parts.append(Part(f"relay {number}", python("relay", "-m", *domains, *words, *more)))
-        for index, (name, secret) in enumerate(zip("AB", secrets, strict=True)):
-            mine = self._lines[2 * index : 2 * index + 2]
-            for number, here in enumerate(mine, 1):
-                here.target = ports[f"relay {number}"]
-            relays = [word for here in mine for word in ("--relay", f"ws://localhost:{here.port}")]
-            flags = ["--redis", _url(ports[name]), "--registry", twins.as_uri(), "--no-update", "--log-format", "json"]
-            flags += ["--workers", str(self.plan.workers), "--most-format", "1" if self.plan.workers else "2"]
-            self._parts.append(Part(f"gateway {name}", python("rmb_peer", *flags, *relays), {"RMB_MNEMONIC": secret}))
-            self._parts.append(Part(f"service {name}", python("tests.faults.worker", _url(ports[name]))))
-            self.sides.append(ProgramsSide(name, ports[name]))
-        for part in self._parts:
-            tasks.start(part.supervise())
 
     async def _push_all(self, index: int) -> None:
         side, receiver = self.sides[index], 2 - index
@@ -212,34 +184,6 @@ class Campaign:
         verdict = judge(sent, answers, seen)
         lines = {part.name: list(part.last_lines) for part in self._parts}
         return Report(verdict, dict(sorted(self._faults.items())), await self._left_over(), lines)
-
-
-class _Tasks:
-    """Tasks that are all ended on the way out. An error in one of them ends the campaign, where it is waited for."""
-
-    async def __aenter__(self) -> "_Tasks":
-        self._tasks: list[asyncio.Task[None]] = []
-        return self
-
-    def start(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        task = asyncio.create_task(work)
-        self._tasks.append(task)
-        return task
-
-    async def __aexit__(self, *_: object) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
-
-def _record(twin: int, secret: str, relays: Sequence[str]) -> str:
-    identity = Identity.from_secret(secret, "sr25519", os.urandom)
-    account, key = encode_account(identity.account), identity.public_key.hex()
-    return f'[[twins]]\nid = {twin}\naccount = "{account}"\nrelays = {list(relays)!r}\npk = "{key}"\n'
-
-
-def _url(port: int) -> str:
-    return f"redis://127.0.0.1:{port}"
 
 
 async def run(plan: Plan, folder: Path, progress: Callable[[Campaign], None] = lambda _: None) -> Report:

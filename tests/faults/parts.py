@@ -5,8 +5,9 @@ import contextlib
 import os
 import signal
 import sys
+import sysconfig
 from collections import deque
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -17,6 +18,9 @@ RESTART_S = 0.2
 
 LINES_KEPT = 40
 
+PROGRAMS = Path(sysconfig.get_path("scripts"))
+"""Where this environment has `rmb-peer`, `rmb-relay` and `px`."""
+
 
 class Part:
     """One program, started again whenever it ends, as an operator's supervisor does.
@@ -25,31 +29,41 @@ class Part:
         name: what the report calls it.
         starts: how often it was started.
         last_lines: the end of what it logged, for when a campaign fails.
+        has_logged: whether it has logged anything since its last start.
+        environment: its variables, from the next start on.
+        on_log: gets each line of its standard error.
+        on_output: gets each line of its standard output.
     """
 
     def __init__(self, name: str, words: Sequence[str], environment: dict[str, str] | None = None) -> None:
         self.name = name
         self.starts = 0
+        self.has_logged = False
         self.last_lines: deque[str] = deque(maxlen=LINES_KEPT)
+        self.environment = os.environ | (environment or {})
+        self.on_log: Callable[[str], None] = lambda _: None
+        self.on_output: Callable[[bytes], None] = lambda _: None
         self._words = words
-        self._environment = os.environ | (environment or {})
+        self._may_start = asyncio.Lock()
         self._process: asyncio.subprocess.Process | None = None
 
     async def supervise(self) -> None:
         """Run until cancelled; then it is stopped in order, or killed if it does not."""
         try:
             while True:
-                self._process = await asyncio.create_subprocess_exec(
-                    *self._words,
-                    env=self._environment,
-                    stdin=asyncio.subprocess.DEVNULL,
-                    stdout=asyncio.subprocess.DEVNULL,
-                    stderr=asyncio.subprocess.PIPE,
-                    limit=2**20,
-                    preexec_fn=end_with_parent,
-                )
+                async with self._may_start:
+                    self._process = await asyncio.create_subprocess_exec(
+                        *self._words,
+                        env=self.environment,
+                        stdin=asyncio.subprocess.DEVNULL,
+                        stdout=asyncio.subprocess.PIPE,
+                        stderr=asyncio.subprocess.PIPE,
+                        limit=2**20,
+                        preexec_fn=end_with_parent,
+                    )
                 self.starts += 1
-                await self._read(self._process)
+                self.has_logged = False
+                await asyncio.gather(self._read(self._process), self._read_output(self._process))
                 await self._process.wait()
                 await asyncio.sleep(RESTART_S)
         finally:
@@ -61,10 +75,27 @@ class Part:
             with contextlib.suppress(ProcessLookupError):
                 self._process.send_signal(number)
 
+    @asynccontextmanager
+    async def down(self) -> AsyncIterator[None]:
+        """Kill it, and start it again only after the block."""
+        async with self._may_start:
+            self.signal(signal.SIGKILL)
+            if self._process is not None:
+                await self._process.wait()
+            self.has_logged = False
+            yield
+
+    async def _read_output(self, process: asyncio.subprocess.Process) -> None:
+        assert process.stdout is not None
+        while line := await process.stdout.readline():
+            self.on_output(line)
+
     async def _read(self, process: asyncio.subprocess.Process) -> None:
         assert process.stderr is not None
         while line := await process.stderr.readline():
             self.last_lines.append(line.decode(errors="replace").rstrip())
+            self.has_logged = process.returncode is None
+            self.on_log(self.last_lines[-1])
 
     async def _end(self) -> None:
         if self._process is None or self._process.returncode is not None:

@@ -10,7 +10,7 @@ import json
 import random
 import re
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from redis.asyncio import Redis
@@ -56,7 +56,8 @@ return count
 """
 
 
-def _payload(key: str) -> bytes:
+def payload_of(key: str) -> bytes:
+    """The payload of the request with this key."""
     return f"{key} ".encode() + random.Random(key).randbytes(LARGE_BYTES.get(int(key.rpartition(":")[2]) % 101, 0))
 
 
@@ -64,7 +65,41 @@ def key_of(dat: str | bytes | None) -> str:
     """The request whose payload this is, to the last byte; else empty."""
     payload = base64.b64decode(dat or "")
     found = re.match(rb"([\w-]+:\d+) ", payload)
-    return found[1].decode() if found and payload == _payload(found[1].decode()) else ""
+    return found[1].decode() if found and payload == payload_of(found[1].decode()) else ""
+
+
+def request(key: str, receiver: int, expires_s: int, now_s: int) -> str:
+    """The request with this key; every second one is for the service with leases."""
+    fields = {
+        "ver": 1,
+        "ref": key,
+        "cmd": LEASED if int(key.rpartition(":")[2]) % 2 else PLAIN,
+        "exp": expires_s,
+        "dat": base64.b64encode(payload_of(key)).decode(),
+        "dst": [receiver],
+        "ret": RETURNS,
+        "now": now_s,
+    }
+    return json.dumps(fields)
+
+
+async def until_done(attempt: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat a Redis call until the server responds."""
+    while True:
+        try:
+            return await attempt()
+        except (RedisError, OSError):
+            await asyncio.sleep(0.05)  # killed or loading its data: it is back in a moment
+
+
+def connect(port: int) -> Any:
+    """A client without retries or timeouts of its own."""
+    return Redis.from_url(url_of(port), retry=Retry(NoBackoff(), 0), socket_timeout=None)
+
+
+def url_of(port: int) -> str:
+    """The URL of a Redis on loopback."""
+    return f"redis://127.0.0.1:{port}"
 
 
 class ProgramsSide:
@@ -77,42 +112,31 @@ class ProgramsSide:
 
     def __init__(self, name: str, port: int) -> None:
         self.name = name
-        self.url = f"redis://127.0.0.1:{port}"
         self.pushed = 0
         self.answered = 0
-        self._redis: Any = Redis.from_url(self.url, retry=Retry(NoBackoff(), 0), socket_timeout=None)
+        self._redis: Any = connect(port)
 
     async def ready(self) -> None:
         """Wait until the store answers."""
-        await self._until_done(self._redis.ping)
+        await until_done(self._redis.ping)
 
     async def push(self, numbers: range, receiver: int) -> None:
         """Push requests, every second one for a service with leases."""
         words: list[str] = []
         for number in numbers:
             key = f"{self.name}:{number}"
-            request = {
-                "ver": 1,
-                "ref": key,
-                "cmd": LEASED if number % 2 else PLAIN,
-                "exp": EXPIRES_S,
-                "dat": base64.b64encode(_payload(key)).decode(),
-                "dst": [receiver],
-                "ret": RETURNS,
-                "now": int(time.time()),
-            }
-            words += (key, json.dumps(request))
-        await self._until_done(lambda: self._redis.eval(_PUSH, 2, PUSHED, "msgbus.system.local", *words))
+            words += (key, request(key, receiver, EXPIRES_S, int(time.time())))
+        await until_done(lambda: self._redis.eval(_PUSH, 2, PUSHED, "msgbus.system.local", *words))
         self.pushed += len(numbers)
 
     async def serve_and_collect(self) -> None:
         """Serve the plain command and gather what comes back, until cancelled."""
         served = ("msgbus." + PLAIN, SEEN, "msgbus.system.reply")
         while True:
-            count = await self._until_done(lambda: self._redis.eval(_SERVE, 3, *served, BATCH, int(time.time())))
-            came = await self._until_done(lambda: self._redis.eval(_COLLECT, 2, RETURNS, ANSWERS, BATCH))
+            count = await until_done(lambda: self._redis.eval(_SERVE, 3, *served, BATCH, int(time.time())))
+            came = await until_done(lambda: self._redis.eval(_COLLECT, 2, RETURNS, ANSWERS, BATCH))
             if came:
-                self.answered = await self._until_done(lambda: self._redis.llen(ANSWERS))
+                self.answered = await until_done(lambda: self._redis.llen(ANSWERS))
             if not count and not came:
                 await asyncio.sleep(0.02)  # both lists were empty: a poll, as scripts cannot wait
 
@@ -130,21 +154,13 @@ class ProgramsSide:
         counts = {}
         for name in names:
             call = self._redis.xlen if name == "rmb:outbox" else self._redis.llen
-            counts[name] = await self._until_done(lambda call=call, name=name: call(name))
-        counts["rmb:outbox:large:*"] = len(await self._until_done(lambda: self._redis.keys("rmb:outbox:large:*")))
+            counts[name] = await until_done(lambda call=call, name=name: call(name))
+        counts["rmb:outbox:large:*"] = len(await until_done(lambda: self._redis.keys("rmb:outbox:large:*")))
         return {name: count for name, count in counts.items() if count}
 
     async def close(self) -> None:
         await self._redis.aclose()
 
     async def _all(self, name: str) -> list[bytes]:
-        items: list[bytes] = await self._until_done(lambda: self._redis.lrange(name, 0, -1))
+        items: list[bytes] = await until_done(lambda: self._redis.lrange(name, 0, -1))
         return items
-
-    async def _until_done(self, attempt: Any) -> Any:
-        while True:
-            try:
-                call: Awaitable[Any] = attempt()
-                return await call
-            except (RedisError, OSError):
-                await asyncio.sleep(0.05)  # killed or loading its data: it is back in a moment
