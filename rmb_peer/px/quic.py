@@ -14,6 +14,7 @@ from qh3.asyncio.server import QuicServer
 from qh3.quic import events
 from qh3.quic.configuration import QuicConfiguration
 from qh3.quic.connection import QuicConnection, QuicConnectionError
+from qh3.tls import SignatureAlgorithm
 
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.streams import ALPN, HELLO_S, UNPROVEN_MAX, Stream
@@ -34,6 +35,18 @@ ACK_S = 0.01
 """So long the acknowledgement of a short burst waits for our answer, to leave in the same packet."""
 
 SHORT_BURST = 4
+
+DATAGRAM_BYTES = 1200
+"""The minimum of QUIC. With IP and UDP headers, qh3's default exceeds the MTU of 1280 that tunnels often have."""
+
+_SIGNATURES = [
+    SignatureAlgorithm[name]
+    for name in (
+        *("ECDSA_SECP256R1_SHA256", "ECDSA_SECP384R1_SHA384", "ECDSA_SECP521R1_SHA512", "ED25519"),
+        *(f"RSA_{padding}_SHA{bits}" for padding in ("PSS_RSAE", "PKCS1") for bits in (256, 384, 512)),
+    )
+]
+"""For every key type that `Credentials` accepts; qh3's default lacks Ed25519 and P-521."""
 
 _LONG_HEADER = 0x80
 _CONNECTION_ID = slice(1, 9)
@@ -193,7 +206,7 @@ class QuicCarrier:
 
     def __init__(self, settings: Settings) -> None:
         logging.getLogger("quic").setLevel(logging.ERROR)  # warns of every connection that ends
-        self._server = QuicConfiguration(is_client=False, alpn_protocols=_protocols(settings))
+        self._server = _configuration(is_client=False, alpn_protocols=_protocols(settings))
         self._attempts: dict[str, int] = {}
         self.load(settings)
 
@@ -205,7 +218,7 @@ class QuicCarrier:
     async def connect(self, peer: Peer) -> Stream:
         """See `Carrier`. Each attempt takes the next of the host's addresses."""
         roots = str(peer.roots or self._settings.roots)
-        configuration = QuicConfiguration(alpn_protocols=[ALPN, GUEST_ALPN], server_name=peer.name, cafile=roots)
+        configuration = _configuration(alpn_protocols=[ALPN, GUEST_ALPN], server_name=peer.name, cafile=roots)
         self._attempts[peer.name] = self._attempts.get(peer.name, -1) + 1
         connection = _Connection(QuicConnection(configuration=configuration))
         address = await _open_socket(connection, peer.host, peer.port, self._attempts[peer.name])
@@ -221,6 +234,10 @@ class QuicCarrier:
         await _open_socket(server, self._settings.host, self._settings.port)
         close: Callable[[], None] = server.close
         return close
+
+
+def _configuration(**options: Any) -> QuicConfiguration:
+    return QuicConfiguration(max_datagram_size=DATAGRAM_BYTES, signature_algorithms=_SIGNATURES, **options)
 
 
 def _protocols(settings: Settings) -> list[str]:
