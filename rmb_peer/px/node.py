@@ -84,7 +84,7 @@ class Node:
         self._pipes = Pipes(piped, self._clients, self._history)
         self._disk = Disk(self._journal, settings, application, self._told_by_disk, self._handed_out)
         self._catching_up = CatchingUp(self._journal.archive, self._links, lambda: self._journal.segment_bytes)
-        self._operating = Operating(settings, self._member.replica, self._links, self._handle)
+        self._operating = Operating(settings, self._member.replica, self._links, self._handle, self._pipes.problems)
         self._links.trusts = self._member.admission.trusts
         self._stop = asyncio.Event()
         self._failure = ""

@@ -28,7 +28,15 @@ _log = get_logger("px")
 class Operating:
     """Looks at the core's state, and changes it by events only."""
 
-    def __init__(self, settings: Settings, replica: Replica, links: Links, tell: Callable[[ev.Event], None]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        replica: Replica,
+        links: Links,
+        tell: Callable[[ev.Event], None],
+        pipe_problems: Callable[[], list[str]] = list,
+    ) -> None:
+        self._pipe_problems = pipe_problems
         self._settings = settings
         self._replica = replica
         self._links = links
@@ -82,7 +90,7 @@ class Operating:
             "disk_full": replica.disk_is_full,
             "message_bytes_max": self._settings.message_bytes_max,
             "changes_need_majority": replica.changes_need_majority,
-            "warnings": self._warnings(),
+            "warnings": [*self._pipe_problems(), *self._warnings()],
         }
 
     def tick(self) -> None:

@@ -4,22 +4,22 @@ import asyncio
 import logging
 import os
 import queue
-import select
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from struct import Struct
 from typing import Any
 
 from rmb_peer.px.clients import Clients, Lines
+from rmb_peer.px.core.events import Deliver
 from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
 from rmb_peer.px.forms import FORMS, LineSplitter
-from rmb_peer.px.history import History
-from rmb_peer.px.journal import NO_ROOM
+from rmb_peer.px.history import History, News
+from rmb_peer.px.pipe_ends import Input, Output
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -48,24 +48,30 @@ class Pipes:
         """
         self._settings = settings
         self._history = history
-        self._inputs = [(_open_input(way), Lines(clients)) for way in settings.inputs if way != "-" or sys.stdin]
-        self._output = _open_output(settings.output)
+        self._inputs = [(Input(way), Lines(clients)) for way in settings.inputs if way != "-" or sys.stdin]
+        self._output = Output(settings.output) if settings.output and (settings.output != "-" or sys.stdout) else None
         self._printed, self._told = read_note(settings.data)
         if settings.first:
             self._printed = settings.first - 1
         self._draining = False
-        self._within_line: set[int] = set()
+        self._journal_problem = ""
+        self._within_line: set[Input] = set()
         self._moved = asyncio.Event()
 
     def printed(self) -> int:
         """The output needs nothing up to this number any more."""
         return self._printed if self._output is not None else self._history.last
 
+    def problems(self) -> list[str]:
+        """Return why inputs or the output do not work."""
+        ends = (*(source for source, _ in self._inputs), self._output)
+        return list(filter(None, (self._journal_problem, *(end.problem for end in ends if end is not None))))
+
     async def run(self) -> None:
         """Until cancelled; with `until_eof`, until all lines of the inputs are out."""
         async with asyncio.TaskGroup() as tasks:
             printing = tasks.create_task(self._print())
-            await asyncio.gather(*(self._read(file, lines) for file, lines in self._inputs))
+            await asyncio.gather(*(self._read(source, lines) for source, lines in self._inputs))
             await (self.drain() if self._settings.until_eof else asyncio.Event().wait())
             printing.cancel()
 
@@ -76,23 +82,25 @@ class Pipes:
         for _, lines in self._inputs:
             await lines.window.wait_below(1)
         last = self._history.last
-        await self._until(lambda: self.printed() >= last)
+        await self._until(lambda: self.printed() >= last or self._is_output_lost())
+
+    def _is_output_lost(self) -> bool:
+        """Standard output cannot be reopened, so waiting for it is pointless."""
+        return self._output is not None and self._output.path is None and bool(self._output.problem)
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():
             self._moved.clear()
             await self._moved.wait()
 
-    async def _read(self, file: int, lines: Lines) -> None:
+    async def _read(self, source: Input, lines: Lines) -> None:
         bytes_max = self._settings.message_bytes_max
         splitter, chunk = LineSplitter(bytes_max), b"begin"
-        with _thread("input") as call:
+        with _thread("input", source.close) as call:
             while chunk:
-                try:
-                    chunk = await call(partial(self._read_some, file, splitter))
-                except OSError as error:
-                    event(_log, logging.WARNING, "an input cannot be read; the member goes on", reason=str(error))
-                    chunk = b""
+                if (read := await call(partial(self._read_some, source, splitter))) is None:
+                    continue
+                chunk = read
                 whole = splitter.feed(chunk)
                 fitting = [line for line in whole if len(line) <= bytes_max]
                 if len(fitting) < len(whole):
@@ -104,40 +112,75 @@ class Pipes:
                     )
                 lines.add(fitting)
                 if not splitter.is_within_line():
-                    self._within_line.discard(file)
+                    self._within_line.discard(source)
                     self._moved.set()
                 await lines.window.wait_below()
 
-    def _read_some(self, file: int, splitter: LineSplitter) -> bytes:
-        """Draining ends behind a line feed: whoever reads this input next must not take half a line for one."""
-        select.select([file], [], [])
-        self._within_line.add(file)
-        return os.read(file, int(splitter.is_within_line()) if self._draining else READ_BYTES)
+    def _read_some(self, source: Input, splitter: LineSplitter) -> bytes | None:
+        """Return the next bytes, or None if there are none yet.
+
+        Draining ends behind a line feed: whoever reads this input next must not take half a line for one.
+        """
+        if not source.wait(AGAIN_S):
+            return b"\n" if source.reopen() and splitter.is_within_line() else None
+        self._within_line.add(source)
+        return source.read(int(splitter.is_within_line()) if self._draining else READ_BYTES)
 
     async def _print(self) -> None:
-        if self._output is None:
+        if (output := self._output) is None:
             return
-        form = FORMS[self._settings.format]
+        with (
+            _thread("output", output.close) as call,
+            (self._settings.data / PRINTED).open("r+b", buffering=0) as self._note_file,
+        ):
+            watching = asyncio.ensure_future(_watch(call, output))
+            try:
+                while True:
+                    try:
+                        await self._follow(call, output)
+                    except OSError as error:
+                        self._journal_problem = f"the output waits, because the journal cannot be read: {error}"
+                        await asyncio.sleep(AGAIN_S)
+            finally:
+                watching.cancel()
+
+    async def _follow(self, call: Call, output: Output) -> None:
+        async for portion in self._history.follow(self._printed + 1, portion_bytes=PORTION_BYTES):
+            last, self._journal_problem = portion[-1], ""
+            if isinstance(last, Era) and last.cluster == self._told.hex():
+                continue
+            is_level = isinstance(last, Era) or last.last == self._history.last
+            await self._write(call, output, portion)
+            if isinstance(last, Era):
+                self._told = bytes.fromhex(last.cluster)
+            self._note(self._printed if isinstance(last, Era) else last.last)
+            if is_level:
+                await asyncio.sleep(GATHER_S)
+
+    async def _write(self, call: Call, output: Output, portion: list[News]) -> None:
+        data, before = FORMS[self._settings.format](portion), self._printed
+        if output.write_at_once(data):
+            return
+        while (delivered := await call(partial(output.write, data))) < len(data):
+            is_line_per_number = all(type(news) is Deliver for news in portion)
+            self._note(before + (data.count(b"\n", 0, delivered) if is_line_per_number else 0))
+            if output.problem:
+                await asyncio.sleep(AGAIN_S)
+
+    def _note(self, printed: int) -> None:
+        self._printed = printed
+        self._moved.set()
         try:
-            with _thread("output") as call, (self._settings.data / PRINTED).open("r+b", buffering=0) as note:
-                async for portion in self._history.follow(self._printed + 1, portion_bytes=PORTION_BYTES):
-                    last = portion[-1]
-                    if isinstance(last, Era) and last.cluster == self._told.hex():
-                        continue
-                    is_level = isinstance(last, Era) or last.last == self._history.last
-                    await _write(call, self._output, form(portion))
-                    if isinstance(last, Era):
-                        self._told = bytes.fromhex(last.cluster)
-                    else:
-                        self._printed = last.last
-                    os.pwrite(note.fileno(), _NOTE.pack(self._printed, self._told), 0)
-                    self._moved.set()
-                    if is_level:
-                        await asyncio.sleep(GATHER_S)
+            os.pwrite(self._note_file.fileno(), _NOTE.pack(printed, self._told), 0)
         except OSError as error:
-            event(_log, logging.WARNING, "nobody reads the output any more; the member goes on", reason=str(error))
-            self._output = None
-            self._moved.set()
+            event(_log, logging.WARNING, "cannot store the output position; a restart repeats lines", reason=str(error))
+
+
+async def _watch(call: Call, output: Output) -> None:
+    """Release a rotated file and keep the status current, also while there is nothing to print."""
+    while True:
+        await asyncio.sleep(AGAIN_S)
+        await call(output.check)
 
 
 def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]:
@@ -151,24 +194,8 @@ def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]
         os.close(file)
 
 
-async def _write(call: Call, file: int, data: bytes) -> None:
-    view = memoryview(data)
-    if hasattr(os, "RWF_NOWAIT"):
-        with suppress(OSError):  # it would block, or the system cannot tell; other errors come again
-            view = view[os.pwritev(file, [view], -1, os.RWF_NOWAIT) :]
-    while view:
-        try:
-            view = view[await call(partial(os.write, file, view)) :]
-        except BlockingIOError:
-            await call(partial(select.select, [], [file], []))
-        except OSError as error:
-            if error.errno not in NO_ROOM:
-                raise
-            await asyncio.sleep(AGAIN_S)
-
-
 @contextmanager
-def _thread(name: str) -> Iterator[Call]:
+def _thread(name: str, at_end: Callable[[], None]) -> Iterator[Call]:
     """For calls that may block for ever: unlike an executor's, this thread does not keep the process from ending."""
     jobs: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = queue.SimpleQueue()
 
@@ -180,6 +207,7 @@ def _thread(name: str) -> Iterator[Call]:
                     result.set_result(function())
                 except OSError as error:
                     result.set_exception(error)
+        at_end()
 
     def call(function: Callable[[], Any]) -> "asyncio.Future[Any]":
         result: Future[Any] = Future()
@@ -191,22 +219,3 @@ def _thread(name: str) -> Iterator[Call]:
         yield call
     finally:
         jobs.put(None)
-
-
-def _open_input(way: str) -> int:
-    """Standard input, or a FIFO. That is opened for writing, too: so it does not end when its last writer has gone."""
-    if way == "-":
-        return sys.stdin.fileno()
-    path = Path(way)
-    if not path.exists():
-        os.mkfifo(path, 0o600)
-    if not path.is_fifo():
-        raise ValueError(f"{path} is no FIFO; remove it, or choose another path")
-    return os.open(path, os.O_RDWR)
-
-
-def _open_output(way: str) -> int | None:
-    """Standard output, or the end of a file; None where nobody reads."""
-    if way == "-":
-        return sys.stdout.fileno() if sys.stdout else None
-    return os.open(way, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600) if way else None

@@ -1,0 +1,238 @@
+"""The files behind `log.in` and `log.out`, reopened when their path names another file. Calls may block."""
+
+import errno
+import fcntl
+import logging
+import os
+import select
+import stat
+import sys
+import termios
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from rmb_peer.runtime.logs import event, get_logger
+
+STEP_S = 0.1
+"""A write to a slow pipe reports its progress this often."""
+
+_NO_READER = "it has no reader"
+_log = get_logger("px")
+
+
+class _End:
+    """An input or the output.
+
+    Attributes:
+        problem: why it does not work, for the status; empty while it works.
+    """
+
+    def __init__(self, way: str) -> None:
+        self.path = None if way == "-" else Path(way)
+        self.problem = ""
+        self._file = -1
+
+    def close(self) -> None:
+        """Close the file, unless it is a standard stream."""
+        if self.path is not None and self._file >= 0:
+            os.close(self._file)
+            self._file = -1
+
+    def _is_current(self, path: Path) -> bool:
+        try:
+            return self._file >= 0 and os.path.samestat(path.stat(), os.fstat(self._file))
+        except FileNotFoundError:
+            return False
+
+    def _poll(self, events: int, timeout_s: float) -> int:
+        poll = select.poll()
+        poll.register(self._file, events)
+        return sum(happened for _, happened in poll.poll(1000 * timeout_s))
+
+    def _report(self, problem: str) -> None:
+        if problem != self.problem:
+            self.problem = problem
+            text = problem or f"{self.path or 'standard output'} works again"
+            event(_log, logging.WARNING if problem else logging.INFO, text)
+
+
+class Input(_End):
+    """Standard input or a named pipe. A pipe is also opened for writing, so it outlives its writers."""
+
+    def __init__(self, way: str) -> None:
+        """Open it.
+
+        Raises:
+            ValueError, OSError: it cannot be used.
+        """
+        super().__init__(way)
+        self._file = sys.stdin.fileno() if self.path is None else _open_fifo(self.path)
+
+    def wait(self, timeout_s: float) -> bool:
+        """Return whether `read` has something to return."""
+        if self.path is None:  # poll does not support terminals on macOS
+            try:
+                return bool(select.select([self._file], [], [], timeout_s)[0])
+            except OSError:
+                return True
+        return bool(self._poll(select.POLLIN, timeout_s))
+
+    def read(self, size: int) -> bytes:
+        """Return the next bytes; none at the end or after an error."""
+        try:
+            return os.read(self._file, size)
+        except OSError as error:
+            self._report(f"cannot read {self.path or 'standard input'} ({error.strerror}); restart the member")
+            return b""
+
+    def reopen(self) -> bool:
+        """Switch to the pipe that the path names now, once the old one is empty. Returns whether it did."""
+        try:
+            if self.path is None or self._is_current(self.path):
+                return False
+            file = _open_fifo(self.path)
+        except (ValueError, OSError) as error:
+            self._report(f"cannot reopen an input: {error}")
+            return False
+        if self.wait(0):
+            os.close(file)
+            return False
+        self.close()
+        self._file = file
+        self._report("")
+        return True
+
+
+class Output(_End):
+    """Standard output, or a file or named pipe. After an error, writing resumes with the first undelivered line."""
+
+    def __init__(self, way: str) -> None:
+        """Open it. A named pipe need not have a reader yet.
+
+        Raises:
+            OSError: it cannot be used.
+        """
+        super().__init__(way)
+        self._data, self._written = b"", 0
+        self._is_pipe = self._is_linked_file = False
+        if self.path is None:
+            self._use(sys.stdout.fileno())
+            return
+        self._is_pipe = self.path.is_fifo()
+        try:
+            self._open(self.path)
+        except OSError as error:
+            if not self._is_pipe or error.errno != errno.ENXIO:
+                raise
+            self._fail(error)
+
+    def write_at_once(self, data: bytes) -> bool:
+        """Start `write` without blocking, where the system can. Returns whether everything is delivered."""
+        if self.path is None and not self._is_linked_file and hasattr(os, "RWF_NOWAIT"):
+            with suppress(OSError):  # it would block, or the system cannot tell; other errors come again
+                written = os.pwritev(self._file, [data], -1, os.RWF_NOWAIT)
+                self._written = written if written < len(data) else 0
+                return written == len(data)
+        return False
+
+    def write(self, data: bytes) -> int:
+        """Return how many bytes are delivered so far. Call it with the same data until all are.
+
+        Bytes in a named pipe count as delivered when its reader has read them.
+        """
+        self._data = data
+        if self.check():
+            try:
+                self._advance(time.monotonic() + STEP_S)
+            except OSError as error:
+                self._fail(error)
+        unread = self._unread()
+        if self._written < len(data) or (unread and self.path is not None):
+            return max(0, self._written - unread)
+        self._data, self._written = b"", 0
+        return len(data)
+
+    def check(self) -> bool:
+        """Reopen the path if necessary. Returns whether the output can be written."""
+        try:
+            if self.path is not None and not self._is_current(self.path):
+                self._abandon()
+                self._open(self.path)
+            self._verify()
+        except OSError as error:
+            self._fail(error)
+            return False
+        if not self._data:  # otherwise only a successful write ends a problem
+            self._report("")
+        return True
+
+    def _advance(self, deadline_s: float) -> None:
+        while self._written < len(self._data) and (left_s := deadline_s - time.monotonic()) > 0:
+            try:
+                self._written += os.write(self._file, memoryview(self._data)[self._written :])
+            except BlockingIOError:
+                self._poll(select.POLLOUT, left_s)
+        pause_s = 0.0005
+        while self.path is not None and self._unread() and time.monotonic() < deadline_s and not self._poll(0, 0):
+            time.sleep(pause_s := min(2 * pause_s, STEP_S / 4))  # no event says that a pipe is empty
+        if self._is_deleted():
+            self._written = 0
+        self._verify()
+        self._report("")
+
+    def _verify(self) -> None:
+        if self._is_pipe and self._poll(0, 0):
+            raise BrokenPipeError(errno.EPIPE, _NO_READER)
+        if self._is_deleted():
+            raise FileNotFoundError(errno.ENOENT, "the file was deleted")
+
+    def _is_deleted(self) -> bool:
+        return self._is_linked_file and not os.fstat(self._file).st_nlink
+
+    def _unread(self) -> int:
+        if not self._is_pipe or self._file < 0:
+            return 0
+        return int.from_bytes(fcntl.ioctl(self._file, termios.FIONREAD, bytes(4)), sys.byteorder)
+
+    def _line_start(self) -> int:
+        return self._data.rfind(b"\n", 0, max(0, self._written - self._unread())) + 1
+
+    def _abandon(self) -> None:
+        self._written = self._line_start()
+        self.close()
+
+    def _fail(self, error: OSError) -> None:
+        reason = _NO_READER if error.errno in (errno.EPIPE, errno.ENXIO) else error.strerror
+        if self.path is None:
+            self._report(f'cannot write to standard output ({reason}); restart the member, or set log.out to "file:…"')
+            return
+        if self._is_pipe and self._line_start() < self._written - self._unread() < len(self._data):
+            self._abandon()  # the next reader must not start in the middle of a line
+        self._report(f"cannot write to {self.path} ({reason}); the output resumes when that is fixed")
+
+    def _open(self, path: Path) -> None:
+        create = 0 if self._is_pipe else os.O_CREAT  # a missing pipe is for its reader to create
+        self._use(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_NONBLOCK | create, 0o600))
+
+    def _use(self, file: int) -> None:
+        self._file, status = file, os.fstat(file)
+        self._is_pipe = stat.S_ISFIFO(status.st_mode)
+        self._is_linked_file = stat.S_ISREG(status.st_mode) and status.st_nlink > 0
+
+
+def check_fifo(path: Path) -> None:
+    """Check that the path is free or a named pipe.
+
+    Raises:
+        ValueError: it is another kind of file.
+    """
+    if path.exists() and not path.is_fifo():
+        raise ValueError(f"{path} is no FIFO; remove it, or choose another path")
+
+
+def _open_fifo(path: Path) -> int:
+    with suppress(FileExistsError):
+        os.mkfifo(path, 0o600)
+    check_fifo(path)
+    return os.open(path, os.O_RDWR)
