@@ -13,9 +13,11 @@ from typing import IO
 from rmb_peer.px.archive import IDENTITY, NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
 from rmb_peer.px.blocks import HASH_BYTES, sync_path
 from rmb_peer.px.checking import Content, check
+from rmb_peer.px.file_sets import new_directory
 from rmb_peer.px.journal import ROOM_BYTES, Journal
 from rmb_peer.px.recovery import Recovery
 from rmb_peer.px.settings import Settings
+from rmb_peer.runtime.output_files import check_file_name, for_directory_owner, replacing
 from rmb_peer.runtime.progress import progress
 
 COPY_BYTES = 1 << 20
@@ -38,7 +40,8 @@ def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
     """
     if not Archive(folder).identity().cluster:
         raise JournalError(f"{folder} is not part of a cluster yet: there is nothing to back up")
-    if target.exists() and not (zipfile.is_zipfile(target) and _names_identity(target)):
+    check_file_name(target)
+    if target.exists() and not (target.is_file() and zipfile.is_zipfile(target) and _names_identity(target)):
         raise ValueError(f"{target} exists and is no backup of px; choose another name")
     if target.exists() and number_min is None:
         raise JournalError(
@@ -46,21 +49,18 @@ def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
         )
     if not target.parent.is_dir():
         raise ValueError(f"there is no folder {target.parent}")
-    with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.") as scratch:
-        new = Path(scratch) / target.name
-        new.touch(0o600)
+    with replacing(target) as new:
         for _ in range(ATTEMPTS):
             try:
                 _pack(folder, new)
             except FileNotFoundError:
                 continue  # history was dropped between listing and opening
             if (content := check_backup(new)).last >= (number_min or 0):
-                sync_path(new)
-                new.replace(target)
-                sync_path(target.parent)
                 return content
             time.sleep(AGAIN_S)
-    raise JournalError(f"{folder} does not hold message {number_min} yet: `px status` says whether its disk is full")
+        raise JournalError(
+            f"{folder} does not hold message {number_min} yet: `px status` says whether its disk is full"
+        )
 
 
 def _names_identity(path: Path) -> bool:
@@ -97,7 +97,7 @@ def check_backup(path: Path) -> Content:
 
 def check_folder(folder: Path) -> Content:
     """See `check`. The member must be stopped."""
-    with closing(Journal(folder)):
+    with for_directory_owner(folder), closing(Journal(folder)):
         size = sum(path.stat().st_size for path in folder.glob(f"*.{SEGMENT}"))
         with progress("checking", size, True) as advance:
             return check(folder, advance)
@@ -113,18 +113,28 @@ def restore(settings: Settings, source: Path) -> tuple[str, int]:
     if any(folder.glob(f"*.{SEGMENT}")) or (folder / IDENTITY).exists():
         raise ValueError(f"{folder} holds a journal; stop the member and move that away first, nothing is overwritten")
     check_backup(source)
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=folder, prefix=".restoring.") as scratch:  # the folder may be a mount point
+    with (
+        for_directory_owner(folder),
+        new_directory(folder, 0o700),
+        tempfile.TemporaryDirectory(dir=folder, prefix=".restoring.") as scratch,  # the folder may be a mount point
+    ):
         _unpack(source, Path(scratch))
         with closing(Journal(Path(scratch))) as journal:
             recovery = Recovery(journal)
             cluster = recovery.carry_out(settings.name, (peer.name for peer in settings.peers))
-        for path in sorted(Path(scratch).iterdir(), key=lambda path: path.name == IDENTITY):
-            sync_path(path)
-            path.replace(folder / path.name)
-            sync_path(folder)
+        _move_files(Path(scratch), folder)
     sync_path(folder.parent)
     return cluster, recovery.last
+
+
+def _move_files(source: Path, folder: Path) -> None:
+    """Move all or none, the identity last."""
+    with ExitStack() as undo:
+        for path in sorted(source.iterdir(), key=lambda path: path.name == IDENTITY):
+            sync_path(path)
+            undo.callback(path.replace(folder / path.name).unlink)
+            sync_path(folder)
+        undo.pop_all()
 
 
 def _unpack(source: Path, folder: Path) -> None:

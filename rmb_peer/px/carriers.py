@@ -4,6 +4,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
+from datetime import UTC, datetime
 from importlib.util import find_spec
 from typing import Protocol
 
@@ -12,6 +13,8 @@ from rmb_peer.px.streams import ALPN, HELLO_S, Stream
 from rmb_peer.runtime.logs import event, get_logger
 
 BUFFER_BYTES = 1 << 20
+_DATE_ERRORS = (9, 10)
+"""OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 
 _log = get_logger("px")
 
@@ -59,9 +62,15 @@ class TcpCarrier:
         """See `Carrier`."""
         context = _context(ssl.create_default_context(cafile=peer.roots or self._settings.roots))
         context.hostname_checks_common_name = False
-        reader, writer = await asyncio.open_connection(
-            peer.host, peer.port, ssl=context, server_hostname=peer.name, limit=BUFFER_BYTES
-        )
+        try:
+            reader, writer = await asyncio.open_connection(
+                peer.host, peer.port, ssl=context, server_hostname=peer.name, limit=BUFFER_BYTES
+            )
+        except ssl.SSLCertVerificationError as error:
+            if error.verify_code not in _DATE_ERRORS:
+                raise
+            clock = f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
+            raise ConnectionError(f"its {error.verify_message}, and this machine's clock says {clock}") from None
         return _stream(reader, writer, writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
 
     async def listen(self, accept: Callable[[Stream], None]) -> Callable[[], None]:

@@ -2,9 +2,10 @@
 
 import datetime
 import ipaddress
-import os
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -15,8 +16,12 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 
+from rmb_peer.px.file_sets import write_files
+from rmb_peer.runtime.output_files import check_output
+
 ROOT_DAYS, MEMBER_DAYS = 3650, 365
 CLOCKS_DIFFER = datetime.timedelta(hours=1)
+_PEM_HEAD_BYTES = 64 << 10
 _LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?")
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
@@ -122,17 +127,28 @@ def write_pair(pair: Pair, certificate: Path, key: Path, *, force: bool = False)
     Raises:
         ValueError: one of them is there already, and is to stay.
     """
-    for path in (key, certificate):
+    write_files(pair_files(pair, certificate, key, force=force), private=[key])
+
+
+def pair_files(pair: Pair, certificate: Path, key: Path, *, force: bool = False) -> dict[Path, bytes]:
+    """Return the contents of both files, after checking that they may be written.
+
+    Raises:
+        ValueError, OSError: one exists without `force`, or is another kind of file.
+    """
+    for path, kind in ((key, "PRIVATE KEY"), (certificate, "CERTIFICATE")):
         if path.exists() and not force:
             raise ValueError(f"{path} exists; only `px certs root` and `px certs node` overwrite, with --force")
-        path.unlink(missing_ok=True)
-    content = pair.key.private_bytes(
+        check_output(path, f"a {kind.lower()}", partial(_has_pem, kind))
+    secret = pair.key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    with os.fdopen(os.open(key, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(content)
-    with certificate.open("xb") as file:
-        file.write(pair.certificate.public_bytes(serialization.Encoding.PEM))
+    return {key: secret, certificate: pair.certificate.public_bytes(serialization.Encoding.PEM)}
+
+
+def _has_pem(kind: str, path: Path) -> bool:
+    with path.open("rb") as file:
+        return f"{kind}-----".encode() in file.read(_PEM_HEAD_BYTES)
 
 
 def read_pair(certificate: Path, key: Path) -> Pair:
@@ -162,6 +178,25 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 def days_left(certificate: x509.Certificate) -> int:
     """How long it is still valid; negative when it has ended."""
     return (certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)).days
+
+
+def invalid_now(certificate: x509.Certificate, now: datetime.datetime | None = None) -> str:
+    """Return why it is not valid by this machine's clock, with both dates; empty if it is valid."""
+    now = now or datetime.datetime.now(datetime.UTC)
+    clock = f"the clock of the checking machine says {now:%Y-%m-%d %H:%M} UTC"
+    if now < certificate.not_valid_before_utc:
+        return f"is not valid before {certificate.not_valid_before_utc:%Y-%m-%d %H:%M}, and {clock}"
+    if now > certificate.not_valid_after_utc:
+        return f"expired on {certificate.not_valid_after_utc:%Y-%m-%d %H:%M}, and {clock}"
+    return ""
+
+
+def is_issuer(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    """Return whether the first one has signed the second."""
+    with suppress(*_UNUSABLE, TypeError, InvalidSignature):
+        certificate.verify_directly_issued_by(issuer)
+        return True
+    return False
 
 
 def names_of(certificate: x509.Certificate) -> list[str]:
@@ -195,6 +230,14 @@ class Credentials:
         """Whether both show the same and trust the same."""
         return (self.chain, self._roots, self._own_roots) == (other.chain, other._roots, other._own_roots)
 
+    def roots_for(self, name: str) -> list[x509.Certificate]:
+        """Return the roots that may vouch for a member."""
+        return self._own_roots.get(name, self._roots)
+
+    def has_trusted_issuer(self) -> bool:
+        """Return whether one of this member's own roots has signed its chain."""
+        return any(root == one or is_issuer(root, one) for root in self._roots for one in self.chain)
+
     def sign(self, data: bytes) -> bytes:
         """A signature that `verify` accepts."""
         match self._key:
@@ -213,9 +256,9 @@ class Credentials:
         """
         try:
             leaf, *others = [x509.load_der_x509_certificate(certificate) for certificate in chain]
-            PolicyBuilder().store(Store(self._own_roots.get(name, self._roots))).build_client_verifier().verify(
-                leaf, others
-            )
+            if reason := invalid_now(leaf):
+                raise NotProven(f"its certificate is not accepted: it {reason}")
+            PolicyBuilder().store(Store(self.roots_for(name))).build_client_verifier().verify(leaf, others)
             names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
             if name not in names.get_values_for_type(x509.DNSName):
                 raise NotProven(f"its certificate does not have the name {name!r}")

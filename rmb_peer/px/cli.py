@@ -16,10 +16,23 @@ from rmb_peer.runtime.command import run_command
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.init_process import leave_process_1
 from rmb_peer.runtime.logs import setup_logging
+from rmb_peer.runtime.output_files import for_directory_owner, ownership_advice
 from rmb_peer.runtime.printable import printable
 
 OK, FAILED, USAGE = 0, 1, 2
-_COMMANDS = ("certs", "send", "tail", "status", "members", "backup", "restore", "recover", "check", "dev")
+_COMMANDS = (
+    "certs",
+    "send",
+    "tail",
+    "status",
+    "members",
+    "backup",
+    "restore",
+    "recover",
+    "check",
+    "check-config",
+    "dev",
+)
 OPEN_SHOWN_MAX = 20
 
 _HELP = """\
@@ -41,13 +54,14 @@ in the same order, whatever is killed.
   px restore CONFIG.json FILE    found a new cluster on a backup
   px recover DATA [--yes]        found a new cluster on a survivor's data folder, when a majority is lost
   px check DATA | FILE           say whether a stopped member's data folder, or a backup, is whole
+  px check-config CONFIG.json    check settings, certificates, address and files; changes nothing
   px dev                         three members on this machine; one is killed and comes back
 
 A configuration file whose name is one of these words: ./certs
 
 exit codes:
   0  done, or stopped in order
-  1  failure; for `status`: no majority
+  1  failure; for `status`: no majority; for `check-config`: warnings
   2  wrong arguments or settings
 """
 
@@ -138,6 +152,8 @@ def build_parser() -> argparse.ArgumentParser:
         "check", _check, "Read a stopped member's journal, or a backup, and say whether it is whole.", config=False
     )
     check.add_argument("path", type=Path, metavar="DATA", help="a data folder, as alpha.data, or a backup")
+
+    add("check-config", _check_config, "Check a configuration on this machine. Exit code 1: warnings, 2: errors.")
 
     add("dev", _dev, "Start three members here, kill the one that leads, and compare their output.", config=False)
     return parser
@@ -232,7 +248,12 @@ def _restore(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.backup import restore
 
     settings = read_settings(parsed.config)
-    return _founded(settings.name, *restore(settings, parsed.file))
+    for warning in settings.warnings:
+        _complain(f"warning: {warning}", OK)
+    _founded(settings.name, *restore(settings, parsed.file))
+    if advice := ownership_advice(settings.data):
+        print(advice)
+    return OK
 
 
 def _founded(name: str, cluster: str, last: int) -> int:
@@ -248,7 +269,7 @@ def _recover(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.journal import Journal
     from rmb_peer.px.recovery import Recovery
 
-    with closing(Journal(parsed.folder)) as journal:
+    with for_directory_owner(parsed.folder), closing(Journal(parsed.folder)) as journal:
         recovery, name = Recovery(journal), journal.identity.member
         print(f"{name} knows {recovery.agreed} agreed messages.")
         if recovery.open:
@@ -269,6 +290,19 @@ def _check(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.backup import check_backup, check_folder
 
     print(f"{parsed.path} is whole: {(check_folder if parsed.path.is_dir() else check_backup)(parsed.path)}")
+    return OK
+
+
+def _check_config(parsed: argparse.Namespace) -> int:
+    from rmb_peer.px.preflight import check_config
+
+    settings = read_settings(parsed.config)
+    errors, warnings = check_config(settings)
+    for text in (*errors, *(f"warning: {warning}" for warning in warnings)):
+        _complain(text, OK)
+    if errors or warnings:
+        return USAGE if errors else FAILED
+    print(f"{parsed.config} is valid: member {settings.name}, data directory {settings.data.absolute()}")
     return OK
 
 

@@ -2,6 +2,7 @@
 # ruff: noqa: T201 - a command prints
 
 import argparse
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -45,6 +46,14 @@ def _keep_safe(parsed: argparse.Namespace) -> int:
     return 0
 
 
+def _warn_of_root(parsed: argparse.Namespace) -> int:
+    from rmb_peer.px.founding import short_root_warning
+
+    if warning := short_root_warning(parsed.folder, parsed.root_key):
+        print(f"px: warning: {warning}", file=sys.stderr)
+    return 0
+
+
 def _new(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.founding import make_cluster
 
@@ -55,16 +64,15 @@ def _new(parsed: argparse.Namespace) -> int:
 
 
 def _add(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.founding import add_member
+    from rmb_peer.px.founding import add_members
 
-    for member in _members(parsed):
-        configs = add_member(parsed.folder, member, parsed.root_key)
+    configs = add_members(parsed.folder, _members(parsed), parsed.root_key)
     print("Copy these to their machines, and the new member's certificate and key with root.pem:")
     print("\n".join(f"  {config}" for config in configs))
     print(
         "Running members read them by themselves. Start the new one, and let it vote: px members CONFIG.json add NAME"
     )
-    return 0
+    return _warn_of_root(parsed)
 
 
 def _renew(parsed: argparse.Namespace) -> int:
@@ -72,7 +80,7 @@ def _renew(parsed: argparse.Namespace) -> int:
 
     print(*renew(parsed.folder, parsed.root_key), sep="\n")
     print("Copy each to its machine; running members read it by themselves.")
-    return 0
+    return _warn_of_root(parsed)
 
 
 def _root(parsed: argparse.Namespace) -> int:
@@ -87,11 +95,11 @@ def _node(parsed: argparse.Namespace) -> int:
 
     name, _, host = parsed.name.partition("=")
     print(*write_member(parsed.folder, name, host, parsed.root_key, force=parsed.force), sep="\n")
-    return 0
+    return _warn_of_root(parsed)
 
 
 def _show(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.certs import days_left, names_of, read_certificates
+    from rmb_peer.px.certs import days_left, invalid_now, names_of, read_certificates
 
     paths = sorted(parsed.folder.glob("*.pem")) if parsed.folder.is_dir() else [parsed.folder]
     if not paths:
@@ -99,7 +107,7 @@ def _show(parsed: argparse.Namespace) -> int:
     for path in paths:
         for one in read_certificates(path):
             names = ", ".join(names_of(one)) or one.subject.rfc4514_string()
-            left = f"{days_left(one)} days left" if days_left(one) >= 0 else "ended"
+            left = invalid_now(one) or f"{days_left(one)} days left"
             print(
                 f"{path}: {names}; by {one.issuer.rfc4514_string()}; until {one.not_valid_after_utc:%Y-%m-%d}, {left}"
             )

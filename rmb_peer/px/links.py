@@ -31,8 +31,10 @@ from rmb_peer.px.core.validation import is_name
 from rmb_peer.px.guests import Guests
 from rmb_peer.px.hello import Hellos, frame
 from rmb_peer.px.line import CONSUMED_BYTES, Line
+from rmb_peer.px.preflight import address_problem
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.streams import UNPROVEN_MAX, Stream, a_task_each
+from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
 
@@ -70,6 +72,7 @@ class Links:
     ) -> None:
         """`tell` reaches the core; `join` hears the first cluster id that comes, and writes it on the card."""
         self.card = card
+        self._settings = settings
         self.hellos = Hellos(settings, card)
         self.certificates: dict[str, bytes] = {}
         self._peers = {peer.name: peer for peer in settings.peers}
@@ -162,7 +165,11 @@ class Links:
         with ExitStack() as stack:
             accept, keep = stack.enter_context(a_task_each(self._accept)), stack.enter_context(a_task_each(self._keep))
             self._begin_spare = stack.enter_context(a_task_each(self._keep_spare))
-            stack.callback(await self._carriers[0].listen(accept))
+            try:
+                stack.callback(await self._carriers[0].listen(accept))
+            except (OSError, UnicodeError) as error:
+                address = address_text(self._settings.host, self._settings.port)
+                raise OSError(address_problem(self._settings) or f"me.addr is {address}: {error}") from None
             for carrier in self._carriers[1:]:
                 try:
                     stack.callback(await carrier.listen(accept))

@@ -8,18 +8,17 @@ from typing import Any
 
 from cryptography import x509
 
-from rmb_peer.px.certs import days_left
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import Configuration, Entry, name_of
 from rmb_peer.px.core.quorum import is_majority
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.links import Links
+from rmb_peer.px.preflight import credential_warnings
 from rmb_peer.px.settings import Settings, read_settings
 from rmb_peer.runtime.logs import event, get_logger
 
-WARN_DAYS = 30
 WARN_TICKS = 10
-_RELOADED = ("certificate", "key", "roots", "peers")
+_RELOADED = ("certificate", "key", "roots", "peers", "warnings")
 _UNLISTED = "{0} votes, but is not in `servers`: add it there, or run px members CONFIG.json remove {0}"
 _WITHOUT_VOTE = "{0} follows without a vote; to give it one: px members CONFIG.json add {0}"
 _log = get_logger("px")
@@ -111,9 +110,8 @@ class Operating:
         replica, me = self._replica, name_of(self._replica.me)
         shown = {name: x509.load_der_x509_certificate(der) for name, der in self._links.certificates.items()}
         warnings = [
-            f"the certificate of {name} {f'ends in {days} days' if days >= 0 else 'has ended'}: px certs renew FOLDER"
-            for name, certificate in (shown | {me: self._links.hellos.credentials.chain[0]}).items()
-            if (days := days_left(certificate)) < WARN_DAYS
+            *self._settings.warnings,
+            *credential_warnings(self._settings, self._links.hellos.credentials, shown),
         ]
         if (configuration := replica.state.configuration) is not None and not self._is_behind():
             voters, listed = set(map(name_of, configuration.voters)), {peer.name for peer in self._settings.peers}

@@ -207,7 +207,7 @@ class Output(_End):
         if self.path is None:
             self._report(f'cannot write to standard output ({reason}); restart the member, or set log.out to "file:…"')
             return
-        if self._is_pipe and self._line_start() < self._written - self._unread() < len(self._data):
+        if self._is_pipe and self._line_start() < self._written - self._unread():
             self._abandon()  # the next reader must not start in the middle of a line
         self._report(f"cannot write to {self.path} ({reason}); the output resumes when that is fixed")
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from itertools import groupby
 from typing import Any
 
+from cryptography import x509
 from qh3.asyncio._transport import create_optimized_datagram_transport
 from qh3.asyncio.protocol import QuicConnectionProtocol
 from qh3.asyncio.server import QuicServer
@@ -16,6 +17,7 @@ from qh3.quic.configuration import QuicConfiguration
 from qh3.quic.connection import QuicConnection, QuicConnectionError
 from qh3.tls import SignatureAlgorithm
 
+from rmb_peer.px.certs import invalid_now
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.streams import ALPN, HELLO_S, UNPROVEN_MAX, Stream
 
@@ -75,9 +77,17 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         self.connect(address)
         await self._shaken.wait()
         if self._ended:
-            raise ConnectionError(self._reason)
+            raise ConnectionError(self._date_problem() or self._reason)
         self._stream_id = self._quic.get_next_available_stream_id(is_unidirectional=self._guest)
         return self.stream(self._quic.get_peercert().public_bytes())
+
+    def _date_problem(self) -> str:
+        """qh3 does not say why it rejects a certificate."""
+        if (shown := self._quic.get_peercert()) is not None:
+            with suppress(ValueError, x509.InvalidVersion):
+                if reason := invalid_now(x509.load_der_x509_certificate(shown.public_bytes())):
+                    return f"its certificate {reason}"
+        return ""
 
     def stream(self, certificate: bytes = b"") -> Stream:
         return Stream(self._reader, self._write, self.end, "quic", certificate, self._guest, self._unsent)

@@ -1,12 +1,15 @@
 """The configuration file of px: its own keys, which every px knows, and ours under `log`."""
 
-from dataclasses import dataclass, field
+import os
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
 import orjson
 
+from rmb_peer.px.data_directory import find_data_directory
 from rmb_peer.runtime.address import parse_address
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
@@ -20,6 +23,7 @@ LOG_KEYS = (
     *("data", "in", "out", "socket", "format", "carrier", "beat_ms", "message_bytes_max"),
     *("keep_bytes", "keep_s", "reader", "changes_need_majority", "guests"),
 )
+_COMMENT_PREFIXES = ("_", "#", "//", "$", "comment")
 CARRIERS = ("quic", "tcp")
 FORMATS = ("lines", "json")
 
@@ -54,6 +58,7 @@ class Settings:
         first: the number at which the output begins; 0: where it ended.
         until_eof: the member stops when all lines of its inputs are out.
         guests: whether nodes of the original px, which show no certificate, may connect.
+        warnings: what is probably a mistake in the file, but does not keep the member from starting.
     """
 
     file: Path
@@ -80,6 +85,7 @@ class Settings:
     first: int = field(default=0, compare=False)
     until_eof: bool = field(default=False, compare=False)
     guests: bool = True
+    warnings: tuple[str, ...] = field(default=(), compare=False)
 
     def readers(self) -> frozenset[str]:
         """Return the names of the servers that this file marks as readers."""
@@ -98,15 +104,19 @@ class _Section:
         if not isinstance(value, dict):
             raise self.error("", "must be an object, as in {…}")
         self._values = value
+        self._known: list[str] = []
 
     def error(self, key: str, what: str) -> SettingsError:
         where = ".".join(part for part in (self.name, key) if part) or "the file"
         return SettingsError(f"{self.path}: {where} {what}")
 
     def get(self, key: str, kind: type, example: str, default: Any = None) -> Any:
+        self._known.append(key)
         value = self._values.get(key, default)
         if value is None:
-            raise self.error(key, f"is missing; write for example {example}")
+            close = _closest(key, self._values.keys() - set(self._known))
+            hint = f"is {close!r} a misspelling of it?" if close else f"write for example {example}"
+            raise self.error(key, f"is missing; {hint}")
         if type(value) is not kind:
             raise self.error(key, f"must be {example}, not {orjson.dumps(value).decode()}")
         return value
@@ -130,12 +140,24 @@ class _Section:
             raise self.error(key, f": {error}") from None
 
     def __contains__(self, key: str) -> bool:
+        self._known.append(key)
         return key in self._values
 
-    def file(self, key: str) -> Path:
-        """A relative path counts from the working directory, else from the folder of the file."""
-        path = Path(self.get(key, str, '"a path"'))
-        return path if path.is_absolute() or path.exists() else self.path.parent / path
+    def written_path(self, key: str) -> Path:
+        text: str = self.get(key, str, '"a path"')
+        if "\0" in text:
+            raise self.error(key, "must be a path, without NUL characters")
+        return Path(text)
+
+    def file(self, key: str, is_there: Callable[[Path], bool] = Path.exists) -> Path:
+        """A relative path counts from the working directory if the file is there, else see `_beside`."""
+        path = self.written_path(key)
+        return path if path.is_absolute() or is_there(path) else self._beside(path)
+
+    def _beside(self, path: Path | str) -> Path:
+        """Count from the directory of the file. `~` is the home directory, unless the literal path exists."""
+        literal = self.path.parent / path
+        return literal if os.path.lexists(literal) else self.path.parent / os.path.expanduser(path)  # noqa: PTH111
 
     def way(self, key: str, value: Any, scheme: str) -> str:
         """`-`, or the path behind the scheme; a relative one counts from the folder of the file."""
@@ -143,7 +165,7 @@ class _Section:
             return "-"
         if not isinstance(value, str) or not value.removeprefix(scheme) or not value.startswith(scheme):
             raise self.error(key, f'must be "-" or "{scheme}PATH"')
-        return str(self.path.parent / value.removeprefix(scheme))
+        return str(self._beside(value.removeprefix(scheme)))
 
     def check_keys(self, known: tuple[str, ...]) -> None:
         for key in self._values.keys() - set(known):
@@ -151,6 +173,31 @@ class _Section:
             raise self.error(
                 key, f"is no setting; {f'did you mean {close[0]}?' if close else 'known are ' + ', '.join(known)}"
             )
+
+    def unknown_keys(self) -> Iterable[str]:
+        """Yield a warning for each key that was not read. The original px ignores those, so they are no errors."""
+        for key in self._values:
+            if key not in self._known and not key.lower().startswith(_COMMENT_PREFIXES):
+                close = _closest(key, self._known) or _closest(key, (f"log.{one}" for one in LOG_KEYS), "log.")
+                hint = f"; did you mean {close}?" if close else ""
+                yield str(self.error("", f"has the unknown key {key!r}, which is ignored{hint}"))
+
+
+def _closest(key: str, known: Iterable[str], prefix: str = "") -> str:
+    spellings = {one.removeprefix(prefix).lower(): one for one in known}
+    return next((spellings[one] for one in get_close_matches(key.lower(), spellings, 1, 0.7)), "")
+
+
+def _member_warnings(name: str, peers: list[Peer]) -> Iterable[str]:
+    names = [name, *(peer.name for peer in peers)]
+    for index, one in enumerate(names):
+        if not one or not all(c.isascii() and (c.isalnum() or c in "-._") for c in one):
+            yield f"the member name {one!r} does not fit a certificate: use letters, digits, - and ."
+        elif one.lower() in map(str.lower, names[:index]):
+            yield f"the member name {one!r} differs from another one only in case"
+    for peer in peers:
+        if peer.host in ("", "0.0.0.0", "::"):  # noqa: S104
+            yield f"`servers` has a wildcard address for {peer.name!r}: write the address at which it is reached"
 
 
 def read_json(path: Path) -> Any:
@@ -182,17 +229,20 @@ def read_settings(path: Path) -> Settings:
     log.check_keys(LOG_KEYS)
     name = me.get("id", str, '"alpha"')
     host, port = me.address("addr")
-    peers = []
+    peers, sections = [], [top, me, tls]
     for index, server in enumerate(top.get("servers", list, "[…]")):
         section = _Section(path, f"servers[{index}]", server)
+        sections.append(section)
         roots = section.file("ca_cert_path") if "ca_cert_path" in section else None
         reader = section.get("reader", bool, "true or false", False)
         peers.append(Peer(section.get("server_name", str, '"beta"'), *section.address("addr"), roots, reader))
     names = [name, *(peer.name for peer in peers)]
     if len(set(names)) < len(names):
         raise top.error("servers", f"names a member twice, or this one ({name}): list each of the others once")
-    data = log.file("data") if "data" in log else path.parent / f"{name}.data"
-    return Settings(
+    data, data_warning = path.parent / f"{name}.data", ""
+    if "data" in log:
+        data, data_warning = find_data_directory(log.written_path("data"), path.parent, name)
+    settings = Settings(
         file=path,
         name=name,
         host=host,
@@ -203,7 +253,7 @@ def read_settings(path: Path) -> Settings:
         peers=tuple(peers),
         retry_s=top.number("retry_delay", 0, RETRY_MS_MAX) / 1000,
         data=data,
-        socket=log.file("socket") if "socket" in log else data / "px.sock",
+        socket=log.file("socket", Path.is_socket) if "socket" in log else data / "px.sock",
         inputs=tuple(log.way("in", way, "fifo:") for way in log.get("in", list, '["-", "fifo:PATH"]', ["-"])),
         output="" if (way := log.get("out", str, '"-"', "-")) == "none" else log.way("out", way, "file:"),
         format=log.choice("format", FORMATS),
@@ -216,3 +266,6 @@ def read_settings(path: Path) -> Settings:
         changes_need_majority=log.get("changes_need_majority", bool, "true or false", False),
         guests=log.get("guests", bool, "true or false", True),
     )
+    warnings = [warning for section in sections for warning in section.unknown_keys()]
+    warnings += [f"{path}: {text}" for text in (*_member_warnings(name, peers), data_warning) if text]
+    return replace(settings, warnings=tuple(warnings))

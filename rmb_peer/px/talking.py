@@ -14,6 +14,7 @@ import orjson
 
 from rmb_peer.px.forms import LineSplitter, json_line
 from rmb_peer.px.settings import Settings
+from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.unix_socket import socket_address
 
 READ_BYTES = 1 << 16
@@ -207,7 +208,10 @@ def describe(answer: dict[str, Any]) -> list[str]:
         lines.append("to begin a new one without a member: px members CONFIG.json found --without NAME")
     elif not answer["majority"]:
         lines.append("no majority can be reached: nothing is agreed until more members are back")
-        lines.append("if their disks are lost: stop the survivor that knows most messages, and run `px recover` there")
+        if not any("certificate" in why for why in answer["not_connected"].values()):
+            lines.append(
+                "if their disks are lost: stop the survivor that knows most messages, and run `px recover` there"
+            )
     else:
         lines.append(f"{answer['leader'] or 'nobody'} leads; {', '.join(answer['voters'])} vote")
         if not answer["votes"]:
@@ -221,4 +225,4 @@ def describe(answer: dict[str, Any]) -> list[str]:
     lines += [f"{name} is not connected: {why}" for name, why in answer["not_connected"].items()]
     lines += [f"{name} answers pings within {ms} ms" for name, ms in answer["guests_ms"].items()]
     lines += [f"rejected {n} messages from {name}; see the log" for name, n in answer.get("rejected", {}).items()]
-    return [*lines, *answer["warnings"]]
+    return [*lines, *map(printable, answer["warnings"])]

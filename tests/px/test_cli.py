@@ -9,7 +9,19 @@ def test_help_and_usage(capsys) -> None:
     """Every command is named in the help, and each has its own usage."""
     assert main(["--help"]) == 0
     text = capsys.readouterr().out
-    for command in ("send", "tail", "status", "members", "backup", "restore", "recover", "check", "certs", "dev"):
+    for command in (
+        "send",
+        "tail",
+        "status",
+        "members",
+        "backup",
+        "restore",
+        "recover",
+        "check",
+        "check-config",
+        "certs",
+        "dev",
+    ):
         assert f"px {command}" in text
         with pytest.raises(SystemExit):
             main([command, "--help"])

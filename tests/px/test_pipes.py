@@ -27,7 +27,7 @@ def printed(members) -> int:
 
 
 def open_reader(path):
-    return open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0)
+    return os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0)
 
 
 async def read(reader, size: int) -> bytes:
@@ -113,7 +113,7 @@ async def test_a_dead_standard_output_is_shown_and_prints_nothing(members, monke
     members.make("a")
     reader, writer = os.pipe()
     path = members.folder / "redirected"
-    with open(writer, "w") as pipe, path.open("w") as file:
+    with os.fdopen(writer, "w") as pipe, path.open("w") as file:
         monkeypatch.setattr(sys, "stdout", pipe if kind == "pipe" else file)
         members.nodes["a"] = Node(replace(members.settings("a"), inputs=()))
         members.tasks["a"] = asyncio.ensure_future(members["a"].run())

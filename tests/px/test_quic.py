@@ -6,6 +6,7 @@ import socket
 import struct
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
@@ -52,6 +53,6 @@ async def test_an_mtu_of_1280(members, request) -> None:
     for name in "ab":
         await members[name].submit(b"x" * 300_000)
     assert members["a"].status()["carriers"] == {"b": "quic"}
-    with open("/proc/net/snmp") as file:
+    with Path("/proc/net/snmp").open() as file:
         counters = dict(zip(file.readline().split(), file.readline().split(), strict=True))
     assert counters["FragCreates"] == "0"

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from rmb_peer.px.founding import make_cluster
+from rmb_peer.px.journal import Journal
 from rmb_peer.px.settings import Peer, SettingsError, read_settings
 
 ORIGINAL = {
@@ -56,3 +57,60 @@ def test_what_is_made_can_be_read(tmp_path) -> None:
     settings = read_settings(config)
     assert settings.certificate.exists()
     assert settings.peers == (Peer("beta", "::1", 7401),)
+
+
+def written(directory, **changes):
+    directory.mkdir(exist_ok=True)
+    known = {key: value for key, value in ORIGINAL.items() if key != "something"}
+    (path := directory / "alpha.json").write_text(json.dumps(known | {"_note": "a comment"} | changes))
+    return path
+
+
+def test_a_tilde_is_the_home_directory(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("HOME", str(home := tmp_path / "home"))
+    me = ORIGINAL["me"] | {"tls_config_info": {"cert_path": "~/c", "key_path": "~/k", "ca_cert_path": "~/r"}}
+    log = {"data": "~/d", "socket": "~/s", "in": ["fifo:~/i"], "out": "file:~/o"}
+    one = read_settings(written(tmp_path, me=me, log=log))
+    paths = (one.certificate, one.key, one.roots, one.data, one.socket, *one.inputs, one.output)
+    assert ([str(path) for path in paths], one.warnings) == ([f"{home}/{name}" for name in "ckrdsio"], ())
+
+
+@pytest.mark.parametrize(
+    ("data", "journals", "chosen", "warning"),
+    [
+        ("data", {"etc/data": "alpha"}, "etc/data", ""),
+        ("data", {"etc/data": "alpha", "cwd/data": "beta"}, "etc/data", ""),
+        ("data", {"cwd/data": "alpha"}, "cwd/data", "absolute path"),
+        ("data", {"cwd/data": "alpha", "etc/data": "alpha"}, "cwd/data", "has one too"),
+        ("data", {}, "cwd/data", "absolute path"),
+        ("other", {}, "etc/other", ""),
+        ("~/data", {"etc/~/data": "alpha"}, "etc/~/data", "absolute path"),
+    ],
+)
+def test_an_existing_journal_is_found(tmp_path, monkeypatch, data, journals, chosen, warning) -> None:
+    """The working directory has a directory `data` in every case."""
+    (tmp_path / "cwd/data").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "cwd")
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    for place, name in journals.items():
+        Journal(tmp_path / place, name).close()
+    settings = read_settings(written(tmp_path / "etc", log={"data": data}))
+    assert settings.data.absolute() == tmp_path / chosen
+    assert [warning in text for text in settings.warnings] == [True] * bool(warning)
+
+
+@pytest.mark.parametrize(
+    ("change", "why"),
+    [
+        ({"logs": {}}, "'logs', which is ignored; did you mean log?"),
+        ({"LOG": {}}, "did you mean log?"),
+        ({"data": "x"}, "did you mean log.data?"),
+        ({"servers": [{"addr": "b:1", "server_name": "b", "raeder": True}]}, "did you mean reader?"),
+        ({"servers": [{"addr": "b:1", "server_name": "beta "}]}, "'beta ' does not fit a certificate"),
+        ({"servers": [{"addr": "b:1", "server_name": "Alpha"}]}, "only in case"),
+        ({"servers": [{"addr": "0.0.0.0:1", "server_name": "b"}]}, "wildcard address"),
+    ],
+)
+def test_probable_mistakes_are_warnings(tmp_path, change, why) -> None:
+    [warning] = read_settings(written(tmp_path, **change)).warnings
+    assert why in warning

@@ -1,0 +1,36 @@
+"""Writes the files of one command together, or none of them."""
+
+import stat
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from rmb_peer.runtime.output_files import replacing
+
+
+def write_files(contents: Mapping[Path, bytes], private: Collection[Path] = ()) -> None:
+    """Replace no file before all are written. Only the owner can read the private ones; others keep their mode.
+
+    Raises:
+        OSError: one cannot be written.
+    """
+    with ExitStack() as stack:
+        for path, content in contents.items():
+            part = stack.enter_context(replacing(path, 0o600 if path in private else 0o666))
+            part.write_bytes(content)
+            if path not in private and path.exists():
+                part.chmod(stat.S_IMODE(path.stat().st_mode))
+
+
+@contextmanager
+def new_directory(directory: Path, mode: int = 0o777) -> Iterator[None]:
+    """Create a directory and its parents. If the block fails, remove those that are new and empty."""
+    missing = [path for path in (directory, *directory.parents) if not path.exists()]
+    try:
+        directory.mkdir(mode, parents=True, exist_ok=True)
+        yield
+    except BaseException:
+        for path in missing:
+            with suppress(OSError):
+                path.rmdir()
+        raise
