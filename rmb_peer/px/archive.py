@@ -103,7 +103,9 @@ class Archive:
                 raise ValueError("expected short, printable strings")
             return Identity(**content)
         except (ValueError, KeyError, TypeError):
-            raise JournalError(f"{path} is damaged; with an empty folder the member fetches everything again") from None
+            raise JournalError(
+                f"{path} is damaged; move the directory aside, and the member fetches everything again"
+            ) from None
 
     def numbered(self, kind: str) -> list[int]:
         """Which segments or snapshots there are, in ascending order."""

@@ -260,6 +260,7 @@ def _founded(name: str, cluster: str, last: int) -> int:
     print(
         f"{name} has founded the cluster {cluster} with {last} messages. Start it, and the others with empty folders."
     )
+    print("Move their old directories aside; do not delete them, as they may hold later messages.")
     print("Each votes when it has caught up; until then new messages are on one disk only.")
     return OK
 

@@ -98,7 +98,7 @@ class Hellos:
         if card.cluster and ours.cluster and card.cluster != ours.cluster:
             raise NotProven(
                 f"{they} belongs to the cluster {card.cluster}, {we} to {ours.cluster}; "
-                "after `px recover` or `px restore` the other members start with empty data folders"
+                "after `px recover` or `px restore` move the other members' data directories aside"
             )
         if card.application != ours.application:
             raise NotProven(f"{they} runs {card.application or 'plain px'}, {we} {ours.application or 'plain px'}")
