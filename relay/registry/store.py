@@ -181,6 +181,7 @@ class RegistryStore(Registry):
             failed = False
             if feed not in ("", changes.feed):
                 feed, after = changes.feed, 0
+                self.stir()  # gateways that wait for changes write their records again
                 continue
             feed, after = changes.feed, changes.next
             if changes.records and not next_change.is_set():

@@ -208,10 +208,14 @@ async def test_a_wrong_clock_is_called_so() -> None:
     """By the date of the relay's answer, also when it lets us in."""
     async with scripted_relay() as relay:
         pool = NoParcels()
-        link = new_link(relay.url, pool, wall_clock=lambda: time.time() + 3600)
+        off_s = 3600
+        link = new_link(relay.url, pool, wall_clock=lambda: time.time() + off_s)
         running = asyncio.create_task(link.run())
         await first_of(running, pool.connected.acquire())
         error = link.status().last_error
+        assert "ahead of the relay" in str(link.status().wrong_clock)
+        off_s = 0
+        assert link.status().wrong_clock is None
         running.cancel()
         await asyncio.wait([running])
     assert error is not None

@@ -329,3 +329,14 @@ async def test_a_client_that_decodes_works_too(server: EmbeddedValkey, redis: An
     changes = await store.changes(0, 10)
     assert [item.twin for item in changes.twins] == [twin]
     await client.aclose()
+
+
+async def test_waiting_gateways_are_woken_when_the_store_is_flushed(store: RegistryStore, redis: Any) -> None:
+    """They write their records again; until then nobody can look them up."""
+    listener = Listener(store)
+    while not await redis.exists(keys.REGISTRY_FEED):
+        await asyncio.sleep(0.001)
+    woken = store.next_change
+    await redis.flushall()
+    await until(woken.is_set)
+    await listener.stop()

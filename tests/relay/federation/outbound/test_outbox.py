@@ -333,3 +333,12 @@ async def test_room(bench: Bench) -> None:
     await asyncio.wait_for(bench.outboxes.room(), PATIENCE_S)
     results = await asyncio.gather(*puts, return_exceptions=True)
     assert isinstance(results[-1], OutboxFull)
+
+
+async def test_a_lease_from_before_the_clock_was_set_back_is_shortened(bench: Bench, server: tuple[str, Any]) -> None:
+    await bench.outboxes.put(B, b"x", 1)
+    await bench.outboxes.look([B], lease_ms=60_000)
+    [lease] = await server[1].keys("*lease*")
+    await server[1].set(lease, "gone", ex=86400)
+    await bench.outboxes.look([B], lease_ms=60_000)
+    assert 0 < await server[1].ttl(lease) <= 120

@@ -91,3 +91,24 @@ async def test_nothing_is_skipped(monkeypatch: pytest.MonkeyPatch, failures: int
     await until(lambda: not outbox.waiting)
     one.finish()
     await running
+
+
+async def test_pauses_from_before_the_clock_was_set_back_end() -> None:
+    outbox, ahead_s = Outbox(), time.time() + 86400
+    one = RelaySender(
+        "far.test",
+        cast(Any, outbox),
+        Flaky(0),
+        cast(Any, Fallbacks()),
+        KnownRelays(Ranker(60.0, random.random), SETTINGS, time.time),
+        SETTINGS,
+        health=RelayHealth(1, retry_at_s=ahead_s + 1, failed_at_s=ahead_s),
+        leased=lambda: True,
+        random=random.random,
+        now_s=time.time,
+    )
+    one._held[9] = ahead_s
+    running = asyncio.create_task(one.run())
+    await until(lambda: not outbox.waiting)
+    one.finish()
+    await running
