@@ -3,7 +3,7 @@ FROM python:3.11-slim
 
 RUN useradd --create-home --uid 10001 rmb
 WORKDIR /src
-# The same packages in every build, by their hashes; this layer changes only with them.
+# The same packages in every build, by their hashes, with the extras direct, px, qr and socks.
 COPY deploy/requirements.txt ./
 RUN pip install --no-cache-dir --require-hashes -r requirements.txt
 COPY pyproject.toml README.md LICENSE ./
