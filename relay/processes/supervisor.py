@@ -19,11 +19,12 @@ from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 
-from relay.app import StartFailed
+from relay.app import STORE_TIMEOUT_S, StartFailed
 from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, Place, read_line, write_line
 from relay.processes.metrics_sum import MetricsSum
 from relay.settings.config import RelayConfig
 from relay.settings.listening import reserve
+from relay.store.client import STORE_ERRORS, server_of
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import LocalError
@@ -139,6 +140,9 @@ class Supervisor:
 
     async def _start_store(self, stack: AsyncExitStack) -> None:
         if self._config.redis_url or self._config.redis_cluster:
+            # Only the main process can extend systemd's start timeout while the store loads.
+            with suppress(ValueError, *STORE_ERRORS):  # the child processes report these
+                await server_of(self._config.redis_cluster or (self._config.redis_url or "",), STORE_TIMEOUT_S)
             return
         try:
             folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max

@@ -33,7 +33,7 @@ from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.service_manager import READY, tell
+from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
 from rmb_peer.runtime.setting_values import listen_address
 from rmb_peer.runtime.tasks import Stopped, end_tasks, until_stopped
 from rmb_peer.store.library import AWAY
@@ -121,27 +121,28 @@ class Bridge:
                 self.settings, self._identity, self._asked, lambda twin: self.settings.may_know(twin), self._admission
             )
             self._carrier = carrier = await stack.enter_async_context(opening)
+            self._nats = NatsConnection(self.settings.nats)
+            if self.settings.http is not None:
+                await stack.enter_async_context(self._http(self.settings.http))
             async with until_stopped() as tasks:
                 stopping = tasks.create_task(self._stop.wait())
                 connecting = tasks.create_task(carrier.connect(tasks))
-                await asyncio.wait({stopping, connecting}, return_when=asyncio.FIRST_COMPLETED)
+                telling = tasks.create_task(self._keep_status(positions))
+                with waiting_for_registry():
+                    await asyncio.wait({stopping, connecting}, return_when=asyncio.FIRST_COMPLETED)
                 if not connecting.done():
+                    await self._withdraw_status(positions, telling)
                     raise Stopped
                 connecting.result()
-                self._nats = NatsConnection(self.settings.nats)
                 authors = Authors(carrier, positions)
                 self._streams = Streams(self.settings, self._key, self._nats, carrier, authors, positions)
                 await stack.enter_async_context(serve_commands(self.settings.data, self._execute))
-                if self.settings.http is not None:
-                    await stack.enter_async_context(self._http(self.settings.http))
-                telling = tasks.create_task(self._keep_status(positions))
                 tasks.create_task(self._apply(authors, tasks))
                 twin = None if carrier.twin is None else carrier.twin.id
                 event(_LOG, logging.INFO, "bridge runs", twin=twin, author=self.author.hex())
-                tell(READY)
+                tasks.create_task(report_running(twin, lambda: carrier.has_relay))
                 await self._stop.wait()
-                await end_tasks([telling])
-                await self._withdraw_status(positions)
+                await self._withdraw_status(positions, telling)
                 await self._streams.close()
                 if self._buckets is not None:
                     await self._buckets.close()
@@ -251,8 +252,9 @@ class Bridge:
                 self._positions_error = f"cannot save positions: {error}"
             await asyncio.sleep(STATUS_EVERY_S)
 
-    async def _withdraw_status(self, positions: Positions) -> None:
+    async def _withdraw_status(self, positions: Positions, telling: asyncio.Task[None]) -> None:
         """So that nobody takes us for running. If the store is away, the last status grows old by itself."""
+        await end_tasks([telling])
         saving = asyncio.wait_for(positions.save(STATUS, json.dumps({"time_s": 0})), STATUS_EVERY_S)
         await asyncio.gather(saving, return_exceptions=True)
 

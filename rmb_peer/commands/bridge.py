@@ -89,6 +89,7 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
     parser.add_argument(
         "--config", type=path_type, required=True, metavar="FILE", help="TOML file with a table [bridge]"
     )
+    parser.add_argument("--http", metavar="[HOST:]PORT", help="serve /health, /healthz and /metrics (default: off)")
     parser.add_argument(
         "--direct-listen",
         metavar="[IP]:PORT",
@@ -136,6 +137,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.runtime.settings import read_toml
 
     flags = {
+        "http": arguments.http,
         "direct-listen": arguments.direct_listen,
         "iroh-relay": arguments.iroh_relay,
         "relay-bytes": arguments.relay_bytes,

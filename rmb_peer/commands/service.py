@@ -6,16 +6,19 @@ import pwd
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from rmb_peer.commands.check_config import UNNAMED
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, add_action, complain, make_parser
 from rmb_peer.commands.shared.unit_file import Unit, check_word
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.settings import path_type, read_toml
 
 PROG = "rmb-peer service"
+
+_HOMES = ("/home/", "/root/", "/run/user/")
+"""What ProtectHome hides (systemd.exec(5))."""
 
 _EPILOG = """\
 examples:
@@ -115,15 +118,34 @@ def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root:
     except ValueError as error:
         raise CannotServe(f"{error}; rename it") from None
     settled = _check([str(program), "check-config", "--config", str(path)], runs_as)
-    homes = any(home in text for home in ("/home/", "/root/") for text in (settled, str(program), str(path)))
     return Unit(
         name,
         kind.purpose,
         (str(program), *kind.words[1:], "--config", str(path)),
         None if runs_as is None else runs_as.pw_name,
         kind.low_ports,
-        sees_homes=homes,
+        sees_homes=runs_as is not None and _needs_homes(kind, path, settled, runs_as.pw_dir),
     )
+
+
+def _needs_homes(kind: _Kind, config: Path, settled: str, home: str) -> bool:
+    """Whether Python, this package or a configured file is in a home directory, directly or through a link."""
+    values = read_toml(config)
+    paths = [sys.executable, sys.base_prefix, __file__, str(config)]
+    paths += [home + text[1:] if text.startswith("~/") else text for text in _strings(values)]
+    if kind is _KINDS["bridge"] and {"s3", "buckets"} & set(_strings(values.get("bridge"))):
+        paths.append(f"{home}/.aws")
+    targets = [os.path.realpath(path) for path in paths if path.startswith("/") and "\0" not in path]
+    return any(hidden in f"{text}/" for hidden in _HOMES for text in (settled, *paths, *targets))
+
+
+def _strings(value: object) -> Iterator[str]:
+    """All keys and string values of a TOML document."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for item in [*value, *value.values()] if isinstance(value, dict) else value:
+            yield from _strings(item)
 
 
 def _account(user: str | None) -> pwd.struct_passwd:
@@ -138,9 +160,13 @@ def _account(user: str | None) -> pwd.struct_passwd:
 
 def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
     """What the settings amount to. Relative paths in them would lead elsewhere for a service, as they do here."""
-    ours = account is None or account.pw_uid == os.geteuid()
-    rights = {} if ours or account is None else {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
-    env = {name: value for name, value in os.environ.items() if not name.startswith("RMB_")}
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("RMB_", "AWS_"))}
+    rights: dict[str, object] = {}
+    if account is not None:
+        env |= {"HOME": account.pw_dir, "USER": account.pw_name, "LOGNAME": account.pw_name}
+        if account.pw_uid != os.geteuid():
+            groups = os.getgrouplist(account.pw_name, account.pw_gid)
+            rights = {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": groups}
     try:
         checked = subprocess.run(words, capture_output=True, text=True, check=False, cwd="/", env=env, **rights)  # type: ignore[call-overload]  # noqa: S603
     except OSError as error:
@@ -182,7 +208,10 @@ class Manager:
         self._systemctl("enable", unit.name)
         self._systemctl("restart", unit.name)
         flags = "" if self.is_root else "--user "
+        status = self._systemctl("show", "--property=StatusText", "--value", unit.name)
         print(f"{path}: runs. Look with: systemctl {flags}status {unit.name}; journalctl {flags}-u {unit.name}")
+        if status:
+            print(f"Status: {status}")
         if not self.is_root:
             print("It ends when you log out, unless you run: loginctl enable-linger")
 
@@ -199,7 +228,7 @@ class Manager:
         path.unlink()
         self._systemctl("daemon-reload")
 
-    def _systemctl(self, *words: str) -> None:
+    def _systemctl(self, *words: str) -> str:
         program = shutil.which("systemctl")
         if program is None:
             raise CannotServe("there is no systemd on this machine: `rmb-peer service show` prints the unit")
@@ -210,3 +239,4 @@ class Manager:
         if done.returncode:
             reason = done.stderr.strip().splitlines()[-1:] or [f"exit code {done.returncode}"]
             raise CannotServe(f"systemctl {' '.join(words)}: {reason[0]}")
+        return done.stdout.strip()

@@ -16,6 +16,7 @@ from typing import BinaryIO, ClassVar, Self
 from rmb_peer.embedded.folder import OTHERS, EmbeddedServerFailed, close_to_others, lock_folder
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.program import end_with_parent
+from rmb_peer.runtime.service_manager import extend_start
 
 START_S_MAX = 15.0
 """Longest wait for the first answer; measured starts are 12 to 40 ms, a loaded machine needs more. A server that says
@@ -170,6 +171,7 @@ class EmbeddedServer(ABC):
                         raise EmbeddedServerFailed(f"{self.name} in {self.folder} {self._why_ended()}")
                     if self._loading is not None:
                         patience.reschedule(now_s() + self.start_s_max)
+                        extend_start()
                         if now_s() >= tell_s:
                             tell_s = now_s() + LOADING_TOLD_EVERY_S
                             self._report(f"embedded {self.name} reads its data", logging.INFO, done=self._loading)

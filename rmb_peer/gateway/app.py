@@ -59,7 +59,7 @@ from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
-from rmb_peer.runtime.service_manager import READY, tell
+from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.data_format import check_format
@@ -176,7 +176,8 @@ class Gateway:
             own_record = OwnRecord(cache, queues, self._identity, self._wish(), self._registry_label)
             stack.push_async_callback(own_record.close)
             try:
-                self.twin = await self._unless_stopped(own_record.find())
+                with waiting_for_registry():
+                    self.twin = await self._unless_stopped(own_record.find())
                 await self._unless_stopped(queues.announce(self._status(self.twin)))
                 await self._serve(queues, cache, own_record, self.twin, observation, check, workers)
             except Stopped:
@@ -267,7 +268,7 @@ class Gateway:
                 version=__version__,
                 redis=public_url(self.redis_url),
             )
-            tell(READY)
+            tasks.create_task(report_running(twin.id, endpoint.pool.anyone_connected.is_set))
             await self._stop.wait()
             observation.state = "stopping"
             # The order of stopping: take nothing new; let what is under way arrive; write how it ended; cut the links.

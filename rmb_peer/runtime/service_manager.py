@@ -6,14 +6,22 @@ Without systemd, which names its socket in NOTIFY_SOCKET, nothing is told.
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 READY, STOPPING, ALIVE = "READY=1", "STOPPING=1", "WATCHDOG=1"
 """See sd_notify(3)."""
 
 WATCHDOG_SHARE = 3
 """How often within the allowed time we say that we live."""
+
+START_S = 90
+"""Start timeout of a unit; it begins again whenever the store reports that it is loading."""
+
+REGISTRY_WAIT_S = 5.0
+"""How long readiness waits for the registry. A rejection within this time makes `systemctl start` fail."""
+
+STATUS_POLL_S = 1.0
 
 
 def tell(state: str) -> None:
@@ -25,6 +33,36 @@ def tell(state: str) -> None:
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as client:
         client.setblocking(False)
         client.sendto(state.encode(), address)
+
+
+def extend_start() -> None:
+    """Restart the start timeout. Call it repeatedly while the start makes progress."""
+    tell(f"EXTEND_TIMEOUT_USEC={START_S * 1_000_000}")
+
+
+@contextmanager
+def waiting_for_registry() -> Iterator[None]:
+    """Report readiness if the block takes long: a missing network must not delay the boot or cause restarts."""
+    tell("STATUS=waiting for the registry of twins; the log says why")
+    timer = asyncio.get_running_loop().call_later(REGISTRY_WAIT_S, tell, READY)
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+async def report_running(twin: int | None, has_relay: Callable[[], bool | None]) -> None:
+    """Report readiness, then keep the line in `systemctl status` current. `has_relay` is `None` without relays."""
+    texts = {True: "connected to a relay", False: "no relay is connected", None: "direct links only"}
+    reported = ""
+    while "NOTIFY_SOCKET" in os.environ:
+        status = ("" if twin is None else f"twin {twin}: ") + texts[has_relay()]
+        if status != reported:
+            tell(f"STATUS={status}")
+            if not reported:
+                tell(READY)
+            reported = status
+        await asyncio.sleep(STATUS_POLL_S)
 
 
 def watchdog_s() -> float | None:

@@ -12,6 +12,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.service_manager import extend_start
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
@@ -76,6 +77,8 @@ async def server_when_ready(client: StoreClient) -> StoreServer:
         except exceptions.RedisError as error:
             if not isinstance(error, _PASSING) and not str(error).startswith("MISCONF"):
                 raise
+            if isinstance(error, exceptions.BusyLoadingError):
+                extend_start()
             if not waits:
                 event(_LOG, logging.WARNING, "the store is not ready, waiting for it", reason=str(error))
                 waits = True

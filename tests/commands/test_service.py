@@ -4,6 +4,7 @@ import os
 import pwd
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -105,6 +106,7 @@ def test_install_and_remove(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
         "daemon-reload",
         "enable rmb-peer",
         "restart rmb-peer",
+        "show --property=StatusText --value rmb-peer",
         "disable --now rmb-peer",
         "daemon-reload",
     ]
@@ -129,3 +131,45 @@ def test_control_characters_never_reach_a_unit(char, tmp_path, capsys):
     assert service.main(["show", "relay", "--config", str(tmp_path / f"a{char}ExecStartPre=x"), *AS_ME]) == 1
     output = capsys.readouterr()
     assert not output.out and "control characters" in output.err and output.err[:-1].isprintable()
+
+
+def test_a_unit_neither_blocks_the_boot_nor_removes_shared_memory_of_its_user():
+    lines = Unit("x", "x", ("/bin/true",), ME).text().splitlines()
+    assert "TimeoutStartSec=90" in lines
+    assert "After=network-online.target time-sync.target" in lines
+    assert not any(line.startswith("RemoveIPC") for line in lines)
+
+
+@pytest.mark.parametrize(
+    ("text", "python", "hidden"),
+    [
+        ("[bridge.nats]", "/usr", True),
+        ("[bridge.nats]", "/home/me/.pyenv/versions/3.12", False),
+        ('[bridge.s3]\nprofile = "minio"', "/usr", False),
+        ('[[bridge.publish.buckets]]\nbucket = "a"', "/usr", False),
+        ('[bridge.nats]\ncredentials-file = "~/nats.creds"', "/usr", False),
+        ('[bridge.nats]\nca-file = "/root/ca.pem"', "/usr", False),
+        ('[bridge.nats]\nca-file = "FOLDER/link"', "/usr", False),
+        ('redis = "unix:///run/user/1000/redis.sock"', "/usr", False),
+    ],
+)
+def test_homes_are_hidden_only_if_nothing_there_is_needed(text, python, hidden, settings, monkeypatch):
+    (settings / "link").symlink_to("/home/me/ca.pem")
+    (settings / "gateway.toml").write_text(text.replace("FOLDER", str(settings)))
+    account = pwd.struct_passwd(("me", "x", 1000, 1000, "", "/home/me", "/bin/sh"))
+    monkeypatch.setattr(service, "_account", lambda user: account)
+    monkeypatch.setattr(service, "_check", lambda words, account: "")
+    monkeypatch.setattr(sys, "executable", "/opt/rmb/bin/python")
+    monkeypatch.setattr(sys, "base_prefix", python)
+    monkeypatch.setattr(service, "__file__", "/opt/rmb/lib/service.py")
+    unit = service.unit_for(service._KINDS["bridge"], "x", settings / "gateway.toml", "me", is_root=True)
+    assert ("ProtectHome=yes" in unit.text()) == hidden
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can run a program as another user")
+def test_the_check_has_the_groups_and_the_environment_of_the_service(monkeypatch):
+    account = pwd.struct_passwd(("me", "x", 54321, 54321, "", "/home/me", "/bin/sh"))
+    monkeypatch.setattr(os, "getgrouplist", lambda name, group: [group, 54322])
+    monkeypatch.setenv("AWS_PROFILE", "of-the-shell")
+    output = service._check(["/bin/sh", "-c", 'echo $(id -G) "$HOME" "$AWS_PROFILE"'], account)
+    assert output.split() == ["54321", "54322", "/home/me"]

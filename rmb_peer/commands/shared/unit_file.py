@@ -4,6 +4,8 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from rmb_peer.runtime.service_manager import START_S
+
 WATCHDOG_S = 60
 """A program whose event loop stands still for so long is started again. Longer than machines stall."""
 
@@ -28,7 +30,6 @@ ProtectKernelLogs=yes
 ProtectKernelModules=yes
 ProtectKernelTunables=yes
 ProtectProc=invisible
-RemoveIPC=yes
 RestrictNamespaces=yes
 CapabilityBoundingSet={capabilities}
 AmbientCapabilities={capabilities}
@@ -70,7 +71,7 @@ class Unit:
 [Unit]
 Description={self.purpose}
 Wants=network-online.target
-After=network-online.target
+After=network-online.target time-sync.target
 StartLimitIntervalSec=0
 
 [Service]
@@ -81,8 +82,8 @@ Restart=always
 RestartSec=5
 # Wrong settings stay wrong.
 RestartPreventExitStatus=2
-# A store with much data takes long to read it.
-TimeoutStartSec=infinity
+# The program extends this while its store loads.
+TimeoutStartSec={START_S}
 TimeoutStopSec={STOP_S}
 WatchdogSec={WATCHDOG_S}
 # The program stops its own store, after everything else.
