@@ -13,8 +13,8 @@
 name: rmb
 
 x-image: &image
-  build: .
   image: rmb-peer
+  pull_policy: never  # the service `relay` builds it; parallel builds of one tag can fail
   restart: unless-stopped
   stop_grace_period: 20s
   init: true
@@ -39,6 +39,7 @@ services:
   # Stores mailboxes and the registry in database 0. In front of it a public relay needs a web server that adds TLS.
   relay:
     <<: *image
+    build: .
     command:
       [rmb-relay, --domain, "relay:8080", --listen, "0.0.0.0:8080", --redis, "redis://valkey:6379/0", --log-format, json]
     ports: ["127.0.0.1:8080:8080"]
@@ -52,7 +53,7 @@ services:
   peer-a:
     <<: *image
     command:
-      [rmb-peer, --redis, "redis://valkey:6379/1", --relay, "ws://relay:8080", --http, "8080", --log-format, json]
+      [rmb-peer, --redis, "redis://valkey:6379/1", --relay, "ws://relay:8080", --http, "0.0.0.0:8080", --log-format, json]
     environment:
       RMB_MNEMONIC: ${RMB_MNEMONIC_A:?make an identity with rmb-peer keys new}
     depends_on:
@@ -64,7 +65,7 @@ services:
   peer-b:
     <<: *image
     command:
-      [rmb-peer, --redis, "redis://valkey:6379/2", --relay, "ws://relay:8080", --http, "8080", --log-format, json]
+      [rmb-peer, --redis, "redis://valkey:6379/2", --relay, "ws://relay:8080", --http, "0.0.0.0:8080", --log-format, json]
     environment:
       RMB_MNEMONIC: ${RMB_MNEMONIC_B:?make another identity with rmb-peer keys new}
     depends_on:
@@ -100,7 +101,7 @@ services:
       nats: {condition: service_started}
 
   nats:
-    image: nats:2.11-alpine
+    image: nats:2.15.1-alpine  # before 2.14.6, a restart can change a stream's creation time
     profiles: [bridge]
     command: [--jetstream, --store_dir, /data]
     ports: ["127.0.0.1:4222:4222"]
