@@ -1,6 +1,7 @@
 """The Helm chart: rendered by Helm itself, valid for Kubernetes, and right for our programs."""
 
 import re
+import subprocess
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
@@ -18,6 +19,15 @@ helm = pytest.importorskip("helm_python", reason="Helm is not installed: pip ins
 CHART = ROOT / "deploy" / "helm" / "rmb"
 SECRET = {"mnemonicSecret": {"name": "me"}}
 SUBJECTS = '[bridge.nats]\nserver = "nats://nats:4222"\n[[bridge.publish.subjects]]\nsubject = "a.>"\nstream = "A"'
+EXTRAS = {
+    "env": [{"name": "AWS_REGION", "value": "eu-west-1"}],
+    "envFrom": [{"secretRef": {"name": "aws"}}],
+    "volumes": [{"name": "nats", "secret": {"secretName": "nats"}}],
+    "volumeMounts": [{"name": "nats", "mountPath": "/etc/nats"}],
+    "podAnnotations": {"team": "a"},
+    "serviceAccountName": "role",
+}
+BRIDGE = SECRET | {"enabled": True, "settings": SUBJECTS}
 VALUES: dict[str, dict[str, Any]] = {
     "as it comes": {},
     "one relay": {"relay": {"replicas": 1, "args": ["--admission", "ticket"], "trustedProxies": ["10.0.0.0/8"]}},
@@ -25,6 +35,11 @@ VALUES: dict[str, dict[str, Any]] = {
     "open to the world": {"relay": {"ingress": {"enabled": True, "className": "nginx", "tlsSecret": "tls"}}},
     "a service beside its gateway": {
         "gateway": SECRET | {"enabled": True, "containers": [{"name": "calc", "image": "example/calc"}]}
+    },
+    "all extras": {
+        "relay": EXTRAS | {"keySecret": {"name": "key"}, "redisSecret": {"name": "store"}},
+        "gateway": EXTRAS | SECRET | {"enabled": True},
+        "bridge": EXTRAS | BRIDGE | {"directPort": 4711, "hostNetwork": True, "args": ["--relay-bytes", "1GiB"]},
     },
     "a bridge alone": {
         "relay": {"enabled": False},
@@ -133,3 +148,65 @@ def test_helm_has_no_complaint() -> None:
     """And the chart installs the image of this release."""
     assert helm.lint(str(CHART))["errors"] == []
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == rmb_peer.__version__
+
+
+def pod_of(part, values):
+    (template,) = (template for one, template in pods(rendered(values)) if one["metadata"]["name"].endswith(part))
+    return template
+
+
+@pytest.mark.parametrize("part", ["relay", "gateway", "bridge"])
+def test_each_part_gets_variables_volumes_and_a_service_account(part):
+    template = pod_of(part, VALUES["all extras"])
+    pod, container = template["spec"], template["spec"]["containers"][0]
+    assert container["env"][1:] == EXTRAS["env"]
+    assert container["envFrom"] == EXTRAS["envFrom"]
+    assert (pod["volumes"][-1:], container["volumeMounts"][-1:]) == (EXTRAS["volumes"], EXTRAS["volumeMounts"])
+    assert (pod["serviceAccountName"], template["metadata"]["annotations"]["team"]) == ("role", "a")
+
+
+@pytest.mark.parametrize(("http", "port"), [("", 9090), ('[bridge]\nhttp = "0.0.0.0:3000"  # 1\n', 3000)])
+def test_a_bridge_has_probes_and_ports(http, port):
+    template = pod_of("bridge", {"bridge": BRIDGE | {"settings": http + SUBJECTS, "directPort": 4711}})
+    (container,) = template["spec"]["containers"]
+    assert {("--http", f"0.0.0.0:{port}"), ("--direct-listen", ":4711")} <= set(pairwise(container["args"]))
+    assert container["ports"] == [
+        {"name": "admin", "containerPort": port},
+        {"name": "direct", "containerPort": 4711, "protocol": "UDP"},
+    ]
+    assert {probe["httpGet"]["path"] for name, probe in container.items() if name.endswith("Probe")} == {"/healthz"}
+
+
+def test_changed_settings_restart_the_bridge():
+    changes = ({}, {}, {"settings": SUBJECTS.replace("nats:4222", "other:4222")}, {"relay": "wss://other"})
+    first, same, *changed = (pod_of("bridge", {"bridge": BRIDGE | change}) for change in changes)
+    assert first == same
+    assert first not in changed
+
+
+def test_added_containers_keep_their_user():
+    pod = pod_of("gateway", VALUES["a service beside its gateway"])["spec"]
+    assert not any(name.startswith("runAs") for name in pod["securityContext"])
+    assert pod["containers"][0]["securityContext"]["runAsUser"] == 10001
+
+
+def test_the_ingress_accepts_the_largest_message():
+    (ingress,) = (one for one in rendered(VALUES["open to the world"]) if one["kind"] == "Ingress")
+    assert ingress["metadata"]["annotations"]["nginx.ingress.kubernetes.io/proxy-body-size"] == "17m"
+
+
+def test_the_relay_waits_only_for_the_valkey_of_the_chart():
+    (waiting,) = pod_of("relay", {})["spec"]["initContainers"]
+    assert "-h demo-rmb-valkey ping" in waiting["command"][-1]
+    assert "initContainers" not in pod_of("relay", VALUES["store of one's own"])["spec"]
+
+
+def test_the_relay_gets_a_private_copy_of_its_key(tmp_path):
+    pod = pod_of("relay", VALUES["all extras"])["spec"]
+    (copying,) = pod["initContainers"]
+    *words, source, target = copying["command"]
+    assert ("--key-file", target) in pairwise(pod["containers"][0]["args"])
+    assert [mount["mountPath"] for mount in copying["volumeMounts"]] == [str(Path(p).parent) for p in (source, target)]
+    (tmp_path / "secret").touch(0o640)
+    subprocess.run([*words, tmp_path / "secret", tmp_path / "copy"], check=True)
+    assert (tmp_path / "copy").stat().st_mode & 0o777 == 0o600

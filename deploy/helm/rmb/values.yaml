@@ -14,8 +14,22 @@ relay:
   trustedProxies: []           # addresses of your ingress, such as 10.0.0.0/8; else all clients count as one address
   redisSecret: {name: "", key: url}  # a secret with the URL of a store of your own, instead of valkey below
   service: {type: ClusterIP, port: 8080, annotations: {}}
-  ingress: {enabled: false, className: "", annotations: {}, tlsSecret: ""}
+  keySecret: {name: "", key: key}    # a secret with the relay's key (--key-file); by default the key is in the store
+  ingress:
+    enabled: false
+    className: ""
+    tlsSecret: ""
+    annotations:               # for ingress-nginx; give another controller the same limits
+      nginx.ingress.kubernetes.io/proxy-body-size: 17m
+      nginx.ingress.kubernetes.io/proxy-read-timeout: "120"
+      nginx.ingress.kubernetes.io/proxy-send-timeout: "120"
   resources: {requests: {cpu: 100m, memory: 128Mi}}
+  env: []                      # this and the next three as in a pod; the gateway and the bridge have them too
+  envFrom: []
+  volumes: []                  # [{name: nats, secret: {secretName: nats}}]
+  volumeMounts: []             # [{name: nats, mountPath: /etc/nats}]
+  podAnnotations: {}
+  serviceAccountName: ""       # an existing one, such as that of an AWS role; without one no token is mounted
 
 # The relay's store.
 valkey:
@@ -32,7 +46,13 @@ gateway:
   mnemonicSecret: {name: "", key: mnemonic}  # kubectl create secret generic NAME --from-file=mnemonic=me.mnemonic
   relay: ""                    # the relay above, by its name within the cluster; with other relays give wss://DOMAIN
   args: []                     # more flags of rmb-peer
-  containers: []               # as in a pod: [{name: calc, image: example/calc}]
+  containers: []               # as in a pod: [{name: calc, image: example/calc}]; they run as their image's user
+  env: []
+  envFrom: []
+  volumes: []
+  volumeMounts: []
+  podAnnotations: {}
+  serviceAccountName: ""
   storage: 1Gi
   storageClass: ""
   resources: {requests: {cpu: 100m, memory: 256Mi}}
@@ -43,6 +63,15 @@ bridge:
   mnemonicSecret: {name: "", key: mnemonic}
   settings: ""                 # the table [bridge], as text; kept in a secret, since it may hold logins
   relay: ""
+  args: []                     # more flags of rmb-peer bridge, such as ["--iroh-relay", "https://iroh.example.org"]
+  directPort: 0                # UDP port for direct links, such as 4711; objects above 64 MiB need one
+  hostNetwork: false           # use the node's addresses, so that other bridges can reach directPort; exposes /metrics too
+  env: []
+  envFrom: []
+  volumes: []
+  volumeMounts: []
+  podAnnotations: {}
+  serviceAccountName: ""
   storage: 1Gi
   storageClass: ""
   resources: {requests: {cpu: 100m, memory: 256Mi}}

@@ -2,6 +2,9 @@
 {{- $name := printf "%s-bridge" (include "rmb.name" .) }}
 {{- $part := dict "root" . "part" "bridge" }}
 {{- $secret := required "bridge.mnemonicSecret.name: make an identity with rmb-peer keys new, and a secret of it" .Values.bridge.mnemonicSecret.name }}
+{{- $relay := .Values.bridge.relay | default (include "rmb.relayUrl" .) }}
+{{- /* The port of `http = "HOST:PORT"` in the settings, if they have one. */}}
+{{- $http := regexFind `(?m)^\s*http\s*=\s*["'][^"']*` (.Values.bridge.settings | default "") | regexFind `\d+$` | default "9090" }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -9,7 +12,7 @@ metadata:
   labels: {{- include "rmb.labels" $part | nindent 4 }}
 stringData:
   bridge.toml: |
-    relay = {{ .Values.bridge.relay | default (include "rmb.relayUrl" .) | quote }}
+    relay = {{ $relay | quote }}
     redis = "embedded"
     data = "/data/store"
     {{- required "bridge.settings: what to share and to subscribe, see docs/bridges.md" .Values.bridge.settings | nindent 4 }}
@@ -27,25 +30,69 @@ spec:
   template:
     metadata:
       labels: {{- include "rmb.labels" $part | nindent 8 }}
+      annotations:
+        checksum/settings: {{ list $relay .Values.bridge.settings | toJson | sha256sum | quote }}
+        prometheus.io/scrape: "true"
+        prometheus.io/port: {{ $http | quote }}
+        {{- include "rmb.extra" .Values.bridge.podAnnotations | nindent 8 }}
     spec:
-      {{- include "rmb.pod" . | nindent 6 }}
+      {{- include "rmb.pod" $part | nindent 6 }}
+      {{- if .Values.bridge.hostNetwork }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
+      terminationGracePeriodSeconds: 60
       containers:
         - name: bridge
           image: {{ include "rmb.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [rmb-peer, bridge]
-          args: [--config, /etc/rmb/bridge.toml, --log-format, json]
+          args:
+            - --config
+            - /etc/rmb/bridge.toml
+            - --http
+            - "0.0.0.0:{{ $http }}"
+            - --log-format
+            - json
+            {{- with .Values.bridge.directPort }}
+            - --direct-listen
+            - ":{{ . }}"
+            {{- end }}
+            {{- range .Values.bridge.args }}
+            - {{ . | quote }}
+            {{- end }}
           env:
             - name: RMB_MNEMONIC
               valueFrom: {secretKeyRef: {name: {{ $secret }}, key: {{ .Values.bridge.mnemonicSecret.key }}}}
+            {{- include "rmb.extra" .Values.bridge.env | nindent 12 }}
+          {{- include "rmb.envFrom" .Values.bridge | nindent 10 }}
+          ports:
+            - {name: admin, containerPort: {{ $http }}}
+            {{- with .Values.bridge.directPort }}
+            - {name: direct, containerPort: {{ . }}, protocol: UDP}
+            {{- end }}
+          # No probe uses /health: it fails while any subscription has an error, which would also block upgrades.
+          {{- include "rmb.liveness" . | nindent 10 }}
           resources: {{- toYaml .Values.bridge.resources | nindent 12 }}
           {{- include "rmb.container" . | nindent 10 }}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
-            - {name: settings, mountPath: /etc/rmb}
+            - {name: settings, mountPath: /etc/rmb/bridge.toml, subPath: bridge.toml}
+            {{- include "rmb.extra" .Values.bridge.volumeMounts | nindent 12 }}
       volumes:
         - {name: tmp, emptyDir: {}}
         - {name: settings, secret: {secretName: {{ $name }}}}
+        {{- include "rmb.extra" .Values.bridge.volumes | nindent 8 }}
   volumeClaimTemplates: {{- include "rmb.claim" .Values.bridge | nindent 4 }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: {{- include "rmb.labels" $part | nindent 4 }}
+spec:
+  clusterIP: None
+  selector: {{- include "rmb.selector" $part | nindent 4 }}
+  ports: [{name: admin, port: {{ $http }}, targetPort: admin}]
 {{- end }}

@@ -18,8 +18,9 @@ spec:
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9090"
+        {{- include "rmb.extra" .Values.gateway.podAnnotations | nindent 8 }}
     spec:
-      {{- include "rmb.pod" . | nindent 6 }}
+      {{- include "rmb.pod" $part | nindent 6 }}
       terminationGracePeriodSeconds: 60
       containers:
         - name: gateway
@@ -43,18 +44,26 @@ spec:
           env:
             - name: RMB_MNEMONIC
               valueFrom: {secretKeyRef: {name: {{ $secret }}, key: {{ .Values.gateway.mnemonicSecret.key }}}}
+            {{- include "rmb.extra" .Values.gateway.env | nindent 12 }}
+          {{- include "rmb.envFrom" .Values.gateway | nindent 10 }}
           ports: [{name: admin, containerPort: 9090}]
+          {{- include "rmb.liveness" . | nindent 10 }}
           readinessProbe:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 10
             timeoutSeconds: 8
           resources: {{- toYaml .Values.gateway.resources | nindent 12 }}
           {{- include "rmb.container" . | nindent 10 }}
-          volumeMounts: [{name: data, mountPath: /data}, {name: tmp, mountPath: /tmp}]
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+            {{- include "rmb.extra" .Values.gateway.volumeMounts | nindent 12 }}
         {{- with .Values.gateway.containers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      volumes: [{name: tmp, emptyDir: {}}]
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- include "rmb.extra" .Values.gateway.volumes | nindent 8 }}
   volumeClaimTemplates: {{- include "rmb.claim" .Values.gateway | nindent 4 }}
 ---
 apiVersion: v1

@@ -1,6 +1,8 @@
 {{- if .Values.relay.enabled }}
 {{- $name := printf "%s-relay" (include "rmb.name" .) }}
 {{- $part := dict "root" . "part" "relay" }}
+{{- $key := .Values.relay.keySecret | default dict }}
+{{- $ownStore := and .Values.valkey.enabled (not .Values.relay.redisSecret.name) }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -16,8 +18,9 @@ spec:
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9090"
+        {{- include "rmb.extra" .Values.relay.podAnnotations | nindent 8 }}
     spec:
-      {{- include "rmb.pod" . | nindent 6 }}
+      {{- include "rmb.pod" $part | nindent 6 }}
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
         - maxSkew: 1
@@ -25,6 +28,27 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{- include "rmb.selector" $part | nindent 14 }}
+      {{- if or $ownStore $key.name }}
+      initContainers:
+        {{- if $ownStore }}
+        # A relay exits when its store is unreachable, as it is during the first install.
+        - name: wait-for-valkey
+          image: {{ .Values.valkey.image }}
+          command: [sh, -c, 'until timeout 5 valkey-cli -e -h {{ include "rmb.name" . }}-valkey ping; do sleep 2; done']
+          resources: {{- toYaml .Values.relay.resources | nindent 12 }}
+          {{- include "rmb.container" . | nindent 10 }}
+        {{- end }}
+        {{- if $key.name }}
+        # fsGroup makes a mounted secret group-readable, and a relay rejects such a key file.
+        - name: copy-key
+          image: {{ include "rmb.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [install, -m, "600", "/run/rmb-secret/{{ $key.key | default "key" }}", /run/rmb/relay.key]
+          resources: {{- toYaml .Values.relay.resources | nindent 12 }}
+          {{- include "rmb.container" . | nindent 10 }}
+          volumeMounts: [{name: key-secret, mountPath: /run/rmb-secret}, {name: key, mountPath: /run/rmb}]
+        {{- end }}
+      {{- end }}
       containers:
         - name: relay
           image: {{ include "rmb.image" . }}
@@ -50,6 +74,10 @@ spec:
             - "5"
             - --log-format
             - json
+            {{- if $key.name }}
+            - --key-file
+            - /run/rmb/relay.key
+            {{- end }}
             {{- range .Values.relay.trustedProxies }}
             - --trusted-proxy
             - {{ . | quote }}
@@ -57,13 +85,17 @@ spec:
             {{- range .Values.relay.args }}
             - {{ . | quote }}
             {{- end }}
-          {{- with .Values.relay.redisSecret }}
-          {{- if .name }}
+          {{- if or .Values.relay.redisSecret.name .Values.relay.env }}
           env:
+            {{- with .Values.relay.redisSecret }}
+            {{- if .name }}
             - name: STORE_URL
               valueFrom: {secretKeyRef: {name: {{ .name }}, key: {{ .key }}}}
+            {{- end }}
+            {{- end }}
+            {{- include "rmb.extra" .Values.relay.env | nindent 12 }}
           {{- end }}
-          {{- end }}
+          {{- include "rmb.envFrom" .Values.relay | nindent 10 }}
           ports:
             - {name: relay, containerPort: 8080}
             - {name: admin, containerPort: 9090}
@@ -79,8 +111,19 @@ spec:
             failureThreshold: 6
           resources: {{- toYaml .Values.relay.resources | nindent 12 }}
           {{- include "rmb.container" . | nindent 10 }}
-          volumeMounts: [{name: tmp, mountPath: /tmp}]
-      volumes: [{name: tmp, emptyDir: {}}]
+          volumeMounts:
+            - {name: tmp, mountPath: /tmp}
+            {{- if $key.name }}
+            - {name: key, mountPath: /run/rmb, readOnly: true}
+            {{- end }}
+            {{- include "rmb.extra" .Values.relay.volumeMounts | nindent 12 }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- if $key.name }}
+        - {name: key-secret, secret: {secretName: {{ $key.name | quote }}}}
+        - {name: key, emptyDir: {medium: Memory}}
+        {{- end }}
+        {{- include "rmb.extra" .Values.relay.volumes | nindent 8 }}
 ---
 apiVersion: v1
 kind: Service

@@ -15,7 +15,7 @@ spec:
     metadata:
       labels: {{- include "rmb.labels" $part | nindent 8 }}
     spec:
-      {{- include "rmb.pod" . | nindent 6 }}
+      {{- include "rmb.pod" $part | nindent 6 }}
       terminationGracePeriodSeconds: 60
       containers:
         - name: valkey
