@@ -60,15 +60,15 @@ def test_the_first_screen_has_exactly_two_commands() -> None:
     first_screen = README.split("\n## ")[0]
     commands = re.findall(r"```sh\n(.*?)```", first_screen, re.S)
     assert [command.count("\n") for command in commands] == [1, 1]
-    assert commands[0].strip().endswith(".venv/bin/pip install -q . && .venv/bin/rmb-peer dev")
-    assert commands[1].strip().endswith("install -q -e '.[test]' && .venv/bin/python -m pytest -q")
+    assert commands[0].strip().endswith(".venv/bin/pip install -q --prefer-binary . && .venv/bin/rmb-peer dev")
+    assert commands[1].strip().endswith("install -q --prefer-binary -e '.[test]' && .venv/bin/python -m pytest -q")
     assert len(first_screen.splitlines()) < 40
 
 
 def test_ci_runs_the_command_of_the_readme_last() -> None:
     """.ci/run installs as the README does, tries the lowest versions, and ends with the README's test command."""
     script = (ROOT / ".ci/run").read_text()
-    assert "install -q -e '.[test]'" in script
+    assert "install -q --prefer-binary -e '.[test]'" in script
     assert script.strip().splitlines()[-1] == "python -m pytest -q"
     for tool in ("ruff check .", "ruff format --check .", "mypy"):
         assert f"\n{tool}\n" in script
