@@ -7,12 +7,14 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from rmb_peer.commands.check_config import UNNAMED
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, add_action, complain, make_parser
 from rmb_peer.commands.shared.unit_file import Unit, check_word
+from rmb_peer.runtime.output_files import check_output, replacing
 from rmb_peer.runtime.settings import path_type, read_toml
 
 PROG = "rmb-peer service"
@@ -95,7 +97,7 @@ def main(argv: list[str]) -> int:
             print(unit.text(), end="")
         else:
             manager.install(unit)
-    except CannotServe as error:
+    except (CannotServe, OSError) as error:
         complain(PROG, str(error))
         return EXIT_FAILED
     return EXIT_OK
@@ -180,6 +182,10 @@ def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
     return str(checked.stdout)
 
 
+def _check_ours(path: Path) -> None:
+    check_output(path, "a unit of rmb-peer", lambda unit: b"\nDescription=RMB " in unit.read_bytes())
+
+
 class Manager:
     """systemd: that of the machine, or that of a user."""
 
@@ -195,18 +201,26 @@ class Manager:
         self.folder = folder or (Path("/etc/systemd/system") if is_root else own)
 
     def install(self, unit: Unit) -> None:
-        """Write a unit, and start its service now and at every start of the machine.
+        """Write a unit, and start its service now and at every start of the machine. A failure restores the old unit.
 
         Raises:
             CannotServe: systemd does not run here, or says no.
+            OSError: the unit cannot be written, or the name belongs to another program.
         """
         self._systemctl("daemon-reload")
-        self.folder.mkdir(parents=True, exist_ok=True)
         path = self.folder / f"{unit.name}.service"
-        path.write_text(unit.text(), encoding="utf-8")
-        self._systemctl("daemon-reload")
-        self._systemctl("enable", unit.name)
-        self._systemctl("restart", unit.name)
+        _check_ours(path)
+        if loaded := self._systemctl("show", "--property=FragmentPath", "--value", unit.name):
+            _check_ours(Path(loaded))  # ours would override a unit of the distribution
+        previous = path.read_text(encoding="utf-8") if path.exists() else ""
+        self.folder.mkdir(parents=True, exist_ok=True)
+        try:
+            self._write(path, unit.text())
+            self._systemctl("enable", unit.name)
+            self._systemctl("restart", unit.name)
+        except CannotServe as error:
+            self._undo(path, previous)
+            raise CannotServe(f"{error}; the unit was not installed") from None
         flags = "" if self.is_root else "--user "
         status = self._systemctl("show", "--property=StatusText", "--value", unit.name)
         print(f"{path}: runs. Look with: systemctl {flags}status {unit.name}; journalctl {flags}-u {unit.name}")
@@ -215,15 +229,34 @@ class Manager:
         if not self.is_root:
             print("It ends when you log out, unless you run: loginctl enable-linger")
 
+    def _write(self, path: Path, text: str) -> None:
+        with replacing(path, 0o644) as part:
+            part.write_text(text, encoding="utf-8")
+        self._systemctl("daemon-reload")
+
+    def _undo(self, path: Path, previous: str) -> None:
+        with suppress(CannotServe):  # the first error is reported
+            if previous:
+                self._write(path, previous)
+                self._systemctl("try-restart", path.stem)
+                return
+            try:
+                self._systemctl("disable", "--now", path.stem)
+            finally:
+                path.unlink()
+            self._systemctl("daemon-reload")
+
     def remove(self, name: str) -> None:
         """Stop a service for good; its data stays.
 
         Raises:
             CannotServe: there is none, or systemd says no.
+            OSError: the unit belongs to another program.
         """
         path = self.folder / f"{name}.service"
         if not path.exists():
             raise CannotServe(f"there is no {path}")
+        _check_ours(path)
         self._systemctl("disable", "--now", name)
         path.unlink()
         self._systemctl("daemon-reload")

@@ -96,13 +96,13 @@ def test_install_and_remove(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     systemctl.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     manager = service.Manager(is_root=True, folder=tmp_path / "units")
-    unit = Unit("rmb-peer", "x", ("/bin/true",), ME)
+    unit = Unit("rmb-peer", "RMB x", ("/bin/true",), ME)
     manager.install(unit)
     assert (tmp_path / "units" / "rmb-peer.service").read_text() == unit.text()
     manager.remove("rmb-peer")
     assert list((tmp_path / "units").iterdir()) == []
     said = (tmp_path / "said").read_text().splitlines()
-    assert said[1:] == [
+    assert said[2:] == [
         "daemon-reload",
         "enable rmb-peer",
         "restart rmb-peer",
@@ -115,6 +115,25 @@ def test_install_and_remove(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     reason = "systemctl enable x: no" if Path("/run/systemd/system").exists() else "systemd does not run"
     with pytest.raises(service.CannotServe, match=reason):
         manager.install(Unit("x", "x", ("/bin/true",), ME))
+    assert list((tmp_path / "units").iterdir()) == []
+    (tmp_path / "units" / "x.service").write_text(unit.text())
+    with pytest.raises(service.CannotServe, match="was not installed"):
+        manager.install(Unit("x", "x", ("/bin/false",), ME))
+    assert (tmp_path / "units" / "x.service").read_text() == unit.text()
+
+
+@pytest.mark.parametrize("directory", ["etc", "lib"])
+def test_the_unit_of_another_program_is_not_replaced_overridden_or_removed(directory, tmp_path, monkeypatch):
+    other = tmp_path / directory / "ssh.service"
+    other.parent.mkdir()
+    other.write_text("[Unit]\nDescription=SSH\n")
+    manager = service.Manager(is_root=True, folder=tmp_path / "etc")
+    monkeypatch.setattr(manager, "_systemctl", lambda *words: str(other) if "show" in words else "")
+    with pytest.raises(OSError, match="not a unit of rmb-peer"):
+        manager.install(Unit("ssh", "RMB x", ("/bin/true",), ME))
+    with pytest.raises((OSError, service.CannotServe)):
+        manager.remove("ssh")
+    assert [path.read_text() for path in tmp_path.glob("*/*")] == ["[Unit]\nDescription=SSH\n"]
 
 
 def test_words_mean_themselves() -> None:
