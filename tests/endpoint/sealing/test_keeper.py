@@ -73,3 +73,22 @@ async def test_after_damage_the_prekey_is_newer_than_the_published_one(call):
     ahead_s = int(time.time()) + 3000
     ring, _ = await started(call, replace(TWIN, prekey=prekey(WHO.identity.signer, ahead_s)))
     assert ring.own.current.from_s == ahead_s + 1
+
+
+async def test_a_host_that_keeps_a_future_dated_prekey_is_reported_and_not_flooded(call, caplog):
+    twin, puts = replace(TWIN, prekey=prekey(WHO.identity.signer, int(time.time()) + 365 * 86400)), []
+
+    class ReleasedHost:
+        async def get(self, twin_id):
+            return twin
+
+        async def put_prekey(self, twin_id, signed):
+            puts.append(signed)
+            return twin
+
+    keeping = keeper.Keeper(ring := WHO.new_keyring(), call, twin, ReleasedHost())
+    await keeping.start()
+    for _ in range(5):
+        await keeping._publish()
+    assert puts == [ring.own.signed] * 2
+    assert caplog.text.count("the registry keeps another prekey") == 1
