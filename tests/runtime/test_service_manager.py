@@ -109,8 +109,10 @@ async def test_gateway_and_bridge_are_ready_without_their_relay(tmp_path):
                 async with http.get("/healthz") as response:
                     assert response.status == 200
             async with running(relay):
-                for manager in (of_gateway, of_bridge):
-                    await until(manager, "STATUS=twin 1: connected")
+                await until(of_gateway, "STATUS=twin 1: connected")
+                await bridge.stop()  # its retries are up to 30 s apart by now
+                await bridge.start()
+                await until(of_bridge, "STATUS=twin 1: connected")
 
 
 @pytest.mark.slow
