@@ -25,7 +25,7 @@ TAKE_ENTRIES = 4
 LIST_BYTES_MAX = 64 << 20
 """A group's list is full with this, or with `keys.LIST_ENTRIES_MAX` entries."""
 
-TRAIL_MAX = 1024
+TRAIL_MAX = 4096
 """Positions kept for each group, to find where a cluster that went back departs from its list."""
 
 WAIT_S = 5.0

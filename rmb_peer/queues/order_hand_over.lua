@@ -8,7 +8,11 @@ local entries_max, bytes_max, trail_max = tonumber(ARGV[1]), tonumber(ARGV[2]), 
 local group, list, trail, before = unpack(ARGV, 4, 7)
 local position = redis.call("HGET", KEYS[1], group) or ""
 if position ~= before then return { position, 0, "" } end
-local pushed, why, checksum = 0, "", ""
+local pushed, why, passed = 0, "", {}
+local function pass(next_position, checksum)
+  if checksum ~= "" and next_position ~= position then passed[#passed + 1] = next_position .. " " .. checksum end
+  position = next_position
+end
 if #ARGV > 9 then
   local length = redis.pcall("LLEN", list)
   if type(length) == "table" then return { position, 0, length.err } end
@@ -19,16 +23,17 @@ if #ARGV > 9 then
       break
     end
     redis.call("LPUSH", list, ARGV[i + 2])
-    position, checksum, pushed, bytes = ARGV[i], ARGV[i + 1], pushed + 1, bytes + #ARGV[i + 2]
+    pass(ARGV[i], ARGV[i + 1])
+    pushed, bytes = pushed + 1, bytes + #ARGV[i + 2]
   end
 end
-if why == "" then position, checksum = ARGV[8], ARGV[9] end
+if why == "" then pass(ARGV[8], ARGV[9]) end
 if position ~= before then
   redis.call("HSET", KEYS[1], group, position)
   local function number(text) return tonumber(string.match(text or "", " (%d+)")) or -1 end
   while number(redis.call("LINDEX", trail, 0)) > number(position) do redis.call("LPOP", trail) end
-  if checksum ~= "" and redis.call("LPUSH", trail, position .. " " .. checksum) > trail_max then
-    redis.call("RPOP", trail)
+  if #passed > 0 and redis.call("LPUSH", trail, unpack(passed, math.max(1, #passed - trail_max + 1))) > trail_max then
+    redis.call("LTRIM", trail, 0, trail_max - 1)
   end
 end
 return { position, pushed, why }

@@ -300,12 +300,13 @@ async def test_a_cluster_that_goes_back_to_a_copy(place: Place, unseen: int) -> 
     data = read_settings(place.config).data
     async with place.order() as order:
         for messages in ([b"kept"], [b"lost", b"lost too"]):
-            async with member(place.config), place.gateway():
+            async with member(place.config), place.gateway("other"):
                 for message in messages:
                     await order.send(message)
-                    assert await place.data(1) == [message]
             if messages == [b"kept"]:
                 shutil.copytree(data, data.with_name("copy"))
+        async with member(place.config), place.gateway():  # in one batch, which spans the point of the copy
+            assert await place.data(3) == [b"kept", b"lost", b"lost too"]
         shutil.rmtree(data)
         data.with_name("copy").rename(data)
         async with member(place.config):
