@@ -195,11 +195,15 @@ class Output(_End):
             return 0
         return int.from_bytes(fcntl.ioctl(self._file, termios.FIONREAD, bytes(4)), sys.byteorder)
 
-    def _line_start(self) -> int:
-        return self._data.rfind(b"\n", 0, max(0, self._written - self._unread())) + 1
+    def _has_reader_left_within_line(self) -> bool:
+        """The next reader may be reading already, so the position must be the same before and after the poll."""
+        unread = self._unread()
+        position = self._written - unread
+        is_within_line = position > 0 and not self._data.endswith(b"\n", 0, position)
+        return is_within_line and self._file >= 0 and bool(self._poll(0, 0)) and self._unread() == unread
 
     def _abandon(self) -> None:
-        self._written = self._line_start()
+        self._written = self._data.rfind(b"\n", 0, max(0, self._written - self._unread())) + 1
         self.close()
 
     def _fail(self, error: OSError) -> None:
@@ -207,7 +211,7 @@ class Output(_End):
         if self.path is None:
             self._report(f'cannot write to standard output ({reason}); restart the member, or set log.out to "file:…"')
             return
-        if self._is_pipe and self._line_start() < self._written - self._unread():
+        if self._is_pipe and self._has_reader_left_within_line():
             self._abandon()  # the next reader must not start in the middle of a line
         self._report(f"cannot write to {self.path} ({reason}); the output resumes when that is fixed")
 

@@ -25,6 +25,7 @@ from rmb_peer.runtime.logs import event, get_logger
 
 READ_BYTES = 1 << 16
 AGAIN_S = 1.0
+RETRY_WRITE_S = 0.05
 GATHER_S = 0.01
 """Pause of an output that has caught up: the way to its thread costs as much as a round of the agreement."""
 
@@ -165,7 +166,7 @@ class Pipes:
             is_line_per_number = all(type(news) is Deliver for news in portion)
             self._note(before + (data.count(b"\n", 0, delivered) if is_line_per_number else 0))
             if output.problem:
-                await asyncio.sleep(AGAIN_S)
+                await asyncio.sleep(RETRY_WRITE_S)
 
     def _note(self, printed: int) -> None:
         self._printed = printed

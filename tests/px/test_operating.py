@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -72,6 +73,7 @@ async def test_an_address_behind_nat_is_named(members, capsys, carrier) -> None:
         await Node(members.settings("a"), Words()).run()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("carrier", ["quic", "tcp"])
 async def test_a_certificate_from_the_future_points_to_the_clock(members, carrier) -> None:
     members.make("ab", carrier=carrier)
@@ -165,6 +167,7 @@ async def backup(members):
     return members.folder / "px.backup"
 
 
+@pytest.mark.slow
 async def test_backup_and_restore_that_fail_change_nothing(members, backup, monkeypatch) -> None:
     monkeypatch.chdir(members.folder)
     os.mkfifo("pipe")
@@ -184,9 +187,11 @@ async def test_backup_and_restore_that_fail_change_nothing(members, backup, monk
     assert tree(members.folder) == before
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-async def test_root_leaves_files_that_the_service_user_can_open(members, backup) -> None:
+async def test_root_leaves_files_that_the_service_user_can_open(members, backup, request) -> None:
     (home := members.folder / "home").mkdir()
+    request.addfinalizer(lambda: shutil.rmtree(home))  # tests in a user namespace could not remove it
     os.chown(home, SERVICE_USER, SERVICE_USER)
     members.edit("a", lambda config: config["log"].update(data="home/data"))
     for words in (("restore", members.folder / "a.json", backup), ("recover", home / "data", "--yes")):

@@ -3,12 +3,14 @@
 import asyncio
 import os
 import sys
+from contextlib import ExitStack, closing
 from dataclasses import replace
 
 import pytest
 
 from rmb_peer.px import pipes
 from rmb_peer.px.node import Node
+from rmb_peer.px.pipe_ends import Output
 from rmb_peer.px.talking import describe
 from tests.px.members import until
 
@@ -138,3 +140,24 @@ async def test_an_input_pipe_is_reopened_when_it_is_replaced(members) -> None:
     await until(lambda: path.is_fifo() and not warned(members, "is no FIFO"))
     path.write_text("two\n")
     await until(lambda: members.words["a"].words == ["one", "two"])
+
+
+def test_a_reader_that_returns_at_once_gets_no_line_twice(tmp_path, monkeypatch) -> None:
+    """It opens the pipe and starts a line just after the member found the pipe without a reader."""
+    os.mkfifo(path := tmp_path / "agreed")
+    with open_reader(path):
+        output = Output(str(path))
+        assert output.write(b"one\ntwo\n") == 0
+    fail = output._fail
+    with closing(output), ExitStack() as stack:
+        readers = []
+
+        def return_then_fail(error):
+            readers.append(stack.enter_context(open_reader(path)))
+            assert readers[0].read(6) == b"one\ntw"
+            fail(error)
+
+        monkeypatch.setattr(output, "_fail", return_then_fail)
+        assert not output.check()
+        output.write(b"one\ntwo\n")
+        assert readers[0].read(100) == b"o\n"

@@ -32,12 +32,14 @@ async def test_ed25519_and_p521_certificates(members) -> None:
 
 
 @pytest.mark.slow
-async def test_an_mtu_of_1280(members, request) -> None:
+async def test_an_mtu_of_1280(members, request, tmp_path) -> None:
     """Runs itself in a network namespace, where it counts fragments: a tunnel may drop those."""
     if MTU_VARIABLE not in os.environ:
         if not own_network.is_possible():
             pytest.skip("needs a network namespace (unshare --net)")
-        inner = own_network.command(sys.executable, "-m", "pytest", "-n0", "-q", "-m", "", request.node.nodeid)
+        inner = own_network.command(
+            sys.executable, "-m", "pytest", "-n0", "-q", "-m", "", f"--basetemp={tmp_path}/inner", request.node.nodeid
+        )
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
         environment[MTU_VARIABLE] = "1280"
         ended = subprocess.run(
