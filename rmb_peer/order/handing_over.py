@@ -21,6 +21,7 @@ from rmb_peer.px.socket_client import Agreed, Gap, MemberSocket, MemberUnavailab
 from rmb_peer.queues import keys
 from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.tasks import end_tasks
 
 QUIET_S = 2.0
 """So often positions are compared with the store while nothing comes: it may have lost its last writes."""
@@ -82,12 +83,22 @@ class HandOver:
             for group, position in zip(self.groups, positions, strict=True):
                 group.moved(position)
                 together[position].append(group)
-            try:
-                async with asyncio.TaskGroup() as readers:
-                    for groups in together.values():
-                        readers.create_task(self._read(groups, readers))
-            except* (MemberUnavailable, _Moved):
-                await asyncio.sleep(RETRY_S)
+            reading = asyncio.create_task(self._read_all(list(together.values())))
+            try:  # in its own task: a task group drops a cancellation that coincides with a child's error
+                await asyncio.wait([reading])
+            finally:
+                await end_tasks([reading])
+            reading.result()
+            await asyncio.sleep(RETRY_S)
+
+    async def _read_all(self, sets: list[list[Group]]) -> None:
+        """Run one reader for each set of groups, until one of them has to start again."""
+        try:
+            async with asyncio.TaskGroup() as readers:
+                for groups in sets:
+                    readers.create_task(self._read(groups, readers))
+        except* (MemberUnavailable, _Moved):
+            pass
 
     async def _read(self, groups: list[Group], readers: asyncio.TaskGroup) -> None:
         """Follow the log for groups that have the same position."""

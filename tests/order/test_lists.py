@@ -5,6 +5,7 @@ import base64
 import json
 import os
 import shutil
+from collections import Counter
 from contextlib import asynccontextmanager
 
 import pytest
@@ -369,3 +370,27 @@ async def test_a_line_that_is_too_long_hides_no_number(place: Place, monkeypatch
     assert (ended.code, ended.out) == (1, b"1\n")
     assert "line 1: a payload of" in ended.err
     assert "nothing behind line 2 was sent" in ended.err
+
+
+@pytest.mark.parametrize("turns", range(4))
+async def test_a_stop_is_not_lost_when_the_member_fails_at_the_same_time(turns: int, tmp_path) -> None:
+    """A task group raises its child's error in place of the cancellation."""
+    reading = asyncio.Event()
+
+    class Store:
+        async def positions(self, groups):
+            return [store.Position()]
+
+    async def read(*_):
+        reading.set()
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        raise handing_over.MemberUnavailable
+
+    hand_over = handing_over.HandOver(tmp_path, Store(), ["g"], Counter())
+    hand_over._read = read
+    running = asyncio.create_task(hand_over.run())
+    await reading.wait()
+    running.cancel()
+    await asyncio.wait([running], timeout=5)
+    assert running.cancelled()
