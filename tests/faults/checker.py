@@ -77,15 +77,21 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """A report of loss. Without `author` or `numbers` it stands for any."""
+    """A report of loss. Without `author` or `numbers` it stands for any.
+
+    A `restart` says that the author's numbering went back. It covers only messages from before the author's rollback.
+    """
 
     at_s: float
     author: str | None = None
     numbers: range | None = None
+    restart: bool = False
 
-    def covers(self, message: Message) -> bool:
+    def covers(self, message: Message, of_author: Sequence[Rollback]) -> bool:
         if self.author not in (None, message.author):
             return False
+        if self.restart:
+            return any(message.pushed_s <= rollback.at_s <= self.at_s for rollback in of_author)
         known = [ending.number for ending in message.endings if ending.error is None]
         return self.numbers is None or not known or any(number in self.numbers for number in known)
 
@@ -262,7 +268,7 @@ class _FlowCheck:
     def _check_loss(self, reader: Reader, message: Message, reports: Sequence[Gap], is_last: bool) -> None:
         if is_last and message.pushed_s > self._end_s:
             return
-        if not is_last and any(report.covers(message) for report in reports):
+        if not is_last and any(report.covers(message, self._rollbacks[message.author]) for report in reports):
             self._count("reported as lost")
         elif reason := self._unavoidable_loss(message):
             self._excuse(reason)

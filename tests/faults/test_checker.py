@@ -148,6 +148,11 @@ def test_a_topic_message_is_excused_only_if_nothing_revealed_it_to_another_site(
     assert judge(flow, flush) == ([(LOST, "A:2")], 0)
 
 
+def test_a_restart_of_the_numbering_reports_only_earlier_messages():
+    flow = history(TOPIC, 0, Gap(42, "A", restart=True), 4)
+    assert judge(flow, Rollback("A", 25, copied_s=24)) == ([(LOST, "A:3")], 0)
+
+
 def test_a_confirmed_ordered_message_must_survive_the_senders_flush():
     flow = history(ORDER, 0, 1, 3, 4)
     assert judge(flow, Rollback("A", 25)) == ([(LOST, "A:2")], 0)

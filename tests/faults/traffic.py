@@ -133,6 +133,8 @@ def _entries(kind: str, fields: dict[str, Any], at_s: float) -> list[Delivery | 
         return [Delivery(at_s, key_of(fields["dat"]))]
     entries: list[Delivery | Gap] = []
     author = _SITE_OF.get(fields["src"]) if kind == TOPIC else None
+    if fields.get("restarted"):
+        entries.append(Gap(at_s, author, restart=True))
     if missed := fields["missed"]:
         entries.append(Gap(at_s, author, range(missed[0], missed[1] + 1)))
     elif fields["err"] and fields["err"]["code"] == GONE:
@@ -145,8 +147,8 @@ def _entries(kind: str, fields: dict[str, Any], at_s: float) -> list[Delivery | 
 def listener_entries(line: bytes, at_s: float) -> list[Delivery | Gap]:
     """What a line of `rmb-peer topic listen --json` tells its reader."""
     fields = json.loads(line)
-    number = fields["num"]
-    entries: list[Delivery | Gap] = []
+    number, author = fields["num"], _SITE_OF[str(fields["src"])]
+    entries: list[Delivery | Gap] = [Gap(at_s, author, restart=True)] if fields.get("restarted") else []
     if fields["missed"]:
-        entries.append(Gap(at_s, _SITE_OF[str(fields["src"])], range(number - fields["missed"], number)))
+        entries.append(Gap(at_s, author, range(number - fields["missed"], number)))
     return [*entries, Delivery(at_s, _key_in(fields["payload"]), number)]
