@@ -185,6 +185,14 @@ class _FlowCheck:
         """How often the sender's Redis went back to a copy in which the message still waited for its ending."""
         return sum(r.at_s <= until_s and message.pending(r.copied_s) for r in self._rollbacks[message.author])
 
+    def _repeated_replies(self, message: Message, until_s: float) -> int:
+        """How often a service's Redis went back to before this request's response had left it."""
+        if self._flow.kind != REQUESTS or message.endings[0].error is not None:
+            return 0
+        sites = {reader.site for reader in self._flow.readers} - {message.author}
+        rollbacks = (rollback for site in sites for rollback in self._rollbacks[site])
+        return sum(r.copied_s < message.ended_s and message.pushed_s <= r.at_s <= until_s for r in rollbacks)
+
     def _erased_while_pending(self, message: Message) -> bool:
         return any(r.erased(message.pushed_s) and message.pending(r.at_s) for r in self._rollbacks[message.author])
 
@@ -198,8 +206,11 @@ class _FlowCheck:
             else:
                 self._violate(UNANSWERED, "sender", message.key, message.pushed_s)
         for repeats, ending in enumerate(message.endings[1:], 1):
-            if repeats <= self._resubmissions(message, ending.at_s):
+            resubmitted = self._resubmissions(message, ending.at_s)
+            if repeats <= resubmitted:
                 self._excuse("second response, pending in the sender's copy")
+            elif ending.error is None and repeats <= resubmitted + self._repeated_replies(message, ending.at_s):
+                self._excuse("second response, the receiver's Redis forgot the first")
             else:
                 self._violate("second response", "sender", message.key, ending.at_s)
 

@@ -123,6 +123,15 @@ def test_a_message_that_was_pending_in_the_senders_copy_may_be_sent_once_more():
         assert judge(flow, rollback) == ([("second response", "A:1"), ("duplicate", "A:1")], 0)
 
 
+def test_a_response_that_was_in_the_services_copy_may_come_once_more():
+    flow = history(REQUESTS)
+    flow.messages["A:1"].endings.append(Ending(26))
+    assert judge(flow, Rollback("B", 25, copied_s=10.5)) == ([], 1)
+    assert judge(flow, Rollback("B", 25, copied_s=15)) == ([("second response", "A:1")], 0)
+    flow.messages["A:1"].endings[1] = Ending(26, error=504)
+    assert judge(flow, Rollback("B", 25, copied_s=10.5)) == ([("second response", "A:1")], 0)
+
+
 @streams
 def test_the_receivers_rollback_excuses_one_repeat_of_what_it_forgot(kind):
     rollback = Rollback("B", 25, copied_s=5)
