@@ -54,7 +54,7 @@ def test_the_names_of_the_sdk() -> None:
         "NoAnswer", "NotTaken", "Order", "OrderGap", "OrderedMessage",
         "Outcome", "Payload", "RelayError", "RelayUnavailable", "RemoteError", "Request",
         "RmbSdkError", "Service", "ServiceError", "StoreUnavailable", "SyncClient", "Topic",
-            "TopicMessage", "UnknownTwin",
+        "TopicGap", "TopicMessage", "UnknownTwin",
     ]  # fmt: skip
     assert dir(rmb_peer.sdk) == promised
     assert rmb_peer.sdk.__all__ == promised  # what `import *` gives

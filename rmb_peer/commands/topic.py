@@ -26,14 +26,14 @@ from rmb_peer.runtime.settings import path_type
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
-    from rmb_peer.sdk.topics import TopicMessage
+    from rmb_peer.sdk.topics import Topic, TopicMessage
 
 EXIT_NO_GATEWAY = 3
 
 READ_BYTES = 64 * 1024
 
-LINE_BYTES_MAX = 2 * 1024 * 1024
-"""A line is not read further: the gateway refuses it anyway."""
+LINE_BYTES_MAX = 1024 * 1024
+"""The largest message of a topic. Longer lines are skipped."""
 
 _EPILOG = f"""\
 examples:
@@ -52,9 +52,10 @@ that takes part with --peer.
 
 exit codes:
   {EXIT_OK}  done
-  {EXIT_FAILED}  the gateway refused, or Redis cannot be used; `peers`: nobody else takes part
+  {EXIT_FAILED}  the gateway refused, or Redis cannot be used; `say -`: a line was skipped or not confirmed;
+     `peers`: nobody else takes part
   {EXIT_USAGE}  wrong usage
-  {EXIT_NO_GATEWAY}  no gateway runs on this Redis
+  {EXIT_NO_GATEWAY}  no gateway runs on this Redis; `say` has published nothing
 """
 
 
@@ -124,6 +125,7 @@ async def _listen(arguments: argparse.Namespace) -> int:
         arguments.topic, last=arguments.last, authors=arguments.authors, via=arguments.peer, durable=True
     )
     async with wanted as topic:
+        topic.on_gap = _warn
         count = 0
         async for message in topic:
             _show(message, arguments)
@@ -133,13 +135,22 @@ async def _listen(arguments: argparse.Namespace) -> int:
     return EXIT_OK
 
 
+def _warn(what: object) -> None:
+    complain(PROG, printable(str(what)))
+
+
 def _show(message: "TopicMessage", arguments: argparse.Namespace) -> None:
+    if message.restarted:
+        _warn(f"the numbering of twin {message.twin} restarts; its last messages before that may be missing")
     if arguments.raw:
+        if message.missed:
+            _warn(f"{len(message.missed)} messages of twin {message.twin} are missing here")
         sys.stdout.buffer.write(message.payload)
         sys.stdout.buffer.flush()
         return
     if arguments.json:
         fields = f'"src":{message.twin},"num":{message.number},"now":{message.sent_at_s},"missed":{len(message.missed)}'
+        fields += f',"run":{message.run},"restarted":{str(message.restarted).lower()}'
         print(f'{{{fields},"payload":{json_field(message.payload)}}}', flush=True)
         return
     if message.missed:
@@ -161,24 +172,44 @@ async def _say(arguments: argparse.Namespace) -> int:
     client = Client(arguments.redis)
     topic = client.topic(arguments.topic, via=arguments.peer)
     try:
-        async for lines in _lines(arguments.text):
-            await topic.say_all(lines)
+        if arguments.text == "-":
+            return await _say_lines(topic)
+        await topic.say(os.fsencode(arguments.text))
     finally:
         await topic.close()
     return EXIT_OK
 
 
-async def _lines(text: str) -> AsyncIterator[list[bytes]]:
-    """As many lines as are there at a time."""
-    if text != "-":
-        yield [os.fsencode(text)]
-        return
+async def _say_lines(topic: "Topic") -> int:
+    """Publish standard input. Once a gateway has confirmed a line, outages are waited for."""
+    from rmb_peer.sdk.errors import NoAnswer
+
+    code, count, on_wait = EXIT_OK, 0, None
+    async for lines in _lines():
+        for number, line in enumerate(lines, count + 1):
+            if len(line) > LINE_BYTES_MAX:
+                _warn(f"line {number} is skipped: a message has at most {LINE_BYTES_MAX} bytes")
+                code = EXIT_FAILED
+        count += len(lines)
+        try:
+            if await topic.say_all([line for line in lines if len(line) <= LINE_BYTES_MAX], on_wait=on_wait):
+                on_wait = _warn
+        except NoAnswer as error:
+            if on_wait is None:
+                raise
+            _warn(f"lines {count - len(lines) + 1} to {count} may be lost: {error.text}")
+            code = EXIT_FAILED
+    return code
+
+
+async def _lines() -> AsyncIterator[list[bytes]]:
+    """As many lines of standard input as are there at a time. An overlong one is cut, but stays overlong."""
     begun = b""
     while more := await _read(sys.stdin.fileno()):
         *lines, begun = (begun + more).split(b"\n")
         yield [line.rstrip(b"\r") for line in lines]
-        if len(begun) > LINE_BYTES_MAX:
-            break
+        if len(begun) > LINE_BYTES_MAX + READ_BYTES:
+            begun = bytes(LINE_BYTES_MAX + 1)
     if begun:
         yield [begun]
 

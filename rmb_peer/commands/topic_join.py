@@ -179,7 +179,7 @@ def _seed(file: Path | None) -> bytes:
 async def carry(topic: "Topic", iroh: "IrohTopic") -> None:
     """Carry messages between the two until cancelled."""
     from rmb_peer.protocol.errors import MessageTooLarge
-    from rmb_peer.sdk.errors import NotTaken, RmbSdkError
+    from rmb_peer.sdk.errors import RmbSdkError
     from rmb_peer.sdk.payloads import Payload
 
     async def inwards() -> None:
@@ -190,9 +190,7 @@ async def carry(topic: "Topic", iroh: "IrohTopic") -> None:
                 iroh.missed = 0
             while said:
                 try:
-                    await topic.say_all(said)
-                except NotTaken:
-                    complain(PROG, "the gateway does not run; messages wait for it in its Redis")
+                    await topic.say_all(said, on_wait=lambda reason: complain(PROG, printable(reason)))
                 except RmbSdkError as error:
                     complain(PROG, f"trying again: {printable(str(error))}")
                     await asyncio.sleep(RETRY_S)

@@ -35,7 +35,7 @@ from rmb_peer.runtime.tasks import end_tasks
 FILL_S_MAX = 5.0
 """Longest wait for earlier messages, from when a subscription begins."""
 
-_EXPIRED = Interrupted("the subscription has expired, and messages may be missing from here on: subscribe again")
+_EXPIRED = Interrupted("the subscription has expired: messages may be missing until it is renewed")
 _WENT_BACK = Interrupted("the gateway's Redis has lost data: entries of this list may be missing or repeated")
 
 

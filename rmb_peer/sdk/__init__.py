@@ -5,7 +5,7 @@
 | `Client`, `SyncClient` | asking through the gateway on this Redis |
 | `Service` | answering, behind the gateway on this Redis; loses nothing when it dies |
 | `DirectClient` | asking and answering without gateway and Redis |
-| `Topic`, `TopicMessage` | `Client.topic`: one message to everybody who listens |
+| `Topic`, `TopicMessage`, `TopicGap` | `Client.topic`: one message to everybody who listens |
 | `Order`, `OrderedMessage`, `OrderGap` | `Client.order`: one sequence of messages on every gateway of a group |
 | `Call`, `Answer`, `Request`, `Payload` | what goes in and comes out |
 | `ServiceError` | what a handler raises to say no |
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.payloads import Payload as Payload
     from rmb_peer.sdk.service import Service as Service
     from rmb_peer.sdk.sync import SyncClient as SyncClient
+    from rmb_peer.sdk.topic_reading import TopicGap as TopicGap
     from rmb_peer.sdk.topics import Topic as Topic
     from rmb_peer.sdk.topics import TopicMessage as TopicMessage
 
@@ -63,6 +64,7 @@ _HOMES = {
     "Service": "service",
     "SyncClient": "sync",
     "Topic": "topics",
+    "TopicGap": "topic_reading",
     "TopicMessage": "topics",
     **dict.fromkeys(_ERRORS, "errors"),
 }

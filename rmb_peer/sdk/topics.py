@@ -10,10 +10,10 @@ The subscription has a list of its own and is renewed while the block runs; if t
 
 import asyncio
 import contextlib
+import logging
 import uuid
 from collections import deque
-from collections.abc import AsyncIterator, Iterable
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from itertools import islice
 from typing import Any, Self
 
@@ -29,9 +29,11 @@ from rmb_peer.queues.topic_messages import (
     write_subscription,
 )
 from rmb_peer.runtime.tasks import end_tasks
-from rmb_peer.sdk.errors import GatewayError, NotTaken, StoreUnavailable
-from rmb_peer.sdk.payloads import decode_json, encode
-from rmb_peer.store.address import StoreAddress
+from rmb_peer.sdk.errors import GatewayError, NoAnswer, NotTaken, StoreUnavailable
+from rmb_peer.sdk.payloads import encode
+from rmb_peer.sdk.topic_reading import TopicGap, TopicReader
+from rmb_peer.sdk.topic_reading import TopicMessage as TopicMessage
+from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
 from rmb_peer.store.errors import reason_of
@@ -51,44 +53,19 @@ POP_S_MAX = 20
 POP_COUNT = 100
 SAY_COUNT = 256
 _RECONNECT_S = 0.2
+_WITHDRAW_S = 1.0
 
+_UNTAKEN = (keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
+"""Where a publication waits before a gateway reads it."""
 
-@dataclass(frozen=True, slots=True)
-class TopicMessage:
-    """What somebody said in a topic.
+_PUSH_ONCE = """
+if redis.call("GET", KEYS[2]) == ARGV[1] then return end
+redis.call("LPUSH", KEYS[1], unpack(ARGV, 3))
+redis.call("SET", KEYS[2], ARGV[1], "EX", ARGV[2])
+"""
+"""An LPUSH that can be repeated after a lost connection."""
 
-    Attributes:
-        twin: who; the signature was checked.
-        number: counts this twin's messages to the topic from 1, without gaps.
-        payload: the bytes.
-        schema: their content type, when the author said.
-        sent_at_s: Unix time by the author's clock.
-        missed: numbers of the same twin before this one that did not come, because they were read too slowly, or
-            nobody had them any more.
-    """
-
-    twin: int
-    number: int
-    payload: bytes
-    schema: str | None
-    sent_at_s: int
-    missed: range = range(0)
-
-    def json(self) -> Any:
-        """The payload as a JSON value; an empty one is `None`.
-
-        Raises:
-            ValueError: it is no JSON.
-        """
-        return decode_json(self.payload)
-
-    def text(self) -> str:
-        """The payload as text.
-
-        Raises:
-            UnicodeDecodeError: it is no UTF-8.
-        """
-        return self.payload.decode()
+_LOG = logging.getLogger("rmb_peer.sdk")
 
 
 class Topic:
@@ -99,6 +76,7 @@ class Topic:
     Attributes:
         name: of the topic.
         twin: ours, once the subscription has begun.
+        on_gap: called during iteration when a loss is known before the next message; by default it logs a warning.
     """
 
     def __init__(
@@ -115,9 +93,11 @@ class Topic:
         """See `Client.topic`."""
         self.name = name
         self.twin = 0
+        self.on_gap: Callable[[TopicGap], None] = lambda gap: _LOG.warning("topic %r: %s", name, gap)
         self._url = url
         self._via = tuple(via)
         self._list = LIST_PREFIX + uuid.uuid4().hex
+        self._receipts = f"{self._list}.said"
         self._wants = Subscription(
             None,
             name,
@@ -136,7 +116,7 @@ class Topic:
         self._pops = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
         self._answers = StoreClient(address, answer_s_max=BEGIN_S + ANSWER_S_MAX)
         self._waiting: deque[TopicEntry] = deque()
-        self._missed: dict[str, int] = {}
+        self._reader = TopicReader()
         self._renewing: asyncio.Task[None] | None = None
         self._saying = asyncio.Lock()
 
@@ -176,39 +156,42 @@ class Topic:
 
         Raises:
             ValueError: it is something else.
-            NotTaken: no gateway took it.
+            NotTaken: no gateway took it; it was withdrawn and will not be published.
+            NoAnswer: a gateway took it but has not confirmed it; it may still be published.
             GatewayError: it refuses, for example because this is too large.
             StoreUnavailable: Redis cannot be used.
         """
         return (await self.say_all([value]))[0]
 
-    async def say_all(self, values: Iterable[object]) -> list[int]:
+    async def say_all(self, values: Iterable[object], *, on_wait: Callable[[str], None] | None = None) -> list[int]:
         """Say several things in their order, many times as fast as one by one; otherwise as `say`.
 
         When one is refused, those before it are said, and some behind it may be.
+
+        Args:
+            values: see `say`.
+            on_wait: if given, wait without a limit while Redis or the gateway is down, and call this with the reason.
         """
-        reply_to, unsaid, numbers = f"{self._list}.said", map(encode, values), list[int]()
+        unsaid, numbers = map(encode, values), list[int]()
         async with self._saying:
             while some := [
-                NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, reply_to, self._via)
+                NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, self._receipts, self._via)
                 for payload in islice(unsaid, SAY_COUNT)
             ]:
-                await self._push(keys.PUBLICATIONS, *map(write_publication, some))
-                awaited = {new.reference for new in some}
-                while awaited:
-                    for answer in await self._answers_in(reply_to, len(awaited)):
-                        if answer.reference in awaited:  # not one that an earlier call was too impatient for
-                            awaited.remove(answer.reference)
-                            numbers.append(_accepted(answer).number)
+                await self._publish({new.reference: write_publication(new) for new in some}, numbers, on_wait)
         return numbers
 
     async def __aiter__(self) -> AsyncIterator[TopicMessage]:
         """Messages as they come. A store that is away is waited for."""
         while True:
             while self._waiting:
-                message = self._message(self._waiting.popleft())
-                if message is not None:
-                    yield message
+                found = self._reader.read(self._waiting.popleft())
+                if isinstance(found, TopicMessage):
+                    yield found
+                elif found is not None:
+                    self.on_gap(found)
+                    if not found.twin:
+                        await self._subscribe_again()
             try:
                 popped = await self._pops.call(("BRPOP", self._list, POP_S_MAX))
                 if popped is not None:
@@ -217,16 +200,65 @@ class Topic:
             except AWAY:
                 await asyncio.sleep(_RECONNECT_S)
 
-    def _message(self, came: TopicEntry) -> TopicMessage | None:
-        """What is shown; an entry without data only names what is missed, which the next one of its author tells."""
-        if came.error is not None or not came.number:
-            return None
-        first = self._missed.pop(came.source, came.missed[0] if came.missed else came.number)
-        if came.data is None:
-            self._missed[came.source] = first
-            return None
-        missed = range(first, came.number)
-        return TopicMessage(int(came.source), came.number, came.data, came.schema, came.now_s, missed)
+    async def _publish(
+        self, pending: dict[str | None, bytes], numbers: list[int], on_wait: Callable[[str], None] | None
+    ) -> None:
+        """Push publications, by reference, and add the numbers of their receipts to `numbers`."""
+        if on_wait is None:
+            await self._push(keys.PUBLICATIONS, *pending.values())
+        else:
+            script = ("EVAL", _PUSH_ONCE, 2, keys.PUBLICATIONS, f"{self._list}.pushed")
+            await self._persist((*script, uuid.uuid4().hex, keys.UNREAD_ERROR_S, *pending.values()), on_wait)
+        was_queued = True
+        while pending:
+            try:
+                receipts = await self._answers_in(self._receipts, len(pending))
+                # Others belong to an earlier call that gave up.
+                numbers += [_accepted(each).number for each in receipts if pending.pop(each.reference, None)]
+            except asyncio.CancelledError:
+                with contextlib.suppress(StoreUnavailable, TimeoutError):
+                    await asyncio.wait_for(self._withdraw([*pending.values()]), _WITHDRAW_S)
+                raise
+            except StoreUnavailable:
+                if on_wait is None:
+                    raise
+                await self._persist(("PING",), on_wait)
+                await asyncio.sleep(_RECONNECT_S)
+            except NotTaken:
+                if on_wait is None:
+                    withdrawn = await self._withdraw([*pending.values()])
+                    if withdrawn == len(pending) and not numbers:
+                        raise
+                    raise _unconfirmed(len(pending) - withdrawn, len(numbers)) from None
+                is_queued = await self._is_queued([*pending.values()][-1], on_wait)
+                if not is_queued and not was_queued:  # twice, because the gateway may have taken it just now
+                    raise _unconfirmed(len(pending), len(numbers)) from None
+                was_queued = is_queued
+                on_wait("the gateway does not respond; messages wait for it in its Redis")
+
+    async def _withdraw(self, values: Sequence[bytes]) -> int:
+        """Remove publications that no gateway has taken; returns how many."""
+        commands = [("LREM", name, 1, value) for value in values for name in _UNTAKEN]
+        try:
+            return sum((await self._redis.call_many([("MULTI",), *commands, ("EXEC",)]))[-1])
+        except AWAY as error:
+            raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
+
+    async def _is_queued(self, value: bytes, on_wait: Callable[[str], None]) -> bool:
+        names = (*_UNTAKEN, f"{keys.TAKING_PUBLICATIONS}:batch")
+        return any([await self._persist(("LPOS", name, value), on_wait) is not None for name in names])
+
+    async def _persist(self, command: Command, on_wait: Callable[[str], None]) -> Any:
+        """Repeat a command until Redis responds."""
+        reported = False
+        while True:
+            try:
+                return await self._redis.call(command)
+            except AWAY as error:
+                if not reported:
+                    on_wait(f"waiting for Redis: {reason_of(error)}")
+                reported = True
+                await asyncio.sleep(_RECONNECT_S)
 
     async def _push(self, list_name: str, *values: bytes) -> None:
         try:
@@ -249,8 +281,11 @@ class Topic:
     async def _renew(self) -> None:
         while True:
             await asyncio.sleep(RENEW_S)
-            with contextlib.suppress(StoreUnavailable):
-                await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(last=0)))
+            await self._subscribe_again()
+
+    async def _subscribe_again(self) -> None:
+        with contextlib.suppress(StoreUnavailable):
+            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(last=0)))
 
     async def _end(self) -> None:
         with contextlib.suppress(*AWAY, StoreUnavailable):
@@ -262,6 +297,10 @@ class Topic:
         """Release the connections, for those who only `say` something, without `async with`."""
         for client in (self._pops, self._answers, self._redis):
             await client.close()
+
+
+def _unconfirmed(count: int, published: int) -> NoAnswer:
+    return NoAnswer(f"the gateway stopped responding: {published} messages were published, {count} more may be")
 
 
 def _accepted(answer: TopicEntry) -> TopicEntry:

@@ -5,6 +5,7 @@ import json
 import re
 import sys
 import time
+from pathlib import Path
 
 import pytest
 from aiohttp import ClientSession
@@ -280,3 +281,16 @@ async def test_an_author_whose_store_went_back(net: Network) -> None:
     await publish(a, "back", "next")
     assert (await b.pop("back")).get("restarted") is None
     assert int(await a.redis.get(keys.TOPIC_INCARNATION)) > future
+
+
+async def test_an_overlong_line_is_skipped(net: Network, tmp_path: Path) -> None:
+    """It is reported, and later lines are published."""
+    a = net.sites[0]
+    await subscribe(a, "long", "long")
+    (tmp_path / "in").write_bytes(b"before\n" + b"x" * 3_000_000 + b"\nafter\n")
+    command = (sys.executable, "-m", "rmb_peer", "topic", "say", "long", "-", "--redis", a.store.url)
+    with (tmp_path / "in").open() as lines:
+        saying = await asyncio.create_subprocess_exec(*command, stdin=lines, stderr=asyncio.subprocess.PIPE)
+    _, errors = await saying.communicate()
+    assert (saying.returncode, b"line 2 is skipped" in errors) == (1, True)
+    assert [text for _, _, text in await heard(a, 2, "long")] == ["before", "after"]
