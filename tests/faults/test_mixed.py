@@ -1,5 +1,6 @@
 """A short mixed campaign with real processes; `python -m tests.faults --duration 1800` runs a long one."""
 
+import json
 import subprocess
 import sys
 import time
@@ -8,6 +9,19 @@ import pytest
 
 from tests.faults.__main__ import main
 from tests.faults.clock import Clock
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_a_short_campaign(tmp_path, capsys):
+    """A busy machine gets through fewer faults, so only the first ones are required."""
+    kinds = "kill,pause,cut,clock-1970,clock-year-ahead,restore-*,flush-redis,pause-subscriber"
+    code = main(["--seed", "784", "--duration", "45", "--kinds", kinds, "--json", "--data", str(tmp_path / "run")])
+    output = capsys.readouterr()
+    assert code == 0, (output, [log.read_text() for log in tmp_path.glob("run/timeline.log")])
+    result = json.loads(output.out)
+    assert {"restore-machine", "pause-subscriber"} <= set(result["faults"]), "choose a seed that begins with these"
+    assert all(result["counts"][f"{flow}: delivered"] for flow in ("requests", "topic", "ordered list"))
 
 
 @pytest.mark.parametrize(
