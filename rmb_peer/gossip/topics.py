@@ -109,7 +109,7 @@ class Topics:
             socket: for direct links.
             permits: whether the operator lets a twin ask for a command; the endpoint does not see direct links.
             wall_clock: Unix seconds.
-            denies: whether a deny rule covers a twin and a command. It applies to authors, whoever forwards for them.
+            denies: whether a deny rule covers a twin and a command. It also applies to forwarded authors.
         """
         who, me = endpoint.who, endpoint.who.twin_id
         self._store = store

@@ -15,7 +15,10 @@ from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.links import Links
 from rmb_peer.px.preflight import credential_warnings
 from rmb_peer.px.settings import Settings, read_settings
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 WARN_TICKS = 10
 _RELOADED = ("certificate", "key", "roots", "peers", "warnings")

@@ -120,7 +120,7 @@ class Pipes:
     def _read_some(self, source: Input, splitter: LineSplitter) -> bytes | None:
         """Return the next bytes, or None if there are none yet.
 
-        Draining ends behind a line feed: whoever reads this input next must not take half a line for one.
+        Draining ends behind a line feed: the next reader of this input must not take half a line for one.
         """
         if not source.wait(AGAIN_S):
             return b"\n" if source.reopen() and splitter.is_within_line() else None

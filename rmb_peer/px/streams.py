@@ -6,6 +6,10 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple, ParamSpec
 
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
+
 ALPN = "px-log/1"
 HELLO_S = 5.0
 UNPROVEN_MAX = 256

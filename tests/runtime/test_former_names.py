@@ -76,6 +76,14 @@ def test_every_line_leads_somewhere() -> None:
         assert resolve_name(place) is not None, place
 
 
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_every_former_name_can_be_imported() -> None:
+    """A line has no effect on a module that still exists unless that calls `keep_former_names`."""
+    lines = files("rmb_peer.runtime").joinpath("former_names.txt").read_text(encoding="utf-8").splitlines()
+    names = [line.split()[0].split(":") for line in lines]
+    assert [name for name in names if len(name) == 2 and not found(*name)] == []
+
+
 def test_a_module_that_moved() -> None:
     """It is what it was, and the warning names the new place."""
     sys.modules.pop("rmb_peer.local.keys", None)

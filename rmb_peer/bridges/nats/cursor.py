@@ -18,6 +18,9 @@ from rmb_peer.bridges.nats.client import Raw
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.pulls import Pulls
 from rmb_peer.bridges.nats.pulls import StreamGone as StreamGone
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 BATCH_MESSAGES = 2000
 """Messages asked for at once. The answer to a question holds about as many small ones."""

@@ -40,11 +40,12 @@ class ChangeFeed:
     """
 
     def __init__(
-        self, sources: Sources, notes: SubscribedBucket, deletions: Deletions, news: Callable[[], None], *,
-        needs_fresh: bool = False,
+        self, sources: Sources, notes: SubscribedBucket, news: Callable[[], None], *,
+        deletions: Deletions | None = None, needs_fresh: bool = False,
     ) -> None:  # fmt: skip
         """Call `news` whenever something is noted. With `needs_fresh`, catch up with a listing that begins from now."""
-        self._sources, self._notes, self._deletions, self._news = sources, notes, deletions, news
+        self._sources, self._notes, self._news = sources, notes, news
+        self._deletions = None if deletions is None or deletions.limit is None else deletions
         self.listing: Listing | None = None
         self._responded_s = self._reconsidered_s = time.monotonic()
         self._fresh_since_s = time.monotonic() if needs_fresh else None
@@ -84,7 +85,7 @@ class ChangeFeed:
         if reply.after == 0:
             self._began_at = reply.last
         is_all = reply.is_whole and reply.through >= reply.last
-        if changes and self._deletions.limit is not None:
+        if changes and self._deletions is not None:
             self.has_caught_up = False  # until the deletions among them are reviewed
         self._needs_review |= notes.is_comparing
         await asyncio.to_thread(notes.note, changes, reply.through, is_all=is_all, run=reply.run)
@@ -102,7 +103,7 @@ class ChangeFeed:
             await asyncio.sleep(began_s + EMPTY_EVERY_S - clock())
 
     async def _review(self) -> None:
-        if self._needs_review and self._deletions.limit is not None:
+        if self._needs_review and self._deletions is not None:
             await asyncio.to_thread(self._deletions.review, time.time())
         self._needs_review = False
 

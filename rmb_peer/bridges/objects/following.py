@@ -106,7 +106,9 @@ class BucketFollower:
         self.rate = Rate()
         self._line = Line(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
         self.deletions = Deletions(database, notes.id, wanted)
-        self.feed = ChangeFeed(self.sources, notes, self.deletions, self._wake, needs_fresh=single_run is not None)
+        self.feed = ChangeFeed(
+            self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None
+        )
         self._has_author = False
         self._fetches: dict[Wanted, LargeFetch] = {}
         self._busy: set[int] = set()

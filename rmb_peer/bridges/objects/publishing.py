@@ -33,7 +33,10 @@ from rmb_peer.bridges.objects.published import Noted, PublishedBucket
 from rmb_peer.bridges.objects.trees import LocalTrees
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError, Version
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 SMALL_BYTES = 1024 * 1024
 """Objects up to this size are read at once, several at a time; larger ones one after the other."""

@@ -19,6 +19,9 @@ from rmb_peer.bridges.s3.connection import Connection
 from rmb_peer.bridges.s3.headers import Headers as Headers
 from rmb_peer.bridges.s3.headers import WriteOptions, headers_of, tags_header
 from rmb_peer.bridges.s3.login import S3Login
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 CONNECTIONS = 24
 """Requests that are open at a time; more of them wait."""
