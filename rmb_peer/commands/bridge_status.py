@@ -90,7 +90,7 @@ def _print(status: dict[str, Any]) -> None:
             where = f"{one['subject']} is blocked at {blocked['stream']}:{blocked['sequence']}"
             print(printable(f"{where}: {blocked['reason']}; fix the cause, or run `rmb-peer bridge skip`"))
         _print_skipped(one)
-    for name, count in sorted(status["counts"].items()):
+    for name, count in sorted(status.get("counts", {}).items()):
         if name.startswith(NOT_SENT):
             print(printable(f"{count} messages {name}"))
     print_buckets(status["buckets"])
