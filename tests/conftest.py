@@ -81,3 +81,5 @@ def _programs_hear_ctrl_c() -> None:
     """A shell starts `pytest &` with SIGINT ignored, and the programs of tests would inherit that."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup; a handler is not inherited
+        signal.signal(signal.SIGHUP, lambda *_: None)

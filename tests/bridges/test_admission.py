@@ -103,7 +103,7 @@ async def test_requests_are_limited_in_size_and_per_twin(servers):
         assert await code_of(first, bridge, MESSAGES, request.to_bytes() + 2 * padding) == 413
         assert await code_of(first, bridge, MESSAGES, request.to_bytes() + padding, tags="x" * 10_000) == 413
 
-        waits = replace(request, wait_s=50, after=10**6).to_bytes() + padding
+        waits = replace(request, wait_s=50, filters=("plant.unused",)).to_bytes() + padding
         held = [asyncio.create_task(code_of(first, bridge, MESSAGES, waits)) for _ in range(75)]
         assert await next(asyncio.as_completed(held)) == 429
         assert await code_of(second, bridge, MESSAGES, request.to_bytes()) == 200

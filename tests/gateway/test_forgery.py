@@ -63,7 +63,8 @@ async def signed_replies(caller, gateway, request):
 
 @pytest.mark.parametrize("source", [{}, {"connection": "9"}])
 @pytest.mark.parametrize("own_twin", [False, True])
-async def test_plaintext_requests_of_format_2_twins_are_rejected(node, relay, own_twin, source, caplog):
+async def test_plaintext_requests_of_format_2_twins_are_rejected(node, relay, own_twin, source, caplog, monkeypatch):
+    monkeypatch.setattr(negotiation, "ANSWER_S_MAX", 0.2)  # the rejection may start a prekey request
     async with node() as a, node() as b:
         await round_trip(a, b)
         forged = unencrypted(b if own_twin else a, b, request={"command": "test.echo"}, source=source)
