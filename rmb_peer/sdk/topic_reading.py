@@ -75,11 +75,12 @@ class TopicGap:
 
 
 class _Author(NamedTuple):
-    """The last number that was seen; the first that the next message has to report; whether it reports a restart."""
+    """The last number seen; the first that the next message must report; whether it reports a restart; the run."""
 
     number: int
     unreported: int
     restarted: bool
+    run: int
 
 
 class TopicReader:
@@ -107,11 +108,13 @@ class TopicReader:
                 return None
             restarted = True
         unreported = first
-        if last is not None and not restarted:
+        # After a rollback of the author, a new run reuses numbers that we have read in the earlier one.
+        may_be_reused = last is not None and entry.run != last.run and bool(entry.missed) and first <= last.number
+        if last is not None and not restarted and not may_be_reused:
             first, unreported, restarted = last.number + 1, last.unreported, last.restarted
         if entry.data is None:
-            self._authors.put(source, _Author(number, unreported, restarted))
+            self._authors.put(source, _Author(number, unreported, restarted, entry.run))
             return TopicGap(int(source), range(first, number + 1))
-        self._authors.put(source, _Author(number, number + 1, restarted=False))
+        self._authors.put(source, _Author(number, number + 1, restarted=False, run=entry.run))
         missed = range(unreported, number)
         return TopicMessage(int(source), number, entry.data, entry.schema, entry.now_s, missed, entry.run, restarted)

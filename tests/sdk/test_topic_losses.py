@@ -30,6 +30,14 @@ def test_a_gap_without_a_later_message_is_reported_at_once():
     assert reader.read(entry(0, data=None, error=(410, "expired"))) == TopicGap(reason="expired")
 
 
+def test_a_gap_in_a_new_run_includes_numbers_that_were_read_in_the_old_one():
+    """The author went back to 24, and the subscriber's Redis then lost the entry that said so."""
+    reader = TopicReader()
+    reader.read(entry(32))
+    assert reader.read(entry(52, run=2, data=None, missed=(25, 52))) == TopicGap(7, range(25, 53))
+    assert reader.read(entry(53, run=2)).missed == range(25, 53)
+
+
 def test_repeats_are_dropped_and_reused_numbers_are_not():
     reader = TopicReader()
     reader.read(entry(4))
