@@ -1,8 +1,8 @@
 """Follows the streams of an author: asks for news, stores it here in order, remembers how far it is.
 
-Two questions are under way, so that the author always has one to answer: a live message takes one crossing. Each answer
+Two requests are under way, so that the author always has one to answer: a live message takes one crossing. Each answer
 is checked and stored while the next one travels. Whatever fails, the position stays where everything is stored, and the
-questions begin anew from there. While the author is offline, holders are read; see `core/progress.py`.
+requests restart from there. While the author is offline, holders are read; see `core/progress.py`.
 """
 
 import asyncio

@@ -81,7 +81,7 @@ class Subscription:
         return subject if target is None else mapped(self.subject, target, subject)
 
     def position_name(self, stream: str) -> str:
-        """Under which the position in a stream is kept. Other subjects have another one: they begin anew."""
+        """Return the key of the position in a stream. A changed subject filter has a new key, so a new position."""
         text = " ".join((stream, self.subject, *sorted(self.left_to_others)))  # none of them holds a blank
         return f"{self.author.hex()}:{hashlib.blake2s(text.encode(), digest_size=8).hexdigest()}"
 

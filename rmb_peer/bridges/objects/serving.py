@@ -210,7 +210,7 @@ class ObjectServer:
             read = partial(self._held, self._holder(twin, question))
         # One twin queues at most `READING` requests ahead of the others.
         turn = self._turns.setdefault(twin, asyncio.Semaphore(READING))
-        async with turn, self._reading:  # whoever gives up while waiting here leaves nothing behind
+        async with turn, self._reading:  # a request that is cancelled while it waits holds no slot
             await self._pace.take(sum(piece.length for piece in pieces))
             found = await asyncio.gather(*map(read, pieces))
         self.counts["bytes sent"] += sum(len(one) for one in found if isinstance(one, bytes))
