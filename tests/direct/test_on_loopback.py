@@ -21,9 +21,9 @@ FOLDER = Path(__file__).parent / "loopback"
         pytest.param("long_simulation", 3500, marks=[pytest.mark.long_simulation, pytest.mark.timeout(3600)]),
     ],
 )
-def test_in_a_network_of_their_own(chosen, limit_s):
+def test_in_a_network_of_their_own(chosen, limit_s, tmp_path):
     """All of them pass, in one process: its start costs more than most tests."""
-    run_alone(FOLDER, chosen, limit_s)
+    run_alone(FOLDER, chosen, limit_s, tmp_path)
 
 
 @pytest.mark.long_simulation
@@ -37,14 +37,16 @@ def test_with_nodes_in_rust(tmp_path):
     target = Path(os.environ.get("CARGO_TARGET_DIR", tmp_path)).absolute()
     subprocess.run(["cargo", "build", "--target-dir", target], cwd=source, env=usual, check=True)
     program = {RUST_NODE_VARIABLE: str(target / "debug" / "gossip-node")}
-    run_alone(FOLDER / "test_rust_nodes.py", "long_simulation", 1800, **program)
+    run_alone(FOLDER / "test_rust_nodes.py", "long_simulation", 1800, tmp_path, **program)
 
 
-def run_alone(tests, chosen, limit_s, **variables):
+def run_alone(tests, chosen, limit_s, tmp_path, **variables):
+    """The inner pytest gets its own temporary directory: otherwise it cleans up the shared one while others do."""
     pytest.importorskip("iroh")
     if not own_network.is_possible():
         pytest.skip("this machine gives no network namespace (unshare --net)")
-    inner = own_network.command(sys.executable, "-m", "pytest", "-n0", "-q", "--no-header", "-m", chosen, str(tests))
+    options = ("-n0", "-q", "--no-header", f"--basetemp={tmp_path}/i", "-m", chosen)
+    inner = own_network.command(sys.executable, "-m", "pytest", *options, str(tests))
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")} | variables
     ended = subprocess.run(inner, capture_output=True, text=True, check=False, timeout=limit_s, env=environment)
     assert ended.returncode == 0, ended.stdout + ended.stderr

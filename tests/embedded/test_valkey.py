@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -144,7 +145,7 @@ async def test_a_server_has_as_long_as_it_needs_to_read_its_data(
 ) -> None:
     """The limit is for silence; the log says that it reads. One that is cancelled meanwhile leaves nothing behind."""
     async with valkey(tmp_path) as (_, client), client.pipeline(transaction=False) as commands:
-        for number in range(6 * COMMANDS_BETWEEN_ANSWERS):
+        for number in range(12 * COMMANDS_BETWEEN_ANSWERS):
             commands.set("k", number)
         await commands.execute()
     started = EmbeddedValkey._command
@@ -153,18 +154,28 @@ async def test_a_server_has_as_long_as_it_needs_to_read_its_data(
         words, variables = started(self)
         return [*words, "--enable-debug-command", "local", "--key-load-delay", "100"], variables
 
+    loop, is_ready, jumps_s = asyncio.get_running_loop(), EmbeddedValkey._is_ready, []
+
+    async def after_a_long_time(self: EmbeddedValkey) -> bool:
+        if self._loading is not None:
+            jumps_s.append(self.start_s_max / 2)
+        return await is_ready(self)
+
     monkeypatch.setattr(EmbeddedValkey, "_command", slowly)
-    monkeypatch.setattr(EmbeddedValkey, "start_s_max", 0.5)
+    monkeypatch.setattr(EmbeddedValkey, "_is_ready", after_a_long_time)
+    monkeypatch.setattr(loop, "time", lambda: time.monotonic() + sum(jumps_s))
     monkeypatch.setattr(server, "LOADING_TOLD_S_FIRST", 0.0)
     caplog.set_level(logging.INFO)
     given_up = asyncio.create_task(EmbeddedValkey.start(tmp_path))
-    async with asyncio.timeout(30):
-        while "embedded valkey reads its data" not in caplog.text:
-            await asyncio.sleep(0.01)  # polls the log
+    while "embedded valkey reads its data" not in caplog.text:
+        assert not given_up.done()
+        await asyncio.sleep(0.01)  # polls the log
     given_up.cancel()
     await asyncio.wait({given_up})
+    jumps_before = len(jumps_s)
     async with valkey(tmp_path) as (_, client):
-        assert await client.get("k") == b"%d" % (6 * COMMANDS_BETWEEN_ANSWERS - 1)
+        assert await client.get("k") == b"%d" % (12 * COMMANDS_BETWEEN_ANSWERS - 1)
+    assert sum(jumps_s[jumps_before:]) > EmbeddedValkey.start_s_max
 
 
 async def test_a_long_folder_name_still_works(tmp_path: Path) -> None:

@@ -67,7 +67,7 @@ async def test_the_example_of_the_manual_and_more(tmp_path: Path) -> None:
     (tmp_path / "test_calc.py").write_text(test + MORE)
     inner = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "pytest", "-q", "--durations=5", "-W", "error", "-p", "rmb_peer.testing.plugin"),
-        *("-p", "no:asyncio", "-p", "no:cacheprovider", "test_calc.py"),
+        *("-p", "no:asyncio", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/inner", "test_calc.py"),
         cwd=tmp_path,
         env=environment(PYTHONPATH=f"{ROOT}:{tmp_path}"),
         stdout=asyncio.subprocess.PIPE,
