@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from rmb_peer.gossip.core.messages import Held, Stamp
@@ -71,6 +71,12 @@ class Outbox:
     def unconfirmed(self) -> list[Publication]:
         """What no neighbor is known to have, in order."""
         return [publication for sent in self._sent for publication in sent.publications] + self._unsent
+
+    def last_batch(self, more: Iterable[Publication] = ()) -> Stamp | None:
+        """Return the highest stamp that the unsent publications, and `more` of them, can be sent with."""
+        stamp = self._swarm.node.last_stamp(self.topic.id)
+        count = sum(1 for publications in (self._unsent, more) for _ in batches(publications))
+        return None if stamp is None else stamp._replace(number=stamp.number + count)
 
     def add(self, publication: Publication) -> None:
         """Send a publication soon."""

@@ -2,7 +2,8 @@
 
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
 
 import orjson
 
@@ -10,12 +11,12 @@ from rmb_peer.gossip.arrivals import Give
 from rmb_peer.gossip.core.messages import Digest, Held, PeerId
 from rmb_peer.gossip.core.node import LIVES_BITS
 from rmb_peer.gossip.core.publication import SCHEMA_BYTES_MAX, Publication, decode, encode
-from rmb_peer.gossip.incarnations import next_incarnation
+from rmb_peer.gossip.incarnations import SentBatches, next_incarnation
 from rmb_peer.gossip.large_data import DATA_BYTES_MAX, LargeData
 from rmb_peer.gossip.membership import KEPT_S, TOO_MANY_TOPICS, Membership, Topic
 from rmb_peer.gossip.outbox import Outbox
 from rmb_peer.gossip.refusals import Refusals
-from rmb_peer.gossip.store import TopicStore
+from rmb_peer.gossip.store import Batches, TopicStore
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues import keys
@@ -53,6 +54,10 @@ class Publisher:
         self._incarnation = self._stored_incarnation = 0
         self._runs: dict[str, tuple[int, int]] = {}
         """By topic: the current run and its first number."""
+        self._batches: defaultdict[str, SentBatches] = defaultdict(SentBatches)
+        self._unstored: set[str] = set()
+        """Topics whose record of batches has changed since it was written."""
+        self._rolled_back: set[Topic] = set()
 
     async def begin(self) -> None:
         """Choose the incarnation, before any topic is joined."""
@@ -61,15 +66,20 @@ class Publisher:
 
     async def recall(self) -> None:
         """Send again what nobody else had when an earlier run ended."""
+        stored_batches = await self._store.batches()
         self._numbers = await self._store.numbers()
+        unknown = {name: {self._incarnation << LIVES_BITS: 0} for name in self._numbers}  # from an earlier release
+        self._batches.update({name: SentBatches(last) for name, last in (unknown | stored_batches).items()})
         made = []
         for value in (await self._store.outbox()).values():
             head, _, content = value.partition(b"\n")
             name, reply_to, reference, via = orjson.loads(head)
             made.append((NewPublication(reference, name, b"", None, reply_to, tuple(via)), decode(content)))
+        made.sort(key=lambda each: each[1].order)
         if made:
             await self._keep_incarnation()
-        await self._spread(sorted(made, key=lambda each: each[1].order), again=True)
+            await self._store.keep_batches(self._reserve_batches(made))
+        await self._spread(made, again=True)
 
     async def run(self) -> None:
         """Publish until cancelled."""
@@ -94,7 +104,7 @@ class Publisher:
                 made.append((new, publication))
             self._numbers.update(numbers)
             await self._keep_incarnation()
-            await self._store.published(entries, numbers)
+            await self._store.published(entries, numbers, self._reserve_batches(made))
             await self._spread(made)
             for name in numbers:
                 if outbox := self._outboxes.get(self._membership.join(name, ())):
@@ -104,9 +114,24 @@ class Publisher:
         """A neighbor says what it has."""
         for held in digest.entries:
             if held.author == self._me:
-                self._overtake(topic, held)
+                if self._overtake(topic, held) or self._is_forgotten(topic, held):
+                    self._rolled_back.add(topic)
                 if outbox := self._outboxes.get(topic):
                     outbox.confirm(held)
+
+    async def report_rollbacks(self, report: Callable[[Topic], Awaitable[None]]) -> None:
+        """Call `report` for each topic in which a neighbor has messages of ours that the store has lost."""
+        while self._rolled_back:
+            topic = self._rolled_back.pop()
+            event(_LOG, logging.WARNING, "Redis has lost messages that this gateway published", topic=topic.name)
+            await report(topic)
+            if stamp := self._swarm.node.last_stamp(topic.id):
+                self._batches[topic.name].forget_before(stamp.incarnation)
+                self._unstored.add(topic.name)
+                self._rolled_back.discard(topic)
+        names, self._unstored = self._unstored, set()
+        if names:
+            await self._store.keep_batches({name: self._batches[name].last for name in names})
 
     async def rewrite(self) -> None:
         """Write the incarnation, numbers and unconfirmed publications again, after the store has lost them."""
@@ -118,11 +143,14 @@ class Publisher:
             }
             await self._store.rewrite_publications(entries, self._numbers)
             await self._store.keep_incarnation(self._incarnation)
+            await self._store.keep_batches({name: each.last for name, each in self._batches.items()})
 
     def send_again(self, topic: Topic) -> None:
         """We have entered a topic anew: send what nobody else has."""
         if outbox := self._outboxes.get(topic):
             outbox.send_again()
+            self._record_batches(outbox)
+            self._unstored.add(topic.name)
 
     def flush(self) -> None:
         """Send what waits for its batch."""
@@ -135,16 +163,47 @@ class Publisher:
         self._outboxes = {topic: outbox for topic, outbox in self._outboxes.items() if not outbox.is_empty}
         return done
 
-    def _overtake(self, topic: Topic, held: Held) -> None:
-        """Go above a later stamp of ours that a neighbor has seen: it might drop what we send as old."""
+    def _overtake(self, topic: Topic, held: Held) -> bool:
+        """Go above a later stamp of ours that a neighbor has seen, and return whether there was one.
+
+        The neighbor might otherwise drop what we send as old.
+        """
         ours = self._swarm.node.last_stamp(topic.id)
         if ours is None or not topic.claims.accept(held, ours, int(self._wall_clock() * 1000), time.monotonic()):
-            return
+            return False
         text = "a neighbor has seen later messages of this gateway; its clock or store may have gone back"
         event(_LOG, logging.WARNING, text, topic=topic.name)
         self._reincarnate(held.incarnation >> LIVES_BITS, topic)
         self._runs.pop(topic.name, None)
         self.send_again(topic)
+        return True
+
+    def _is_forgotten(self, topic: Topic, held: Held) -> bool:
+        """Return whether a neighbor has a batch of an earlier incarnation that the store has no record of."""
+        ours = self._swarm.node.last_stamp(topic.id)
+        sent = self._batches.get(topic.name) or SentBatches()
+        return ours is not None and held.incarnation < ours.incarnation and sent.lacks(held)
+
+    def _reserve_batches(self, made: Sequence[tuple[NewPublication, Publication]]) -> Batches:
+        """Record the batches in which publications will be sent, and return the records of their topics."""
+        by_outbox: defaultdict[Outbox, list[Publication]] = defaultdict(list)
+        for new, publication in made:
+            by_outbox[self._outbox(new)].append(publication)
+        for outbox, publications in by_outbox.items():
+            self._record_batches(outbox, publications)
+        return {outbox.topic.name: self._batches[outbox.topic.name].last for outbox in by_outbox}
+
+    def _record_batches(self, outbox: Outbox, more: Sequence[Publication] = ()) -> None:
+        if stamp := outbox.last_batch(more):
+            self._batches[outbox.topic.name].record(stamp.incarnation, stamp.number)
+
+    def _outbox(self, new: NewPublication) -> Outbox:
+        """Join the topic of a publication, and return its outbox."""
+        topic = self._membership.join(new.topic, new.via)
+        topic.stays_until_s = time.monotonic() + KEPT_S
+        if topic not in self._outboxes:
+            self._outboxes[topic] = Outbox(topic, self._swarm, self._large)
+        return self._outboxes[topic]
 
     def _reincarnate(self, above: int, topic: Topic | None = None) -> None:
         self._incarnation = next_incarnation(max(above, self._incarnation), int(self._wall_clock() * 1000))
@@ -167,13 +226,10 @@ class Publisher:
     async def _spread(self, made: Sequence[tuple[NewPublication, Publication]], *, again: bool = False) -> None:
         told = []
         for new, publication in made:
-            topic = self._membership.join(new.topic, new.via)
-            topic.stays_until_s = time.monotonic() + KEPT_S
-            topic.counts["published"] += not again
-            if topic not in self._outboxes:
-                self._outboxes[topic] = Outbox(topic, self._swarm, self._large)
-            self._outboxes[topic].add(publication)
-            self._give(topic, self._me, publication, replayed=again)
+            outbox = self._outbox(new)
+            outbox.topic.counts["published"] += not again
+            outbox.add(publication)
+            self._give(outbox.topic, self._me, publication, replayed=again)
             if new.reply_to is not None:
                 told.append(self._told(new, publication))
         if told:

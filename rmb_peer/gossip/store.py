@@ -27,6 +27,9 @@ WAIT_S = 5.0
 
 LARGE_BYTES = 256 * 1024
 
+Batches = Mapping[str, Mapping[int, int]]
+"""By topic and incarnation: the last batch number."""
+
 
 class Push(NamedTuple):
     """A message for the list of a subscriber; see topic_deliver.lua.
@@ -133,6 +136,14 @@ class TopicStore:
         found = await self._hash(keys.TOPIC_NUMBERS)
         return {name: (int(epoch), int(number)) for name, value in found.items() for epoch, number in [value.split()]}
 
+    async def batches(self) -> dict[str, dict[int, int]]:
+        """Return, by topic and incarnation, the last batch that an earlier run may have sent."""
+        return {name: dict(orjson.loads(rows)) for name, rows in (await self._hash(keys.TOPIC_BATCHES)).items()}
+
+    async def keep_batches(self, batches: Batches) -> None:
+        """Store what `batches` returns, for the given topics."""
+        await self._at_once(_batches(batches))
+
     async def outbox(self) -> dict[str, bytes]:
         """Publications of an earlier run that nobody else had."""
         return await self._hash(keys.TOPIC_OUTBOX)
@@ -164,9 +175,11 @@ class TopicStore:
         """Subscriptions of an earlier run."""
         return await self._hash(keys.TOPIC_SUBSCRIBERS)
 
-    async def published(self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]]) -> None:
-        """Replace what was taken by numbered publications."""
-        await self._at_once([*_publications(entries, numbers), self.publications.done])
+    async def published(
+        self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]], batches: Batches | None = None
+    ) -> None:
+        """Replace what was taken by numbered publications, and record the batches that will carry them."""
+        await self._at_once([*_publications(entries, numbers), *_batches(batches or {}), self.publications.done])
 
     async def rewrite_publications(self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]]) -> None:
         """Write again what the store has lost."""
@@ -243,6 +256,10 @@ def _publications(entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int,
     texts = {name: b"%d %d" % pair for name, pair in numbers.items()}
     hashes = ((keys.TOPIC_OUTBOX, entries), (keys.TOPIC_NUMBERS, texts))
     return [("HSET", key, *(part for pair in fields.items() for part in pair)) for key, fields in hashes if fields]
+
+
+def _batches(batches: Batches) -> list[Command]:
+    return _changes(keys.TOPIC_BATCHES, {name: orjson.dumps([*last.items()]) for name, last in batches.items()})
 
 
 def _changes(key: str, changes: Mapping[str, bytes | None]) -> list[Command]:

@@ -113,6 +113,11 @@ class Subscriptions:
             subscriber.behind = subscriber.given | subscriber.behind  # the script skips what the store still has
             await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
 
+    async def report_rollback(self, topic: Topic) -> None:
+        """Notify the subscribers of a topic that the store has lost entries of their lists."""
+        for subscriber in list(topic.subscribers.values()):
+            await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
+
     async def look_after(self) -> None:
         """End what has to end, tell who has missed something."""
         clock_s = time.monotonic()

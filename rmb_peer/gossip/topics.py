@@ -274,6 +274,7 @@ class Topics:
                 event(_LOG, logging.WARNING, "the store has lost data; writing the state of topics again")
                 for part in (self._publisher, self._subscriptions, self._membership):
                     await part.rewrite()
+            await self._publisher.report_rollbacks(self._subscriptions.report_rollback)
             await self._subscriptions.look_after()
             self._membership.leave_unused()
             await self._membership.remember_neighbors()

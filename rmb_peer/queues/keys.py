@@ -140,6 +140,9 @@ TOPIC_NUMBERS = "rmb:topics:numbers"
 TOPIC_INCARNATION = "rmb:topics:incarnation"
 """String. The highest incarnation in which we have published; the next start goes above it."""
 
+TOPIC_BATCHES = "rmb:topics:batches"
+"""Hash. By topic: our last batch in each recent incarnation, as JSON. A restarted gateway detects a rollback by it."""
+
 TOPIC_WRITES = "rmb:topics:writes"
 """String. Counts writes about topics; a running gateway sees from it that the store went back."""
 

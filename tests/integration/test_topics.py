@@ -283,6 +283,37 @@ async def test_an_author_whose_store_went_back(net: Network) -> None:
     assert int(await a.redis.get(keys.TOPIC_INCARNATION)) > future
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("restarts_after_copy", [False, True])
+async def test_own_subscriber_is_told_of_a_rollback_during_a_restart(net: Network, restarts_after_copy: bool) -> None:
+    """The gateway's unread messages vanish with the rollback. A crash alone reports nothing."""
+    a, b, _ = net.sites
+    name = f"own {restarts_after_copy}"
+    for place in (a, b):
+        await subscribe(place, name, name)
+    await publish(a, name, "1")
+    await heard(b, 1, name)
+    await a.gateway.kill()
+    await a.gateway.start()
+    await publish(b, name, "neighbors again")
+    await heard(b, 1, name)
+    await heard(a, 2, name)
+    copy = {key: await a.redis.dump(key) for key in await a.redis.keys("rmb:topics:*")}
+    if restarts_after_copy:
+        await a.gateway.stop()
+        await a.gateway.start()
+    await publish(a, name, "2")
+    await heard(b, 1, name)
+    assert await heard(a, 1, name) == [(a.twin, 2, "2")]
+
+    await a.gateway.kill()
+    await a.redis.delete(*await a.redis.keys("rmb:topics:*"))
+    for key, value in copy.items():
+        await a.redis.restore(key, 0, value)
+    await a.gateway.start()
+    assert (await a.pop(name))["err"]["code"] == 410
+
+
 async def test_an_overlong_line_is_skipped(net: Network, tmp_path: Path) -> None:
     """It is reported, and later lines are published."""
     a = net.sites[0]
