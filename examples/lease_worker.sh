@@ -3,7 +3,7 @@
 #
 #   ./lease_worker.sh HOST:PORT
 #
-# Each step is a plain Redis command; docs/leases.md says what each is for.
+# Each step is a plain Redis command; docs/guides/leases.md says what each is for.
 set -euo pipefail
 export LC_ALL=C
 

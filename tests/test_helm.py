@@ -136,7 +136,7 @@ def test_what_must_be_given_is_asked_for(part: str) -> None:
 
 def test_the_example_of_the_manual_works() -> None:
     """Its values are those of the chart, which knows each of them."""
-    page = (ROOT / "docs/deployment.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/operations/deployment.md").read_text(encoding="utf-8")
     values = yaml.safe_load(re.search(r"```yaml\n(.*?)```", page, re.S)[1])
     containers = [c for _, template in pods(rendered(values)) for c in template["spec"]["containers"]]
     assert [c["name"] for c in containers] == ["gateway", "calc", "relay", "valkey"]

@@ -20,7 +20,7 @@ PAGES = {
     for path in (ROOT / "README.md", ROOT / "SECURITY.md", *ROOT.glob("docs/**/*.md"))
 }
 README = PAGES["README.md"]
-RELAY_PAGES = ("docs/relay.md", "docs/relay-operations.md", "docs/federation.md")
+RELAY_PAGES = ("docs/guides/run-a-relay.md", "docs/operations/scaling.md", "docs/guides/federation.md")
 LINES_MAX = 119
 
 
@@ -128,7 +128,9 @@ def test_every_module_that_is_run_exists() -> None:
 
 
 @pytest.mark.parametrize(
-    ("pages", "program"), [(("docs/gateway.md",), "rmb-peer"), (RELAY_PAGES, "rmb-relay")], ids=["gateway", "relay"]
+    ("pages", "program"),
+    [(("docs/guides/run-a-gateway.md",), "rmb-peer"), (RELAY_PAGES, "rmb-relay")],
+    ids=["gateway", "relay"],
 )
 def test_the_tables_of_flags_are_the_flags(pages: tuple[str, ...], program: str) -> None:
     """Each flag in a table exists, and each flag that is not hidden is in a table."""
@@ -148,7 +150,7 @@ def test_every_subcommand_is_mentioned() -> None:
 
 def test_every_error_code_is_in_the_table() -> None:
     """Each code that the programs can say has its row; codes that are only logged have none."""
-    table = PAGES["docs/redis-api.md"].split("## Error codes")[1]
+    table = PAGES["docs/reference/redis-api.md"].split("## Error codes")[1]
     rows = {int(code) for row in re.findall(r"(?m)^\| ([\d, ]+) \|", table) for code in row.split(",")}
     only_logged = {100, 101}
     codes = {
@@ -171,8 +173,8 @@ def test_every_room_is_on_the_map() -> None:
 
 
 def test_every_key_of_the_gateway_is_a_stored_format() -> None:
-    """docs/formats.md says of each what it holds."""
-    patterns = re.findall(r"`(rmb:[a-z][^`]*)`", PAGES["docs/formats.md"])
+    """docs/reference/stored-formats.md says of each what it holds."""
+    patterns = re.findall(r"`(rmb:[a-z][^`]*)`", PAGES["docs/reference/stored-formats.md"])
     names = [value for value in vars(keys).values() if isinstance(value, str) and value.startswith("rmb:")]
     unknown = [name for name in names if not any(fnmatch(name, pattern) for pattern in patterns)]
     assert unknown == [keys.OWN_PREFIX]

@@ -1,4 +1,4 @@
-"""The program's end of a member's socket (docs/px.md), for gateways and relays."""
+"""The program's end of a member's socket (docs/guides/px.md), for gateways and relays."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence

@@ -14,13 +14,13 @@ LOCAL_REPLIES = "msgbus.system.reply"
 """List. Services push their answers here."""
 
 PUBLICATIONS = "msgbus.system.publish"
-"""List. Programs push messages for topics here (docs/topics.md)."""
+"""List. Programs push messages for topics here (docs/guides/topics.md)."""
 
 SUBSCRIPTIONS = "msgbus.system.subscribe"
 """List. Programs say here which topic they want in which list of their own."""
 
 ORDERED = "msgbus.system.ordered"
-"""List. Programs push messages here that every gateway of a group is to get in one sequence (docs/ordered-lists.md)."""
+"""List. Programs push messages here that every gateway of a group is to get in one sequence (docs/guides/ordered-lists.md)."""
 
 ORDER_PREFIX = "msgbus.system.order."
 """List per group: its messages in that sequence."""
@@ -123,7 +123,7 @@ COMMANDS = "rmb:commands"
 """Set. Commands that services announced; with `--known-commands-only` a gateway takes requests for no others."""
 
 
-# Topics: one message to everybody who listens (docs/topics.md).
+# Topics: one message to everybody who listens (docs/guides/topics.md).
 
 TAKING_PUBLICATIONS = "rmb:taking:publish"
 """List. Target of the blocking move that waits for publications. What is in hand is in the same name with `:batch`."""
@@ -160,7 +160,7 @@ TOPIC_READ_PREFIX = "rmb:topics:read:"
 subscription."""
 
 
-# Ordered lists (docs/ordered-lists.md).
+# Ordered lists (docs/guides/ordered-lists.md).
 
 ORDER_OUTBOX = "rmb:order:outbox"
 """List. The batch that is on its way into the log of the px cluster."""
@@ -175,7 +175,7 @@ ORDER_POSITIONS = "rmb:order:positions"
 """Hash. By group: the cluster, and the number up to which its log is in the group's list."""
 
 
-# Leases: how a service takes work without losing it when it dies (docs/leases.md).
+# Leases: how a service takes work without losing it when it dies (docs/guides/leases.md).
 
 LEASES = "rmb:leases"
 """Set. Names of lease lists; a janitor looks into those whose worker has no heartbeat."""

@@ -1,7 +1,7 @@
 """Decides what to do with work that a worker left unfinished: try it again, and when, or give it up with an error.
 Pure.
 
-The rules hold for every worker in any language that takes work with a lease (docs/leases.md).
+The rules hold for every worker in any language that takes work with a lease (docs/guides/leases.md).
 """
 
 import re

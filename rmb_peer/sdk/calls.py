@@ -93,7 +93,7 @@ class Call:
             tag: of the request; "fail-fast" asks relays not to store it for a twin that is away.
             session: one of several connections of the twin; only a direct client can address one (spec rmb 5.2).
             traceparent: the trace that this belongs to (W3C trace context); with OpenTelemetry the current one.
-            sign: give the service a proof for third parties (docs/keys.md).
+            sign: give the service a proof for third parties (docs/operations/key-management.md).
 
         Raises:
             ValueError: no request can be like this; the text says why.

@@ -102,8 +102,8 @@ class DirectClient(Asker):
             ticket: for relays that ask for one; all relays here are shown the same.
             known_twins: URL of a Redis that remembers who each twin was, such as a gateway's, or a folder for that.
                 Without it a registry is believed anew by each client. An open `registry` is left as it is.
-            any_schema: take requests whose content type is none, see docs/gateway.md.
-            least_format: 2 neither sends nor takes the old sealed format, see docs/keys.md.
+            any_schema: take requests whose content type is none, see docs/guides/run-a-gateway.md.
+            least_format: 2 neither sends nor takes the old sealed format, see docs/operations/key-management.md.
 
         Raises:
             ValueError: the secret, a URL or the session id cannot be used.

@@ -1,4 +1,4 @@
-"""Takes entries from Redis lists under leases, and ends each together with its answer (docs/leases.md).
+"""Takes entries from Redis lists under leases, and ends each together with its answer (docs/guides/leases.md).
 
 A `Heart` says that this process lives. A `Slot` has one entry in hand at a time: it takes it with a move into its lease
 list, lets it be handled, and ends it with one atomic script, which does nothing when the lease was lost meanwhile: then

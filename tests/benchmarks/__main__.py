@@ -39,7 +39,7 @@ EXAMPLES = """examples:
   python -m tests.benchmarks --against ../original
       the same requests through ours and through the gateway and relay in that folder, in turns
   python -m tests.benchmarks --out run.json && python -m tests.benchmarks.report run.json
-      the tables, and the same in docs/performance.md
+      the tables, and the same in docs/reference/performance.md
 
 The machine should have nothing else to do. Figures of different runs differ; ratios within a run say more."""
 

@@ -23,7 +23,7 @@ from tests.support.relay_process import RelayProcess
 
 pytestmark = pytest.mark.slow
 
-PAGE = Path(__file__).parents[2] / "docs" / "nats-bridge-sources.md"
+PAGE = Path(__file__).parents[2] / "docs/guides/nats-bridge-sources.md"
 KV = {"max_msgs_per_subject": 5, "allow_rollup_hdrs": True, "allow_msg_ttl": True, "subject_delete_marker_ttl": 10**9}
 
 

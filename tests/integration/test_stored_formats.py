@@ -1,4 +1,4 @@
-"""Stores that an earlier release left behind, opened by the programs of today (docs/formats.md).
+"""Stores that an earlier release left behind, opened by the programs of today (docs/reference/stored-formats.md).
 
 A later format gets a file of its own beside `vectors/stored_1.json`, written by `tests.support.stored_formats`; the
 older ones stay.

@@ -1,4 +1,4 @@
-"""The users that docs/stores.md names may do all that is needed: a store logs every command that it denies."""
+"""The users that docs/operations/redis.md names may do all that is needed: a store logs every command that it denies."""
 
 import asyncio
 import base64
@@ -31,7 +31,7 @@ from tests.support.processes import ROOT
 from tests.support.requests import answered, entry
 from tests.support.services import valkey
 
-USERS = re.findall(r"(?m)^ACL SETUSER (\w+) on >PASSWORD (.*)$", (ROOT / "docs" / "stores.md").read_text())
+USERS = re.findall(r"(?m)^ACL SETUSER (\w+) on >PASSWORD (.*)$", (ROOT / "docs/operations/redis.md").read_text())
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
     python -m tests.support.stored_formats tests/vectors/stored_2.json
 
 It runs a relay and two gateways, kills them while they hold one entry of each kind, and writes every key into the file.
-Run it with a release whose format differs from that of the last file (docs/formats.md).
+Run it with a release whose format differs from that of the last file (docs/reference/stored-formats.md).
 """
 
 import asyncio

@@ -61,7 +61,7 @@ def test_async(rmb_network, rmb_service):
 
 async def test_the_example_of_the_manual_and_more(tmp_path: Path) -> None:
     """The two code blocks of the page, put into files, pass; errors, programs and async clients work, too."""
-    page = (ROOT / "docs" / "sdk.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/guides/sdk.md").read_text(encoding="utf-8")
     service, test = (re.findall(r"```python\n(.*?)```", page.split(f"## {part}\n")[1], re.S)[0] for part in TITLES)
     (tmp_path / "calc.py").write_text(service)
     (tmp_path / "test_calc.py").write_text(test + MORE)

@@ -1,1 +1,1 @@
-"""One registry of twins that several relays keep in the log of a px cluster (docs/shared-registry.md)."""
+"""One registry of twins that several relays keep in the log of a px cluster (docs/guides/shared-registry.md)."""

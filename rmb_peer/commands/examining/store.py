@@ -52,7 +52,7 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
             yield from _server(redis, public_url(url))
             yield from _gateway(StoreReader(redis))
         except RedisError as error:
-            yield wrong("store", reason_of(error), "see what a gateway needs of it: docs/stores.md")
+            yield wrong("store", reason_of(error), "see what a gateway needs of it: docs/operations/redis.md")
 
 
 def _server(redis: Redis, shown: str) -> Iterator[Finding]:

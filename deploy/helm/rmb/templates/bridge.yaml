@@ -15,7 +15,7 @@ stringData:
     relay = {{ $relay | quote }}
     redis = "embedded"
     data = "/data/store"
-    {{- required "bridge.settings: what to share and to subscribe, see docs/bridges.md" .Values.bridge.settings | nindent 4 }}
+    {{- required "bridge.settings: what to share and to subscribe, see docs/guides/nats-bridge.md" .Values.bridge.settings | nindent 4 }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
