@@ -16,8 +16,8 @@ from rmb_peer.order.core import entries
 from rmb_peer.order.member import RETRY_S, founded
 from rmb_peer.order.resuming import checksum, in_cluster, last_shared
 from rmb_peer.order.store import OrderStore, Position
+from rmb_peer.px.api.socket_client import Agreed, Gap, MemberSocket, MemberUnavailable, connected
 from rmb_peer.px.core.validation import is_name
-from rmb_peer.px.socket_client import Agreed, Gap, MemberSocket, MemberUnavailable, connected
 from rmb_peer.queues import keys
 from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
 from rmb_peer.runtime.logs import event, get_logger

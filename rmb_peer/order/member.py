@@ -5,7 +5,7 @@ import logging
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.px.socket_client import MemberSocket, MemberUnavailable, connected
+from rmb_peer.px.api.socket_client import MemberSocket, MemberUnavailable, connected
 from rmb_peer.runtime.logs import event, get_logger
 
 RETRY_S = 0.2

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.order.store import Landmark, Position
-from rmb_peer.px.socket_client import Agreed, Gap, connected
+from rmb_peer.px.api.socket_client import Agreed, Gap, connected
 
 
 def checksum(found: Agreed) -> int:

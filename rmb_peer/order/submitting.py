@@ -12,7 +12,7 @@ from rmb_peer.order.core import entries
 from rmb_peer.order.member import RETRY_S, agreeing
 from rmb_peer.order.store import OrderStore, Stamp
 from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, NoAnswer
-from rmb_peer.px.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
+from rmb_peer.px.api.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, LocalQueues
 from rmb_peer.queues.ordered_messages import OrderedEntry, OrderedRequest, read_request, salvage_request, write_entry

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 
-from rmb_peer.px.file_sets import write_files
+from rmb_peer.px.storage.file_sets import write_files
 from rmb_peer.runtime.output_files import check_output
 
 ROOT_DAYS, MEMBER_DAYS = 3650, 365

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.px.cli_certs import add_actions
+from rmb_peer.px.commands.certs import add_actions
 from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.arguments import DiscreetParser
 from rmb_peer.runtime.command import run_command
@@ -80,9 +80,9 @@ def main(argv: list[str] | None = None) -> int:
 
 def _guarded(arguments: list[str]) -> int:
     """What a user can mend is told in a sentence."""
-    from rmb_peer.px.journal import JournalError
+    from rmb_peer.px.commands.control import NoAnswer
     from rmb_peer.px.node import NodeError
-    from rmb_peer.px.talking import NoAnswer
+    from rmb_peer.px.storage.writer import JournalError
 
     try:
         if arguments[0] not in _COMMANDS:
@@ -192,26 +192,26 @@ def _number(text: str) -> int:
 
 
 def _send(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.talking import send, typed_lines
+    from rmb_peer.px.commands.control import send, typed_lines
 
     settings, given = read_settings(parsed.config), [os.fsencode(line) for line in parsed.lines]
     return send(settings, [given] if given else typed_lines(settings.message_bytes_max))
 
 
 def _tail(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.talking import tail
+    from rmb_peer.px.commands.control import tail
 
     return tail(read_settings(parsed.config), parsed.first)
 
 
 def _status(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.talking import status
+    from rmb_peer.px.commands.control import status
 
     return status(read_settings(parsed.config), as_json=parsed.json)
 
 
 def _members(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.talking import found, members
+    from rmb_peer.px.commands.control import found, members
 
     action, words = parsed.action, parsed.names
     if action == "found" or parsed.without:
@@ -233,8 +233,8 @@ def _names(words: list[str]) -> list[str]:
 
 
 def _backup(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.backup import back_up
-    from rmb_peer.px.talking import confirmed_number
+    from rmb_peer.px.commands.backup import back_up
+    from rmb_peer.px.commands.control import confirmed_number
 
     settings = read_settings(parsed.config)
     number = confirmed_number(settings)
@@ -245,7 +245,7 @@ def _backup(parsed: argparse.Namespace) -> int:
 
 
 def _restore(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.backup import restore
+    from rmb_peer.px.commands.backup import restore
 
     settings = read_settings(parsed.config)
     for warning in settings.warnings:
@@ -266,9 +266,9 @@ def _founded(name: str, cluster: str, last: int) -> int:
 
 
 def _recover(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.forms import as_json
-    from rmb_peer.px.journal import Journal
+    from rmb_peer.px.api.formats import as_json
     from rmb_peer.px.recovery import Recovery
+    from rmb_peer.px.storage.writer import Journal
 
     with for_directory_owner(parsed.folder), closing(Journal(parsed.folder)) as journal:
         recovery, name = Recovery(journal), journal.identity.member
@@ -288,7 +288,7 @@ def _recover(parsed: argparse.Namespace) -> int:
 
 
 def _check(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.backup import check_backup, check_folder
+    from rmb_peer.px.commands.backup import check_backup, check_folder
 
     print(f"{parsed.path} is whole: {(check_folder if parsed.path.is_dir() else check_backup)(parsed.path)}")
     return OK
@@ -308,6 +308,6 @@ def _check_config(parsed: argparse.Namespace) -> int:
 
 
 def _dev(parsed: argparse.Namespace) -> int:
-    from rmb_peer.px.dev import show
+    from rmb_peer.px.commands.dev import show
 
     return show()

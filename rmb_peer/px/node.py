@@ -11,26 +11,26 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.pb import paxos_pb2 as pb
+from rmb_peer.px.admin import Operating
+from rmb_peer.px.api.clients import Clients, Lines
+from rmb_peer.px.api.pipes import Pipes
+from rmb_peer.px.api.socket_server import serve_socket
 from rmb_peer.px.application import Application
-from rmb_peer.px.catching_up import CatchingUp
-from rmb_peer.px.clients import Clients, Lines
+from rmb_peer.px.catch_up import CatchingUp
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import Configuration, Entry, member_id, name_of
 from rmb_peer.px.core.member import Member
 from rmb_peer.px.core.messages import Accept, Beaten, Chosen
 from rmb_peer.px.core.quorum import is_majority
 from rmb_peer.px.core.state import Snapshot
-from rmb_peer.px.disk import Disk
-from rmb_peer.px.gathering import Gathering
-from rmb_peer.px.history import History
-from rmb_peer.px.journal import Damaged, Journal, JournalError
-from rmb_peer.px.links import Links
-from rmb_peer.px.local import serve_socket
-from rmb_peer.px.operating import Operating
-from rmb_peer.px.pipes import Pipes
 from rmb_peer.px.recovery import keep_what_is_whole
 from rmb_peer.px.safeguards import Safeguards
 from rmb_peer.px.settings import Settings
+from rmb_peer.px.storage.history import History
+from rmb_peer.px.storage.sync import Disk
+from rmb_peer.px.storage.writer import Damaged, Journal, JournalError
+from rmb_peer.px.transport.coalescer import Gathering
+from rmb_peer.px.transport.peers import Links
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 

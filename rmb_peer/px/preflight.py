@@ -8,11 +8,11 @@ from pathlib import Path
 from cryptography import x509
 
 from rmb_peer.protocol.pb import paxos_pb2 as pb
-from rmb_peer.px.archive import IDENTITY, Archive, JournalError
+from rmb_peer.px.api.pipe_ends import check_fifo
 from rmb_peer.px.certs import Credentials, names_of
-from rmb_peer.px.hello import Hellos
-from rmb_peer.px.pipe_ends import check_fifo
 from rmb_peer.px.settings import Settings
+from rmb_peer.px.storage.reader import IDENTITY, Archive, JournalError
+from rmb_peer.px.transport.handshake import Hellos
 from rmb_peer.px.validity import certificate_warnings
 from rmb_peer.runtime.address import address_text
 

@@ -3,15 +3,15 @@
 from collections import deque
 from collections.abc import Iterable
 
+from rmb_peer.px.api.pipes import read_note
 from rmb_peer.px.application import Application
 from rmb_peer.px.core.ballot import FINAL, NO_BALLOT
 from rmb_peer.px.core.entries import Batch, Configuration, Entry, Nothing, member_id, name_of
 from rmb_peer.px.core.events import Checkpoint, Deliver, Marked, Stored
 from rmb_peer.px.core.member import Member
 from rmb_peer.px.core.state import cluster_id
-from rmb_peer.px.history import onlooker
-from rmb_peer.px.journal import Damaged, Journal, JournalError, new_storage_id
-from rmb_peer.px.pipes import read_note
+from rmb_peer.px.storage.history import onlooker
+from rmb_peer.px.storage.writer import Damaged, Journal, JournalError, new_storage_id
 
 OPEN_SLOTS_MAX = 1 << 16
 """Far more than a member accepts above its commit index."""

@@ -3,9 +3,9 @@
 import logging
 from pathlib import Path
 
-from rmb_peer.px import origin
 from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.member import Member
+from rmb_peer.px.storage import origin
 from rmb_peer.runtime.logs import event, get_logger
 
 _log = get_logger("px")

@@ -9,7 +9,7 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.px.data_directory import find_data_directory
+from rmb_peer.px.storage.data_directory import find_data_directory
 from rmb_peer.runtime.address import parse_address
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 

@@ -15,10 +15,10 @@ from rmb_peer.gateway.config import config_of
 from rmb_peer.order import handing_over, lists, store, submitting
 from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.px import disk, history
 from rmb_peer.px.cli import main as px
 from rmb_peer.px.core import clients
 from rmb_peer.px.settings import read_settings
+from rmb_peer.px.storage import history, sync
 from rmb_peer.queues import keys
 from rmb_peer.queues.opening import connect
 from rmb_peer.queues.ordered_messages import OrderedEntry, write_entry
@@ -259,7 +259,7 @@ async def _blocked_by(redis, command: str) -> bool:
 
 async def test_a_list_says_what_is_no_longer_kept(place: Place, monkeypatch) -> None:
     """It names the numbers, and goes on with the next one."""
-    monkeypatch.setattr(disk, "TRUNCATE_S", 0.02)
+    monkeypatch.setattr(sync, "TRUNCATE_S", 0.02)
     monkeypatch.setattr(history, "RECENT_BYTES", 1)
     place.config.write_text(place.config.read_text().replace('"log": {', '"log": {"keep_bytes": 65536,'))
     async with member(place.config), place.order() as order:

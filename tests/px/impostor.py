@@ -4,10 +4,10 @@ import asyncio
 from contextlib import asynccontextmanager, closing, suppress
 
 from rmb_peer.protocol.pb import paxos_pb2 as pb
-from rmb_peer.px.carriers import make_carriers
 from rmb_peer.px.codec import encode_message
 from rmb_peer.px.core.messages import Beat
-from rmb_peer.px.hello import Hellos, frame, read_frame
+from rmb_peer.px.transport.handshake import Hellos, frame, read_frame
+from rmb_peer.px.transport.tcp import make_carriers
 from tests.px.members import Words
 
 BARRIER = 2**62 + 12345

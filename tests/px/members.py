@@ -4,8 +4,8 @@ import asyncio
 import json
 from contextlib import asynccontextmanager, closing
 
-from rmb_peer.px.dev import _free_ports
-from rmb_peer.px.founding import make_cluster
+from rmb_peer.px.commands.bootstrap import make_cluster
+from rmb_peer.px.commands.dev import _free_ports
 from rmb_peer.px.node import Node
 from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.unix_socket import socket_address

@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from rmb_peer.px import certs
 from rmb_peer.px.certs import Credentials, NotProven, make_member, make_root, write_pair
-from rmb_peer.px.founding import add_member, make_cluster, renew
+from rmb_peer.px.commands.bootstrap import add_member, make_cluster, renew
 from rmb_peer.px.settings import read_settings
 
 

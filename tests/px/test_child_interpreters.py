@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from rmb_peer.px.dev import Trial, _wait
+from rmb_peer.px.commands.dev import Trial, _wait
 
 
 @pytest.mark.slow

@@ -9,10 +9,10 @@ import zipfile
 import pytest
 
 from rmb_peer.protocol.pb import paxos_pb2 as pb
-from rmb_peer.px.blocks import HASH_BYTES, NO_HASH, has_block, pack, read_block
 from rmb_peer.px.cli import main
+from rmb_peer.px.storage.blocks import HASH_BYTES, NO_HASH, has_block, pack, read_block
 from tests.px.members import Members
-from tests.px.test_journal import compacted
+from tests.px.test_writer import compacted
 from tests.support import hostile
 
 BYTES_MAX = 32 << 20

@@ -14,9 +14,9 @@ from rmb_peer.px.codec import encode_message
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Batch, Configuration, Nothing, Submission
-from rmb_peer.px.core.guest_wire import PAXOS
-from rmb_peer.px.hello import Hellos, _signed, frame, read_frame
+from rmb_peer.px.core.legacy_wire import PAXOS
 from rmb_peer.px.node import NodeError
+from rmb_peer.px.transport.handshake import Hellos, _signed, frame, read_frame
 from tests.px.impostor import authenticated, dialled, replica_of, send, voters_and_outsider
 from tests.px.members import Members, Words
 from tests.support import hostile

@@ -10,8 +10,8 @@ from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Batch, Configuration, Submission
 from rmb_peer.px.core.member import Member
-from rmb_peer.px.hello import LENGTH
 from rmb_peer.px.node import NodeError
+from rmb_peer.px.transport.handshake import LENGTH
 from tests.px.impostor import authenticated, replica_of, send, voters_and_outsider
 from tests.px.members import until
 

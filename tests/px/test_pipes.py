@@ -8,10 +8,10 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.px import pipes
+from rmb_peer.px.api import pipes
+from rmb_peer.px.api.pipe_ends import Output
+from rmb_peer.px.commands.control import describe
 from rmb_peer.px.node import Node
-from rmb_peer.px.pipe_ends import Output
-from rmb_peer.px.talking import describe
 from tests.px.members import until
 
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from rmb_peer.px.dev import NAMES, Trial, _wait
+from rmb_peer.px.commands.dev import NAMES, Trial, _wait
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from rmb_peer.px.founding import make_cluster
-from rmb_peer.px.journal import Journal
+from rmb_peer.px.commands.bootstrap import make_cluster
 from rmb_peer.px.settings import Peer, SettingsError, read_settings
+from rmb_peer.px.storage.writer import Journal
 
 ORIGINAL = {
     "me": {

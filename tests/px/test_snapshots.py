@@ -9,13 +9,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.px import disk, history, node, origin
-from rmb_peer.px.backup import check_folder
+from rmb_peer.px import node
+from rmb_peer.px.commands.backup import check_folder
 from rmb_peer.px.core import acceptor
 from rmb_peer.px.core.rejoin import GRACE_BEATS
 from rmb_peer.px.node import JournalError, Node, NodeError
+from rmb_peer.px.storage import history, origin, sync
 from tests.px.members import until
-from tests.px.test_journal import flip
+from tests.px.test_writer import flip
 
 KEEP_BYTES = 1 << 16
 
@@ -24,7 +25,7 @@ KEEP_BYTES = 1 << 16
 def little_memory(monkeypatch) -> None:
     monkeypatch.setattr(acceptor, "KEPT_SLOTS", 2)
     monkeypatch.setattr(history, "RECENT_BYTES", 1)
-    monkeypatch.setattr(disk, "TRUNCATE_S", 0.05)
+    monkeypatch.setattr(sync, "TRUNCATE_S", 0.05)
     monkeypatch.setattr(node, "TICK_S", 0.25)
 
 
@@ -63,7 +64,7 @@ async def test_who_was_away_too_long_gets_a_snapshot(members, carrier: str) -> N
 
 async def test_a_reader_goes_from_the_journal_to_what_comes_later(members, monkeypatch) -> None:
     """Across snapshots that are made while it reads, without a gap."""
-    monkeypatch.setattr(disk, "SEGMENT_BYTES", 20_000)
+    monkeypatch.setattr(sync, "SEGMENT_BYTES", 20_000)
     members.make("a")
     members.start("a")
     await members.fill("a", 30)
@@ -73,7 +74,7 @@ async def test_a_reader_goes_from_the_journal_to_what_comes_later(members, monke
 
 async def test_history_goes_by_age(members, monkeypatch) -> None:
     """Also when nothing is written; but not because the wall clock is far from a file's date."""
-    monkeypatch.setattr(disk, "SEGMENT_BYTES", 20_000)
+    monkeypatch.setattr(sync, "SEGMENT_BYTES", 20_000)
     members.make("a")
     members.start("a")
     await members.fill("a", 5)
@@ -81,7 +82,7 @@ async def test_history_goes_by_age(members, monkeypatch) -> None:
     await until(first.with_name("00000002.snapshot").exists)
     os.utime(first, (0, 0))
     looks, ahead_s = [], 0
-    monkeypatch.setattr(disk, "time", SimpleNamespace(monotonic=lambda: looks.append(0) or time.monotonic() + ahead_s))
+    monkeypatch.setattr(sync, "time", SimpleNamespace(monotonic=lambda: looks.append(0) or time.monotonic() + ahead_s))
     await until(lambda: len(looks) > 20)
     assert first.exists()
     ahead_s = 2 * members.settings("a").keep_s + 1

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rmb_peer.px.api.formats import LineSplitter
 from rmb_peer.px.cli import main
 from rmb_peer.px.core import clients
-from rmb_peer.px.forms import LineSplitter
 from tests.px.members import Members
 from tests.px.test_processes import px
 

@@ -10,10 +10,10 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.px.founding import make_cluster
+from rmb_peer.px.api.socket_client import Gap, connected
+from rmb_peer.px.commands.bootstrap import make_cluster
 from rmb_peer.px.node import Node
 from rmb_peer.px.settings import read_settings
-from rmb_peer.px.socket_client import Gap, connected
 
 PATIENCE_S = 90.0
 

@@ -14,10 +14,10 @@ from relay.registry.agreed.log import RegistryLog
 from relay.settings.config import REGISTRY_PX
 from relay.store.client import Store
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.px.api.socket_client import MemberUnavailable, connected
 from rmb_peer.px.certs import Credentials
 from rmb_peer.px.node import FolderDeleted, JournalError, Node, NodeError
 from rmb_peer.px.settings import Settings, read_settings
-from rmb_peer.px.socket_client import MemberUnavailable, connected
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 

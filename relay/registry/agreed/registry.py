@@ -18,7 +18,7 @@ from relay.store import keys
 from relay.store.client import Store
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.px.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
+from rmb_peer.px.api.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 from rmb_peer.runtime.tasks import end_tasks

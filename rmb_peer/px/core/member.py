@@ -13,11 +13,11 @@ from rmb_peer.px.core.admission import Admission
 from rmb_peer.px.core.clocks import Clocks
 from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.follower import Follower
+from rmb_peer.px.core.heartbeat import Rhythm
 from rmb_peer.px.core.leader import Leader
 from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.rejoin import Rejoin
 from rmb_peer.px.core.replica import Replica
-from rmb_peer.px.core.rhythm import Rhythm
 from rmb_peer.px.core.service import Service
 from rmb_peer.px.core.state import Snapshot
 

@@ -10,7 +10,7 @@ from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.quorum import is_majority
 
 
-class MarkQuestions:
+class ReadIndexRequests:
     """The leader's part: who asked for the mark, and who has confirmed the ballot since.
 
     Attributes:
@@ -98,3 +98,7 @@ class Readers:
         due = [query for needed, query in self._marked if needed <= mark]
         self._marked = [pair for pair in self._marked if pair[0] > mark]
         return due
+
+
+MarkQuestions = ReadIndexRequests
+"""Deprecated alias."""

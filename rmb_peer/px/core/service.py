@@ -10,9 +10,9 @@ from rmb_peer.px.core.entries import Batch, Entry, Submission
 from rmb_peer.px.core.events import Agreed, AnswerRead, Busy, Gap
 from rmb_peer.px.core.leader import Leader
 from rmb_peer.px.core.outbox import Outbox
-from rmb_peer.px.core.reads import MarkQuestions, Readers
+from rmb_peer.px.core.reads import Readers, ReadIndexRequests
 from rmb_peer.px.core.replica import Replica
-from rmb_peer.px.core.submissions import Waiting
+from rmb_peer.px.core.submissions import PendingSubmissions
 
 
 class Service:
@@ -22,10 +22,10 @@ class Service:
         self._replica = replica
         self._leader = leader
         self._out = outbox
-        self._waiting = Waiting()
+        self._waiting = PendingSubmissions()
         self._target = ""
         self._readers = Readers(life)
-        self._questions = MarkQuestions(NO_BALLOT)
+        self._questions = ReadIndexRequests(NO_BALLOT)
         replica.applied.append(self._applied)
 
     # --- messages -----------------------------------------------------------------------------------------------------
@@ -111,7 +111,7 @@ class Service:
         proposer = self._leader.proposer
         if proposer is not None and self._leader.is_ready():
             if self._questions.ballot != proposer.ballot:
-                self._questions = MarkQuestions(proposer.ballot)
+                self._questions = ReadIndexRequests(proposer.ballot)
             self._questions.ask(sender, message.token)
             self._begin()
 

@@ -12,7 +12,7 @@ BATCH_MAX = 1024
 BATCH_BYTES_MAX = 1 << 20
 
 
-class Waiting:
+class PendingSubmissions:
     """Messages of local clients that are not in the order yet. They are sent again until they are."""
 
     def __init__(self) -> None:
@@ -112,3 +112,7 @@ class Queue:
         self._submissions.clear()
         self._last.clear()
         self._bytes = 0
+
+
+Waiting = PendingSubmissions
+"""Deprecated alias."""

@@ -10,8 +10,8 @@ from pathlib import Path
 from statistics import median
 
 from rmb_peer.order.store import TAKE_COUNT
+from rmb_peer.px.api.socket_client import connected
 from rmb_peer.px.settings import read_settings
-from rmb_peer.px.socket_client import connected
 from rmb_peer.queues import keys
 from rmb_peer.queues.ordered_messages import OrderedRequest, write_request
 from tests.benchmarks.parts.part import NETWORK_S, Part

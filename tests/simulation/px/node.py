@@ -6,8 +6,8 @@ from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import member_id
 from rmb_peer.px.core.member import Member
 from rmb_peer.px.core.messages import Chosen, Message
-from rmb_peer.px.history import onlooker
 from rmb_peer.px.recovery import chosen_part
+from rmb_peer.px.storage.history import onlooker
 
 Carry = Callable[[str, str, Message], None]
 

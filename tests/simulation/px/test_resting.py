@@ -2,7 +2,7 @@
 
 import pytest
 
-from rmb_peer.px.core.rhythm import CALM_BEATS, REST_BEATS
+from rmb_peer.px.core.heartbeat import CALM_BEATS, REST_BEATS
 from tests.simulation.px.cluster import Cluster
 
 

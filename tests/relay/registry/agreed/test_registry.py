@@ -17,9 +17,9 @@ from relay.store import keys
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin, sign_twin
-from rmb_peer.px import disk, history
 from rmb_peer.px.core import acceptor
 from rmb_peer.px.node import Node
+from rmb_peer.px.storage import history, sync
 from rmb_peer.registry.base import RegistryUnavailable
 from tests.relay.registry import test_store as hosted
 from tests.support.agreed_registry import agreed
@@ -243,7 +243,7 @@ def test_a_snapshot_is_frozen() -> None:
 async def test_a_relay_that_lost_everything_gets_a_snapshot(stores, monkeypatch) -> None:
     """The others have dropped the entries long ago. It numbers the changes as they do, and goes on with the ids."""
     monkeypatch.setattr(log, "TAIL_BYTES_MIN", 10_000)
-    monkeypatch.setattr(disk, "TRUNCATE_S", 0.02)
+    monkeypatch.setattr(sync, "TRUNCATE_S", 0.02)
     monkeypatch.setattr(history, "RECENT_BYTES", 1)
     monkeypatch.setattr(acceptor, "KEPT_SLOTS", 2)
     with cluster_files(["alpha", "beta", "gamma"], keep_bytes=1 << 16) as (alpha, beta, gamma):

@@ -1,0 +1,207 @@
+"""What a running member does for its operator: status, changes of the voters, files that change, and warnings."""
+
+import logging
+from collections.abc import Callable
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any
+
+from cryptography import x509
+
+from rmb_peer.px.core import events as ev
+from rmb_peer.px.core.entries import Configuration, Entry, name_of
+from rmb_peer.px.core.quorum import is_majority
+from rmb_peer.px.core.replica import Replica
+from rmb_peer.px.preflight import credential_warnings
+from rmb_peer.px.settings import Settings, read_settings
+from rmb_peer.px.transport.peers import Links
+from rmb_peer.runtime.logs import event, get_logger
+
+WARN_TICKS = 10
+_RELOADED = ("certificate", "key", "roots", "peers", "warnings")
+_UNLISTED = "{0} votes, but is not in `servers`: add it there, or run px members CONFIG.json remove {0}"
+_WITHOUT_VOTE = "{0} follows without a vote; to give it one: px members CONFIG.json add {0}"
+_log = get_logger("px")
+
+
+class Operating:
+    """Looks at the core's state, and changes it by events only."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        replica: Replica,
+        links: Links,
+        tell: Callable[[ev.Event], None],
+        pipe_problems: Callable[[], list[str]] = list,
+    ) -> None:
+        self._pipe_problems = pipe_problems
+        self._settings = settings
+        self._replica = replica
+        self._links = links
+        self._tell = tell
+        self._loaded = self._seen = self._stamps()
+        self._ticks = 0
+        self._warned: list[str] = []
+        self._wish: ev.Change | None = None
+        self._voted = self._votes()
+        self._removed_at: tuple[int, int] | None = None
+        replica.applied.append(self._applied)
+
+    def answer(self, question: dict[str, Any]) -> dict[str, Any] | None:
+        """None if it is no question of an operator."""
+        match question:
+            case {"status": _}:
+                return self.status()
+            case {"voters": list(names)}:
+                wrong = self._change([str(name) for name in names])
+            case {"found_without": list(names)}:
+                wrong = self._found_without([str(name) for name in names])
+            case _:
+                return None
+        return {"error": wrong} if wrong else {}
+
+    def status(self) -> dict[str, Any]:
+        """How this member is doing, and what it knows of the others."""
+        replica, state, links = self._replica, self._replica.state, self._links
+        voters = state.configuration.voters if state.configuration else ()
+        names = [name_of(voter) for voter in voters]
+        return {
+            "member": name_of(replica.me),
+            "cluster": state.eras[-1].cluster if links.card.cluster in dict(state.eras) else None,
+            "recovered": {"cluster": state.eras[-2].cluster, "number": state.eras[-1].after}
+            if state.eras[1:]
+            else None,
+            "leader": name_of(replica.election.leader.member) or None,
+            "majority": replica.election.reaches,
+            "number": state.number,
+            "digest": state.digest.hex(),
+            "votes": self._votes(),
+            "voters": names or None,
+            "lost_disks": [name_of(m) for m in (replica.me, *replica.links) if name_of(m) in names and m not in voters],
+            "slots_behind": {name_of(m): max(0, replica.acceptor.mark - mark) for m, mark in replica.marks.items()},
+            "carriers": links.carriers(),
+            "not_connected": links.why_not(),
+            "guests_ms": {name: round(1000 * s, 1) for name, s in links.guests.round_trip_s.items()},
+            "guests_paxos": dict(links.guests.paxos_messages),
+            "guests_rejected": links.guests.rejected,
+            "rejected": dict(links.rejected),
+            "disk_full": replica.disk_is_full,
+            "message_bytes_max": self._settings.message_bytes_max,
+            "changes_need_majority": replica.changes_need_majority,
+            "warnings": [*self._pipe_problems(), *self._warnings()],
+        }
+
+    def tick(self) -> None:
+        """To be called every second."""
+        seen, self._seen = self._seen, self._stamps()
+        if seen == self._seen != self._loaded:  # a second later: certificate and key are copied one after the other
+            self.reload()
+        if self._wish is not None:
+            self._tell(self._wish)
+        if self._ticks % WARN_TICKS == 0:
+            warned, self._warned = self._warned, self._warnings()
+            for text in self._warned:
+                if text not in warned:
+                    event(_log, logging.WARNING, text)
+        self._ticks += 1
+
+    def _warnings(self) -> list[str]:
+        replica, me = self._replica, name_of(self._replica.me)
+        shown = {name: x509.load_der_x509_certificate(der) for name, der in self._links.certificates.items()}
+        warnings = [
+            *self._settings.warnings,
+            *credential_warnings(self._settings, self._links.hellos.credentials, shown),
+        ]
+        if (configuration := replica.state.configuration) is not None and not self._is_behind():
+            voters, listed = set(map(name_of, configuration.voters)), {peer.name for peer in self._settings.peers}
+            following = self._links.carriers().keys() - voters - replica.left_out - set(configuration.invited)
+            warnings += map(_UNLISTED.format, sorted(voters - listed - {me}))
+            warnings += map(_WITHOUT_VOTE.format, sorted(following))
+        return warnings
+
+    # --- voters -------------------------------------------------------------------------------------------------------
+
+    def _votes(self) -> bool:
+        return self._replica.state.configuration is not None and self._replica.me in self._replica.voters()
+
+    def _is_behind(self) -> bool:
+        return self._replica.acceptor.mark < max(self._replica.marks.values(), default=0)
+
+    def _change(self, names: list[str]) -> str:
+        replica = self._replica
+        ids = {name_of(member): member for member in (*replica.voters(), *replica.links, replica.me)}
+        for name in names:
+            if name not in ids:
+                return f"{name} cannot be reached"
+            reader = self._links.card.reader if ids[name] == replica.me else name in replica.left_out
+            if reader and ids[name] not in replica.voters():
+                return f"{name} is a reader: remove log.reader from its configuration file and `reader` from `servers`"
+        if not names:
+            return "somebody must vote"
+        change = ev.Change(tuple(ids[name] for name in names))
+        self._wish = change if replica.changes_need_majority else None
+        self._tell(change)
+        return ""
+
+    def _found_without(self, names: list[str]) -> str:
+        if self._links.card.cluster:
+            return "the cluster is founded already"
+        for name in names:
+            if name not in self._links.why_not():
+                return f"{name} is not among the members that are missing"
+        for name in names:
+            self._tell(ev.LeftOut(name))
+        return ""
+
+    def _applied(self, entry: Entry) -> None:
+        if type(entry) is Configuration:
+            self._wish = None
+            self._note_vote()
+
+    def _note_vote(self) -> None:
+        voted, self._voted = self._voted, self._votes()
+        if voted != self._voted:
+            self._removed_at = (self._replica.acceptor.mark, self._replica.state.number) if voted else None
+
+    def may_leave(self) -> bool:
+        """Whether this member was removed, and the new voters know enough to do without it."""
+        self._note_vote()  # a snapshot may have brought it
+        if self._removed_at is None or self._links.card.reader or self._is_behind():
+            return False
+        slot, number = self._removed_at
+        if not is_majority(self._replica.voters(), {m for m, mark in self._replica.marks.items() if mark >= slot}):
+            return False
+        event(_log, logging.WARNING, "this member was removed from the cluster, and ends", number=number)
+        return True
+
+    # --- files --------------------------------------------------------------------------------------------------------
+
+    def _stamps(self) -> list[object]:
+        settings = self._settings
+        paths = (settings.file, settings.certificate, settings.key, settings.roots, *(p.roots for p in settings.peers))
+        return [_stamp(path) for path in paths if path is not None]
+
+    def reload(self) -> None:
+        """What cannot be used changes nothing."""
+        self._loaded, old = self._stamps(), self._settings
+        try:
+            new = read_settings(old.file)
+            self._links.load(new)
+        except (ValueError, OSError) as error:
+            event(_log, logging.ERROR, "files not reloaded, the old ones stay", reason=str(error))
+            return
+        self._settings, self._ticks = replace(old, **{name: getattr(new, name) for name in _RELOADED}), 0
+        self._replica.names, self._replica.readers = self._settings.founders(), self._settings.readers()
+        others = [field.name for field in fields(new) if field.compare and field.name not in _RELOADED]
+        event(_log, logging.INFO, "certificates and servers reloaded")
+        if restart := [name for name in others if getattr(old, name) != getattr(new, name)]:
+            event(_log, logging.WARNING, "settings changed that need a restart", settings=restart)
+
+
+def _stamp(path: Path) -> object:
+    try:
+        stat = path.stat()
+    except OSError:
+        return None
+    return stat.st_ino, stat.st_size, stat.st_mtime_ns

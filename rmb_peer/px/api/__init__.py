@@ -1,0 +1,1 @@
+"""The local interfaces of a px member: pipes and a Unix socket."""

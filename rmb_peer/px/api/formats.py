@@ -1,0 +1,95 @@
+"""How messages are cut from an input, and how they are printed."""
+
+import base64
+import logging
+from collections.abc import Iterable
+from functools import cache
+from itertools import repeat
+from operator import contains
+
+import orjson
+
+from rmb_peer.px.core.entries import name_of
+from rmb_peer.px.core.events import Deliver
+from rmb_peer.px.storage.history import Missing, News
+from rmb_peer.runtime.logs import event, get_logger
+
+_log = get_logger("px")
+
+
+class LineSplitter:
+    """Cuts a stream into lines. Of a line that is too long it keeps only so much that it still is."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._rest = bytearray()
+
+    def is_within_line(self) -> bool:
+        """Whether the end of a line is still to come."""
+        return bool(self._rest)
+
+    def feed(self, chunk: bytes) -> list[bytes]:
+        """The lines that are complete now. An empty chunk is the end: the last line counts without its line feed."""
+        *lines, rest = (chunk or b"\n" * bool(self._rest)).split(b"\n")
+        if lines and self._rest:
+            lines[0] = bytes(self._rest) + lines[0]
+            self._rest.clear()
+        if len(self._rest) <= self._bytes_max:
+            self._rest += rest
+        return lines
+
+
+def json_line(content: object) -> bytes:
+    """With its line feed."""
+    return orjson.dumps(content, option=orjson.OPT_APPEND_NEWLINE)
+
+
+def as_json(portion: Iterable[News]) -> bytes:
+    """One object for each message, gap and recovery."""
+    out: list[bytes] = []
+    for news in portion:
+        if isinstance(news, Deliver):
+            out += _objects(news)
+        elif isinstance(news, Missing):
+            out.append(json_line({"gap": [news.first, news.last]}))
+        else:
+            out.append(json_line({"cluster": news.cluster, "recovered": True, "after": news.after}))
+    return b"".join(out)
+
+
+def _objects(deliver: Deliver) -> Iterable[bytes]:
+    number = deliver.first
+    for submission in deliver.messages:
+        origin = name_of(submission.origin)
+        for data in submission.data:
+            try:
+                key, text = "data", data.decode()
+            except UnicodeDecodeError:
+                key, text = "base64", base64.b64encode(data).decode()
+            yield json_line({"number": number, "from": origin, "time": deliver.time_ms, key: text})
+            number += 1
+
+
+def as_lines(portion: Iterable[News]) -> bytes:
+    """The bytes themselves; JSON text where they hold a line feed. Gaps and recoveries go to the log."""
+    lines: list[bytes] = []
+    for news in portion:
+        if isinstance(news, Deliver):
+            for submission in news.messages:
+                lines += submission.data
+        elif isinstance(news, Missing):
+            event(_log, logging.WARNING, "messages are not kept any more; the output has a gap", gap=list(news))
+        else:
+            event(_log, logging.WARNING, "the cluster was recovered", cluster=news.cluster, after=news.after)
+    if any(map(contains, lines, repeat(ord("\n")))):
+        _warn_of_line_feeds()
+        lines = [orjson.dumps(line.decode(errors="replace")) if b"\n" in line else line for line in lines]
+    return b"\n".join([*lines, b""])
+
+
+@cache
+def _warn_of_line_feeds() -> None:
+    event(_log, logging.WARNING, 'messages with a line feed are printed as JSON text; better: "format": "json"')
+
+
+FORMS = {"lines": as_lines, "json": as_json}

@@ -1,0 +1,222 @@
+"""Standard input and output of a member, FIFOs and files: lines in, agreed lines out."""
+
+import asyncio
+import logging
+import os
+import queue
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from struct import Struct
+from typing import Any
+
+from rmb_peer.px.api.clients import Clients, Lines
+from rmb_peer.px.api.formats import FORMS, LineSplitter
+from rmb_peer.px.api.pipe_ends import Input, Output
+from rmb_peer.px.core.events import Deliver
+from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
+from rmb_peer.px.settings import Settings
+from rmb_peer.px.storage.history import History, News
+from rmb_peer.runtime.logs import event, get_logger
+
+READ_BYTES = 1 << 16
+AGAIN_S = 1.0
+RETRY_WRITE_S = 0.05
+GATHER_S = 0.01
+"""Pause of an output that has caught up: the way to its thread costs as much as a round of the agreement."""
+
+PORTION_BYTES = 4 << 20
+PRINTED = "printed"
+_NOTE = Struct(f"<Q{CLUSTER_ID_BYTES}s")
+"""The last number that was printed, and the last recovery that was told."""
+
+Call = Callable[[Callable[[], Any]], "asyncio.Future[Any]"]
+_log = get_logger("px")
+
+
+class Pipes:
+    """All inputs of a member and its output. A restart goes on behind what was printed."""
+
+    def __init__(self, settings: Settings, clients: Clients, history: History) -> None:
+        """Open them.
+
+        Raises:
+            ValueError, OSError: one cannot be used.
+        """
+        self._settings = settings
+        self._history = history
+        self._inputs = [(Input(way), Lines(clients)) for way in settings.inputs if way != "-" or sys.stdin]
+        self._output = Output(settings.output) if settings.output and (settings.output != "-" or sys.stdout) else None
+        self._printed, self._told = read_note(settings.data)
+        if settings.first:
+            self._printed = settings.first - 1
+        self._draining = False
+        self._journal_problem = ""
+        self._within_line: set[Input] = set()
+        self._moved = asyncio.Event()
+
+    def printed(self) -> int:
+        """The output needs nothing up to this number any more."""
+        return self._printed if self._output is not None else self._history.last
+
+    def problems(self) -> list[str]:
+        """Return why inputs or the output do not work."""
+        ends = (*(source for source, _ in self._inputs), self._output)
+        return list(filter(None, (self._journal_problem, *(end.problem for end in ends if end is not None))))
+
+    async def run(self) -> None:
+        """Until cancelled; with `until_eof`, until all lines of the inputs are out."""
+        async with asyncio.TaskGroup() as tasks:
+            printing = tasks.create_task(self._print())
+            await asyncio.gather(*(self._read(source, lines) for source, lines in self._inputs))
+            await (self.drain() if self._settings.until_eof else asyncio.Event().wait())
+            printing.cancel()
+
+    async def drain(self) -> None:
+        """Read no more, and wait until what was read is agreed and printed."""
+        self._draining = True
+        await self._until(lambda: not self._within_line)
+        for _, lines in self._inputs:
+            await lines.window.wait_below(1)
+        last = self._history.last
+        await self._until(lambda: self.printed() >= last or self._is_output_lost())
+
+    def _is_output_lost(self) -> bool:
+        """Standard output cannot be reopened, so waiting for it is pointless."""
+        return self._output is not None and self._output.path is None and bool(self._output.problem)
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            self._moved.clear()
+            await self._moved.wait()
+
+    async def _read(self, source: Input, lines: Lines) -> None:
+        bytes_max = self._settings.message_bytes_max
+        splitter, chunk = LineSplitter(bytes_max), b"begin"
+        with _thread("input", source.close) as call:
+            while chunk:
+                if (read := await call(partial(self._read_some, source, splitter))) is None:
+                    continue
+                chunk = read
+                whole = splitter.feed(chunk)
+                fitting = [line for line in whole if len(line) <= bytes_max]
+                if len(fitting) < len(whole):
+                    event(
+                        _log,
+                        logging.WARNING,
+                        f"a line of more than {bytes_max} bytes was left out",
+                        lines=len(whole) - len(fitting),
+                    )
+                lines.add(fitting)
+                if not splitter.is_within_line():
+                    self._within_line.discard(source)
+                    self._moved.set()
+                await lines.window.wait_below()
+
+    def _read_some(self, source: Input, splitter: LineSplitter) -> bytes | None:
+        """Return the next bytes, or None if there are none yet.
+
+        Draining ends behind a line feed: the next reader of this input must not take half a line for one.
+        """
+        if not source.wait(AGAIN_S):
+            return b"\n" if source.reopen() and splitter.is_within_line() else None
+        self._within_line.add(source)
+        return source.read(int(splitter.is_within_line()) if self._draining else READ_BYTES)
+
+    async def _print(self) -> None:
+        if (output := self._output) is None:
+            return
+        with (
+            _thread("output", output.close) as call,
+            (self._settings.data / PRINTED).open("r+b", buffering=0) as self._note_file,
+        ):
+            watching = asyncio.ensure_future(_watch(call, output))
+            try:
+                while True:
+                    try:
+                        await self._follow(call, output)
+                    except OSError as error:
+                        self._journal_problem = f"the output waits, because the journal cannot be read: {error}"
+                        await asyncio.sleep(AGAIN_S)
+            finally:
+                watching.cancel()
+
+    async def _follow(self, call: Call, output: Output) -> None:
+        async for portion in self._history.follow(self._printed + 1, portion_bytes=PORTION_BYTES):
+            last, self._journal_problem = portion[-1], ""
+            if isinstance(last, Era) and last.cluster == self._told.hex():
+                continue
+            is_level = isinstance(last, Era) or last.last == self._history.last
+            await self._write(call, output, portion)
+            if isinstance(last, Era):
+                self._told = bytes.fromhex(last.cluster)
+            self._note(self._printed if isinstance(last, Era) else last.last)
+            if is_level:
+                await asyncio.sleep(GATHER_S)
+
+    async def _write(self, call: Call, output: Output, portion: list[News]) -> None:
+        data, before = FORMS[self._settings.format](portion), self._printed
+        if output.write_at_once(data):
+            return
+        while (delivered := await call(partial(output.write, data))) < len(data):
+            is_line_per_number = all(type(news) is Deliver for news in portion)
+            self._note(before + (data.count(b"\n", 0, delivered) if is_line_per_number else 0))
+            if output.problem:
+                await asyncio.sleep(RETRY_WRITE_S)
+
+    def _note(self, printed: int) -> None:
+        self._printed = printed
+        self._moved.set()
+        try:
+            os.pwrite(self._note_file.fileno(), _NOTE.pack(printed, self._told), 0)
+        except OSError as error:
+            event(_log, logging.WARNING, "cannot store the output position; a restart repeats lines", reason=str(error))
+
+
+async def _watch(call: Call, output: Output) -> None:
+    """Release a rotated file and keep the status current, also while there is nothing to print."""
+    while True:
+        await asyncio.sleep(AGAIN_S)
+        await call(output.check)
+
+
+def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]:
+    """How far the output is. The note is made if it is not there, and set back to `printed_max`."""
+    file = os.open(folder / PRINTED, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        printed, told = _NOTE.unpack(os.read(file, _NOTE.size).ljust(_NOTE.size, b"\0"))
+        os.pwrite(file, _NOTE.pack(min(printed, printed_max), told), 0)
+        return min(printed, printed_max), told
+    finally:
+        os.close(file)
+
+
+@contextmanager
+def _thread(name: str, at_end: Callable[[], None]) -> Iterator[Call]:
+    """For calls that may block for ever: unlike an executor's, this thread does not keep the process from ending."""
+    jobs: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = queue.SimpleQueue()
+
+    def work() -> None:
+        while (job := jobs.get()) is not None:
+            function, result = job
+            if result.set_running_or_notify_cancel():
+                try:
+                    result.set_result(function())
+                except OSError as error:
+                    result.set_exception(error)
+        at_end()
+
+    def call(function: Callable[[], Any]) -> "asyncio.Future[Any]":
+        result: Future[Any] = Future()
+        jobs.put((function, result))
+        return asyncio.wrap_future(result)
+
+    threading.Thread(target=work, name=name, daemon=True).start()
+    try:
+        yield call
+    finally:
+        jobs.put(None)

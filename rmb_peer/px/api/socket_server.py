@@ -1,0 +1,196 @@
+"""The socket for programs on this machine: one JSON object, or one plain line, for each question."""
+
+import asyncio
+import base64
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import Any, Protocol
+
+import orjson
+
+from rmb_peer.px.api.clients import Clients, Lines, Outcome
+from rmb_peer.px.api.formats import LineSplitter, as_json, json_line
+from rmb_peer.px.core.events import Agreed, Busy
+from rmb_peer.px.core.submissions import BATCH_MAX
+from rmb_peer.px.settings import Settings
+from rmb_peer.px.storage.history import History
+from rmb_peer.px.transport.streams import a_task_each
+from rmb_peer.runtime.unix_socket import socket_address
+
+READ_BYTES = 256 << 10
+ID_CHARACTERS_MAX = 128
+SEQ_MAX = 1 << 62
+LAST_ANSWERS_S = 60.0
+"""So long a program that has closed its side is still answered."""
+
+_ESCAPED = len(r"\u0000")
+_USAGE = (
+    f'expected {{"id": "…", "seq": 1, "data": "…"}}, or "base64" for "data"; '
+    f"an id has 1 to {ID_CHARACTERS_MAX} characters"
+)
+
+
+class Operated(Protocol):
+    """What programs and operators ask of a member."""
+
+    def read(self) -> Awaitable[int]:
+        """The number up to which everything is known that was confirmed before."""
+        ...
+
+    def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
+        """The answer to an operator's question; None if it is none."""
+        ...
+
+
+async def serve_socket(settings: Settings, clients: Clients, history: History, member: Operated) -> None:
+    """Serve until cancelled.
+
+    Raises:
+        OSError: the socket cannot be made.
+    """
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            with suppress(OSError):  # the program has gone
+                await _Program(writer, clients, history, member, settings.message_bytes_max).serve(reader)
+        finally:
+            writer.close()
+
+    with a_task_each(serve) as begin, socket_address(settings.socket) as address:
+        server = await asyncio.start_unix_server(begin, address, limit=READ_BYTES)  # replaces a killed process's
+        try:
+            settings.socket.chmod(0o600)
+            await asyncio.Event().wait()
+        finally:
+            server.close()
+            settings.socket.unlink(missing_ok=True)
+
+
+class _Program:
+    """One connection. Consecutive messages that arrive together are handed in together."""
+
+    def __init__(
+        self, writer: asyncio.StreamWriter, clients: Clients, history: History, member: Operated, bytes_max: int
+    ) -> None:
+        self._writer = writer
+        self._clients = clients
+        self._history = history
+        self._member = member
+        self._bytes_max = bytes_max
+        self._too_long = f"a message may have {bytes_max} bytes"
+        self._lines = Lines(clients)
+        self._client, self._seq = "", 0  # of the first of `_collected`; no client: plain lines
+        self._collected: list[bytes] = []
+
+    async def serve(self, reader: asyncio.StreamReader) -> None:
+        splitter, chunk = LineSplitter(_ESCAPED * (self._bytes_max + 1024)), b"begin"
+        while chunk:
+            chunk = await reader.read(READ_BYTES)
+            read = b""  # one answer is good for all reads that had come before it was asked for
+            for line in splitter.feed(chunk):
+                question = _object(line)
+                if question is None:
+                    self._collect("", 0, line)
+                elif "seq" in question:
+                    self._take(question)
+                elif "follow" in question:
+                    self._hand_in()
+                    await self._follow(question["follow"], question.get("cluster") or "", reader)
+                elif "read" in question:
+                    self._hand_in()
+                    read = read or json_line({"number": await self._member.read()})
+                    self._write(read)
+                else:
+                    answer = self._member.operate(question)
+                    self._write(json_line({"error": _USAGE} if answer is None else answer))
+            self._hand_in()
+            self._clients.hurry()
+            await self._writer.drain()
+            await self._lines.window.wait_below()
+        async with asyncio.timeout(LAST_ANSWERS_S):
+            await self._lines.window.wait_below(1)
+
+    def _write(self, data: bytes) -> None:
+        if not self._writer.is_closing():
+            self._writer.write(data)
+
+    async def _follow(self, first: object, cluster: object, reader: asyncio.StreamReader) -> None:
+        """Until the program closes its side."""
+        if type(first) is not int or type(cluster) is not str:
+            self._write(json_line({"error": 'expected {"follow": 1}, with the number of the first message'}))
+            return
+
+        async def hand_out() -> None:
+            try:
+                with suppress(OSError):
+                    async for portion in self._history.follow(max(1, first), cluster):
+                        self._write(as_json(portion))
+                        await self._writer.drain()
+            finally:
+                self._writer.close()
+
+        handing_out = asyncio.ensure_future(hand_out())
+        try:
+            while await reader.read(READ_BYTES):
+                pass
+        finally:
+            handing_out.cancel()
+
+    def _take(self, question: dict[str, Any]) -> None:
+        client, seq, text = question.get("id"), question["seq"], question.get("data")
+        if not (
+            type(client) is str and 0 < len(client) <= ID_CHARACTERS_MAX and type(seq) is int and 0 < seq < SEQ_MAX
+        ):
+            self._write(json_line({"error": _USAGE}))
+        elif type(text) is str:
+            self._collect(client, seq, text.encode())
+        else:
+            try:
+                self._collect(client, seq, base64.b64decode(question["base64"], validate=True))
+            except (KeyError, TypeError):
+                self._write(json_line({"seq": seq, "error": _USAGE}))
+            except ValueError:
+                self._write(json_line({"seq": seq, "error": "base64 holds something else"}))
+
+    def _collect(self, client: str, seq: int, data: bytes) -> None:
+        if len(data) > self._bytes_max:
+            self._write(json_line({"seq": seq, "error": self._too_long} if client else {"error": self._too_long}))
+            return
+        count = len(self._collected)
+        if not 0 < count < BATCH_MAX or client != self._client or (client and seq != self._seq + count):
+            self._hand_in()
+            self._client, self._seq = client, seq
+        self._collected.append(data)
+
+    def _hand_in(self) -> None:
+        data, self._collected = self._collected, []
+        if data and self._client:
+            close = self._lines.window.open(data)
+
+            def tell(outcome: Outcome) -> None:
+                close()
+                self._write(_answers(outcome))
+
+            self._clients.submit(self._client.encode(), self._seq, data, tell)
+        elif data:
+            self._lines.add(data, lambda numbers: self._write(b"ok %d\n" * len(numbers) % numbers))
+
+
+def _answers(outcome: Outcome) -> bytes:
+    seqs = range(outcome.submission.seq, outcome.submission.last + 1)
+    if isinstance(outcome, Agreed):
+        lines = b"".join([b'{"seq":%d,"number":%d}\n' % pair for pair in zip(seqs, outcome.numbers, strict=True)])
+        return lines.replace(b":0}", b":null}")
+    reason = {"busy": True} if isinstance(outcome, Busy) else {"expected": outcome.expected}
+    return b"".join(json_line({"seq": seq, **reason}) for seq in seqs)
+
+
+def _object(line: bytes) -> dict[str, Any] | None:
+    """The question in a line; None if it is a message as it stands."""
+    if not line.startswith(b"{"):
+        return None
+    try:
+        content: dict[str, Any] = orjson.loads(line)
+    except orjson.JSONDecodeError:
+        return None
+    return content

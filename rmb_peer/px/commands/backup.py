@@ -1,0 +1,175 @@
+"""A backup is one ZIP file with the files of a journal, as a crash at that moment would have left them."""
+
+import os
+import tempfile
+import time
+import zipfile
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import IO
+
+from rmb_peer.px.recovery import Recovery
+from rmb_peer.px.settings import Settings
+from rmb_peer.px.storage.blocks import HASH_BYTES, sync_path
+from rmb_peer.px.storage.file_sets import new_directory
+from rmb_peer.px.storage.reader import IDENTITY, NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
+from rmb_peer.px.storage.verify import Content, check
+from rmb_peer.px.storage.writer import ROOM_BYTES, Journal
+from rmb_peer.runtime.output_files import check_file_name, for_directory_owner, replacing
+from rmb_peer.runtime.progress import progress
+
+COPY_BYTES = 1 << 20
+ATTEMPTS, AGAIN_S = 20, 0.5
+
+EXPANSION_MAX, EXPANSION_FREE_BYTES = 20, 16 << 20
+"""`px backup` does not compress. A file that was repacked may unpack to this multiple of its size, or to this size."""
+
+
+def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
+    """Copy a journal, also while it is written, and check the copy. The file is there whole, or not at all.
+
+    Args:
+        folder: of the journal.
+        target: a backup that is there is replaced, but only by one that is known to be current.
+        number_min: the last message that was confirmed, which the disk has soon; None if nobody knows.
+
+    Raises:
+        JournalError, OSError, ValueError: there is no new backup.
+    """
+    if not Archive(folder).identity().cluster:
+        raise JournalError(f"{folder} is not part of a cluster yet: there is nothing to back up")
+    check_file_name(target)
+    if target.exists() and not (target.is_file() and zipfile.is_zipfile(target) and _names_identity(target)):
+        raise ValueError(f"{target} exists and is no backup of px; choose another name")
+    if target.exists() and number_min is None:
+        raise JournalError(
+            f"{target} stays: a member without a majority may know less than it holds; take another name"
+        )
+    if not target.parent.is_dir():
+        raise ValueError(f"there is no folder {target.parent}")
+    with replacing(target) as new:
+        for _ in range(ATTEMPTS):
+            try:
+                _pack(folder, new)
+            except FileNotFoundError:
+                continue  # history was dropped between listing and opening
+            if (content := check_backup(new)).last >= (number_min or 0):
+                return content
+            time.sleep(AGAIN_S)
+        raise JournalError(
+            f"{folder} does not hold message {number_min} yet: `px status` says whether its disk is full"
+        )
+
+
+def _names_identity(path: Path) -> bool:
+    with _opened(path) as backup:
+        return IDENTITY in backup.namelist()
+
+
+def _pack(folder: Path, target: Path) -> None:
+    # Snapshots are listed first: each is younger than its segment.
+    names = [IDENTITY, *(file_name(n, kind) for kind in (SNAPSHOT, SEGMENT) for n in Archive(folder).numbered(kind))]
+    with ExitStack() as stack:
+        files = {name: stack.enter_context((folder / name).open("rb")) for name in names}
+        sizes = {name: os.fstat(file.fileno()).st_size for name, file in files.items()}
+        sizes[names[-1]] = _written_bytes(files[names[-1]], sizes[names[-1]])
+        advance = stack.enter_context(progress("copying", sum(sizes.values()), True))
+        backup = stack.enter_context(zipfile.ZipFile(target, "w"))
+        for name, file in files.items():
+            with backup.open(name, "w", force_zip64=True) as copy:
+                _copy(file, copy, sizes[name], advance)
+
+
+def _written_bytes(segment: IO[bytes], size: int) -> int:
+    """Without the room at its end: blocks that come during the copy could stand behind zeros in it."""
+    begin = max(0, size - ROOM_BYTES)
+    written = os.pread(segment.fileno(), size - begin, begin).rstrip(b"\0")
+    return min(size, begin + len(written) + HASH_BYTES)  # a hash may end with zeros
+
+
+def check_backup(path: Path) -> Content:
+    """See `check`."""
+    with _opened(path) as backup, progress("checking", path.stat().st_size, True) as advance:
+        return check(zipfile.Path(backup), advance)
+
+
+def check_folder(folder: Path) -> Content:
+    """See `check`. The member must be stopped."""
+    with for_directory_owner(folder), closing(Journal(folder)):
+        size = sum(path.stat().st_size for path in folder.glob(f"*.{SEGMENT}"))
+        with progress("checking", size, True) as advance:
+            return check(folder, advance)
+
+
+def restore(settings: Settings, source: Path) -> tuple[str, int]:
+    """Found a new cluster with this member on a backup of any member. Returns its id and its last number.
+
+    Raises:
+        JournalError, OSError, ValueError: it was not done.
+    """
+    folder = settings.data
+    if any(folder.glob(f"*.{SEGMENT}")) or (folder / IDENTITY).exists():
+        raise ValueError(f"{folder} holds a journal; stop the member and move that away first, nothing is overwritten")
+    check_backup(source)
+    with (
+        for_directory_owner(folder),
+        new_directory(folder, 0o700),
+        tempfile.TemporaryDirectory(dir=folder, prefix=".restoring.") as scratch,  # the folder may be a mount point
+    ):
+        _unpack(source, Path(scratch))
+        with closing(Journal(Path(scratch))) as journal:
+            recovery = Recovery(journal)
+            cluster = recovery.carry_out(settings.name, (peer.name for peer in settings.peers))
+        _move_files(Path(scratch), folder)
+    sync_path(folder.parent)
+    return cluster, recovery.last
+
+
+def _move_files(source: Path, folder: Path) -> None:
+    """Move all or none, the identity last."""
+    with ExitStack() as undo:
+        for path in sorted(source.iterdir(), key=lambda path: path.name == IDENTITY):
+            sync_path(path)
+            undo.callback(path.replace(folder / path.name).unlink)
+            sync_path(folder)
+        undo.pop_all()
+
+
+def _unpack(source: Path, folder: Path) -> None:
+    with _opened(source) as backup, progress("copying", source.stat().st_size, True) as advance:
+        for info in backup.infolist():
+            (folder / info.filename).touch(0o600)
+            with backup.open(info) as file, (folder / info.filename).open("wb") as copy:
+                _copy(file, copy, info.file_size, advance)
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator[zipfile.ZipFile]:
+    """Open a backup with only the files of a journal visible, after checking their sizes."""
+    try:
+        with zipfile.ZipFile(path) as backup:
+            backup.filelist = [
+                info for info in backup.filelist if info.filename == IDENTITY or NUMBERED.fullmatch(info.filename)
+            ]
+            _check_sizes(path, backup.filelist)
+            yield backup
+    except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, UnicodeDecodeError) as error:
+        raise JournalError(f"{path} is no backup of px, or not a whole one ({error})") from None
+
+
+def _check_sizes(path: Path, files: list[zipfile.ZipInfo]) -> None:
+    remedy = "if you trust it, repack it without compression (zip -0)"
+    if any(info.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED) for info in files):
+        raise JournalError(f"{path} uses a compression method other than deflate; {remedy}")
+    size = sum(info.file_size for info in files)
+    if size > max(EXPANSION_FREE_BYTES, EXPANSION_MAX * path.stat().st_size):
+        raise JournalError(f"{path} unpacks to {size} bytes, more than {EXPANSION_MAX} times its size; {remedy}")
+
+
+def _copy(source: IO[bytes], target: IO[bytes], size: int, advance: Callable[[int], None]) -> None:
+    while chunk := source.read(min(size, COPY_BYTES)):
+        target.write(chunk)
+        size -= len(chunk)
+        advance(len(chunk))

@@ -1,0 +1,228 @@
+"""Commands that speak to a running member through its socket."""
+
+import os
+import socket
+import sys
+import time
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from secrets import token_hex
+from typing import Any
+
+import orjson
+
+from rmb_peer.px.api.formats import LineSplitter, json_line
+from rmb_peer.px.settings import Settings
+from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.unix_socket import socket_address
+
+READ_BYTES = 1 << 16
+OPEN_MAX = 1000
+ASK_S = 0.1
+PATIENCE_S = 30.0
+"""So long a command waits for an answer, or for a change."""
+
+
+class NoAnswer(Exception):
+    """The member does not run, has stopped or says nothing."""
+
+
+class Talk:
+    """A connection to the member's socket."""
+
+    def __init__(self, settings: Settings, timeout_s: float | None = PATIENCE_S) -> None:
+        """Connect.
+
+        Raises:
+            NoAnswer: the member does not run.
+        """
+        self._name = settings.name
+        self.socket = socket.socket(socket.AF_UNIX)
+        try:
+            with socket_address(settings.socket) as address:
+                self.socket.connect(address)
+        except OSError as error:
+            self.socket.close()
+            raise NoAnswer(
+                f"the member {settings.name} does not run here ({settings.socket}: {error.strerror or error}); "
+                f"start it with `px {settings.file}`"
+            ) from None
+        self.socket.settimeout(timeout_s)
+        self.answers = self.socket.makefile("rb")
+
+    def __enter__(self) -> "Talk":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.answers.close()
+        self.socket.close()
+
+    def ask_all(self, questions: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """One answer for each; so few that they fit into the socket.
+
+        Raises:
+            NoAnswer: not all have come.
+            ValueError: the member says that one is wrong.
+        """
+        try:
+            self.socket.sendall(b"".join(map(json_line, questions)))
+            answers: list[dict[str, Any]] = [orjson.loads(self.answers.readline()) for _ in questions]
+        except TimeoutError:
+            raise NoAnswer(f"the member {self._name} does not answer") from None
+        except (OSError, orjson.JSONDecodeError):
+            raise NoAnswer(f"the member {self._name} has stopped") from None
+        for answer in answers:
+            if "error" in answer:
+                raise ValueError(answer["error"])
+        return answers
+
+    def ask(self, **question: Any) -> dict[str, Any]:
+        """See `ask_all`."""
+        return self.ask_all([question])[0]
+
+
+def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
+    """The lines of standard input, as many at a time as are there."""
+    splitter, chunk = LineSplitter(bytes_max), b"begin"
+    while chunk and sys.stdin is not None:
+        chunk = os.read(sys.stdin.fileno(), READ_BYTES)
+        yield splitter.feed(chunk)
+
+
+def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
+    """Hand in lines and print their numbers in order. Returns the exit code."""
+    client, seq, count = token_hex(16), 1, 0
+    with Talk(settings, None) as talk:
+        if not talk.ask(status=True)["majority"]:
+            print("px: waits for a majority; `px status` says who is missing", file=sys.stderr)
+        for lines in portions:
+            fitting = []
+            for line in lines:
+                count += 1
+                if len(line) <= settings.message_bytes_max:
+                    fitting.append({"id": client, "seq": seq, "base64": b64encode(line).decode()})
+                    seq += 1
+                else:
+                    print(
+                        f"px: line {count} is left out: a message may have {settings.message_bytes_max} bytes",
+                        file=sys.stderr,
+                    )
+            for begin in range(0, len(fitting), OPEN_MAX):
+                print(*_numbers(talk, fitting[begin : begin + OPEN_MAX]), sep="\n", flush=True)
+    return int(seq <= count)
+
+
+def _numbers(talk: Talk, messages: list[dict[str, Any]]) -> list[int]:
+    """Handing all in again does no harm: each counts once."""
+    while True:
+        try:
+            answers = talk.ask_all(messages)
+        except NoAnswer as error:
+            raise NoAnswer(
+                f"{error}: lines without a number may be in the order or not; `px tail` shows them"
+            ) from None
+        if all("number" in answer for answer in answers):
+            return sorted(answer["number"] or 0 for answer in answers)
+        if any(answer.get("expected", messages[0]["seq"]) < messages[0]["seq"] for answer in answers):
+            raise NoAnswer("the cluster has forgotten this sender; hand in the lines without a number again")
+        time.sleep(ASK_S)
+
+
+def tail(settings: Settings, first: int) -> int:
+    """Print messages until interrupted.
+
+    Raises:
+        NoAnswer: the member has stopped.
+    """
+    with Talk(settings, None) as talk, suppress(ConnectionResetError):
+        talk.socket.sendall(json_line({"follow": first}))
+        while data := talk.socket.recv(READ_BYTES):
+            sys.stdout.buffer.write(data)
+            sys.stdout.flush()
+    raise NoAnswer(f"the member {settings.name} has stopped")
+
+
+def status(settings: Settings, *, as_json: bool) -> int:
+    """Print how the member is doing. Returns 1 when it reaches no majority."""
+    with Talk(settings) as talk:
+        answer = talk.ask(status=True)
+    print(orjson.dumps(answer).decode() if as_json else "\n".join(describe(answer)))
+    return 0 if answer["majority"] else 1
+
+
+def confirmed_number(settings: Settings) -> int | None:
+    """The last number that was confirmed anywhere; None if the member does not run or reaches no majority."""
+    with suppress(NoAnswer), Talk(settings) as talk:
+        if talk.ask(status=True)["majority"]:
+            return int(talk.ask(read=True)["number"])
+    return None
+
+
+def found(settings: Settings, without: list[str]) -> int:
+    """Found the cluster although these members are missing. Returns the exit code."""
+    with Talk(settings) as talk:
+        talk.ask(found_without=without)
+        return _wait_for_voters(talk, bool, "`px status` says who else is missing")
+
+
+def members(settings: Settings, removed: list[str] | None, added: list[str]) -> int:
+    """Change who votes, and wait until it is so; None removes all that are not added. Returns the exit code."""
+    with Talk(settings) as talk:
+        state = talk.ask(status=True)
+        if not state["voters"]:
+            raise ValueError("the cluster is not founded yet: `px status` says who is missing")
+        removed = state["voters"] if removed is None else removed
+        for name in removed:
+            if name not in state["voters"]:
+                raise ValueError(f"{name} does not vote; these do: {', '.join(state['voters'])}")
+        wanted = sorted(set(state["voters"]).difference(removed).union(added))
+        hint = "new voters and a majority have to be there and catch up first; run the same command again later"
+        if state["changes_need_majority"]:
+            print("px: a majority of the voters has to run this command", file=sys.stderr)
+            hint = "this member keeps asking for it until the voters change, or it is stopped"
+
+        def is_done(voters: list[str]) -> bool:
+            if sorted(voters) != wanted:
+                talk.ask(voters=wanted)
+            return sorted(voters) == wanted
+
+        return _wait_for_voters(talk, is_done, hint)
+
+
+def _wait_for_voters(talk: Talk, is_done: Callable[[list[str]], bool], hint: str) -> int:
+    for _ in range(int(PATIENCE_S / ASK_S)):
+        if is_done(voters := talk.ask(status=True)["voters"]):
+            print(f"{', '.join(voters)} vote")
+            return 0
+        time.sleep(ASK_S)
+    print(f"px: not done yet: {hint}", file=sys.stderr)
+    return 1
+
+
+def describe(answer: dict[str, Any]) -> list[str]:
+    """The status in sentences."""
+    lines = [f"{answer['member']} knows {answer['number']} messages (fingerprint {answer['digest'][:8]})"]
+    if answer["voters"] is None:
+        lines.append("the cluster is not founded yet: that needs every member once")
+        lines.append("to begin a new one without a member: px members CONFIG.json found --without NAME")
+    elif not answer["majority"]:
+        lines.append("no majority can be reached: nothing is agreed until more members are back")
+        if not any("certificate" in why for why in answer["not_connected"].values()):
+            lines.append(
+                "if their disks are lost: stop the survivor that knows most messages, and run `px recover` there"
+            )
+    else:
+        lines.append(f"{answer['leader'] or 'nobody'} leads; {', '.join(answer['voters'])} vote")
+        if not answer["votes"]:
+            lines.append(f"{answer['member']} follows without a vote")
+    if answer["recovered"]:
+        lines.append(f"the cluster {answer['cluster']} was recovered after number {answer['recovered']['number']}")
+    if answer["disk_full"]:
+        lines.append(f"the disk of {answer['member']} is full: it accepts nothing until there is room")
+    lines += [f"{name} has lost its disk; a majority lets it vote again" for name in answer["lost_disks"]]
+    lines += [f"{name} is {behind} batches behind" for name, behind in answer["slots_behind"].items() if behind]
+    lines += [f"{name} is not connected: {why}" for name, why in answer["not_connected"].items()]
+    lines += [f"{name} answers pings within {ms} ms" for name, ms in answer["guests_ms"].items()]
+    lines += [f"rejected {n} messages from {name}; see the log" for name, n in answer.get("rejected", {}).items()]
+    return [*lines, *map(printable, answer["warnings"])]

@@ -1,0 +1,157 @@
+"""`px dev`: three members on this machine, one killed on the way."""
+
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from rmb_peer.px.commands.bootstrap import make_cluster
+from rmb_peer.px.commands.control import NoAnswer, Talk
+from rmb_peer.px.settings import read_settings
+
+NAMES = ("alpha", "beta", "gamma")
+PATIENCE_S = 30.0
+
+
+class Trial:
+    """Three processes and their files, which go at the end."""
+
+    def __init__(self, folder: Path, **log: object) -> None:
+        members = [f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, _free_ports(len(NAMES)), strict=True)]
+        make_cluster(folder / "cluster", members, {"carrier": _carrier(), **log})
+        self.folder = folder / "cluster"
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def start(self, name: str, *flags: str) -> None:
+        """Start a member; its output is added to what it has printed before."""
+        with (self.folder / f"{name}.out").open("ab") as out, (self.folder / f"{name}.log").open("ab") as log:
+            self.processes[name] = subprocess.Popen(  # noqa: S603 - this program
+                [sys.executable, "-P", "-m", "rmb_peer.px", str(self.config(name)), *flags],
+                stdin=subprocess.PIPE,
+                stdout=out,
+                stderr=log,
+            )
+
+    def config(self, name: str) -> Path:
+        """The configuration file of a member."""
+        return self.folder / f"{name}.json"
+
+    def type(self, name: str, line: str) -> None:
+        """Give a line to a member."""
+        pipe = self.processes[name].stdin
+        assert pipe is not None
+        pipe.write(line.encode() + b"\n")
+        pipe.flush()
+
+    def output(self, name: str) -> list[str]:
+        """What a member has printed."""
+        return (self.folder / f"{name}.out").read_text().splitlines()
+
+    def status(self, name: str) -> dict[str, Any]:
+        """How a member is doing; empty if it does not answer."""
+        with suppress(NoAnswer), Talk(read_settings(self.config(name))) as talk:
+            return talk.ask(status=True)
+        return {}
+
+    def leader(self) -> str | None:
+        """Who leads, as the first member says that knows."""
+        for name in self.processes:
+            status = self.status(name)
+            if status.get("majority") and status["voters"] and status["leader"]:
+                return str(status["leader"])
+        return None
+
+    def kill(self, name: str) -> None:
+        """End a member without a warning."""
+        process = self.processes.pop(name)
+        process.kill()
+        process.communicate()
+
+    def end(self) -> None:
+        """Stop all in order."""
+        for process in self.processes.values():
+            process.terminate()
+        for process in self.processes.values():
+            process.communicate()
+        self.processes.clear()
+
+
+def show() -> int:
+    """Play it and say what happens. Returns the exit code."""
+    with tempfile.TemporaryDirectory(prefix="px-") as folder:
+        trial = Trial(Path(folder))
+        try:
+            return _play(trial)
+        except TimeoutError as error:
+            print(f"px: {error}; its log:\n{(trial.folder / 'alpha.log').read_text()[-2000:]}", file=sys.stderr)
+            return 1
+        finally:
+            trial.end()
+
+
+def _play(trial: Trial) -> int:
+    print(f"Three members start on this machine: {', '.join(NAMES)}. Each gets lines of its own.")
+    for name in NAMES:
+        trial.start(name)
+    for round_ in (1, 2):
+        for name in NAMES:
+            trial.type(name, f"{name} says {round_}")
+    _wait(lambda: all(len(trial.output(name)) == 6 for name in NAMES), "the members do not agree")
+    leader = trial.leader()
+    assert leader is not None, "six lines were agreed"
+    others = [name for name in NAMES if name != leader]
+    print(f"All three have printed 6 lines. {leader} leads, and is killed now.")
+    trial.kill(leader)
+    begun_s = time.monotonic()
+    for name in others:
+        trial.type(name, f"{name} goes on without {leader}")
+    _wait(lambda: all(len(trial.output(name)) == 8 for name in others), "nobody goes on")
+    print(f"After {time.monotonic() - begun_s:.1f} s the others have agreed on the next lines. {leader} comes back.")
+    trial.start(leader)
+    trial.type(leader, f"{leader} is back")
+    _wait(lambda: all(len(trial.output(name)) == 9 for name in NAMES), f"{leader} does not come back")
+    width = max(map(len, trial.output(leader))) + 2
+    print("\n" + "".join(name.ljust(width) for name in NAMES).rstrip())
+    for lines in zip(*(trial.output(name) for name in NAMES), strict=True):
+        print("".join(line.ljust(width) for line in lines).rstrip())
+    same = len({tuple(trial.output(name)) for name in NAMES}) == 1
+    print("\nThe same lines in the same order." if same else "\nThe outputs differ!")
+    print("Your own cluster: px certs new FOLDER NAME=HOST:PORT …")
+    return 0 if same else 1
+
+
+def _wait(done: Callable[[], bool], trouble: str) -> None:
+    end_s = time.monotonic() + PATIENCE_S
+    while not done():
+        if time.monotonic() > end_s:
+            raise TimeoutError(f"{trouble} after {PATIENCE_S:.0f} s")
+        time.sleep(0.02)
+
+
+def _carrier() -> str:
+    try:
+        import qh3  # noqa: F401
+    except ImportError:
+        return "tcp"
+    return "quic"
+
+
+def _free_ports(count: int) -> list[int]:
+    """Ports that nobody uses, neither for TCP nor for UDP."""
+    ports: list[int] = []
+    while len(ports) < count:
+        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            tcp.bind(("127.0.0.1", 0))
+            port = tcp.getsockname()[1]
+            try:
+                udp.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+            if port not in ports:
+                ports.append(port)
+    return ports

@@ -1,0 +1,1 @@
+"""The journal and data directory of a px member."""

@@ -1,0 +1,39 @@
+"""Which directory a relative `log.data` names."""
+
+import os
+from pathlib import Path
+
+import orjson
+
+from rmb_peer.px.storage.reader import IDENTITY
+
+
+def find_data_directory(written: Path, base: Path, name: str) -> tuple[Path, str]:
+    """Return the directory, and a warning if it is not the expected one or there are two journals.
+
+    The path counts from `base`, and `~` is the home directory. Earlier versions took `~` literally and preferred
+    the working directory; a journal in one of those places stays in use.
+    """
+    expected = base / os.path.expanduser(written)  # noqa: PTH111 - never raises
+    places = {os.path.realpath(path): path for path in (written, base / written, expected)}.values()
+    journals = [path for path in places if _has_journal(path, name)]
+    if not journals:  # an empty directory may be a mounted volume
+        is_prepared = not expected.exists() and written.is_dir() and not str(written).startswith("~")
+        journals = [written if is_prepared else expected]
+    chosen, *others = journals
+    remedy = "set log.data to an absolute path"
+    if others:
+        return chosen, f"uses the journal in {chosen.absolute()}, but {others[0].absolute()} has one too: {remedy}"
+    if chosen != expected:
+        return chosen, f"the data directory is {chosen.absolute()}, not {expected.absolute()}: {remedy}"
+    return chosen, ""
+
+
+def _has_journal(directory: Path, name: str) -> bool:
+    """Return whether it has a journal that may be this member's. A damaged or unreadable one counts."""
+    try:
+        return bool(orjson.loads((directory / IDENTITY).read_bytes())["member"] == name)
+    except (FileNotFoundError, NotADirectoryError):
+        return any(directory.glob("[0-9]*.px"))
+    except (OSError, ValueError, KeyError, TypeError):
+        return os.path.lexists(directory)

@@ -1,0 +1,164 @@
+"""Agreed messages for whoever reads them, at any pace and from any number on."""
+
+import asyncio
+import logging
+from bisect import bisect_right
+from collections import deque
+from collections.abc import AsyncIterator, Iterable, Iterator
+from typing import NamedTuple
+
+from rmb_peer.px.core.events import Deliver
+from rmb_peer.px.core.member import Member
+from rmb_peer.px.core.state import Era, State
+from rmb_peer.px.storage.reader import Archive, Damaged
+from rmb_peer.px.storage.writer import Journal
+from rmb_peer.runtime.logs import event, get_logger
+
+RECENT_BYTES = 8 << 20
+"""Kept in memory; what is older comes from the journal."""
+
+PORTION_BYTES = 256 << 10
+AGAIN_S = 0.1
+
+_log = get_logger("px")
+
+
+class Missing(NamedTuple):
+    """These messages are not kept here any more."""
+
+    first: int
+    last: int
+
+
+News = Deliver | Missing | Era
+
+
+class History:
+    """Readers never hold up the order: who is slow reads from the journal.
+
+    Attributes:
+        last: number of the last agreed message.
+    """
+
+    def __init__(self, journal: Journal, state: State) -> None:
+        self._journal = journal
+        self._state = state
+        self._recent: deque[Deliver] = deque()
+        self._bytes = 0
+        self._news = asyncio.Event()
+        self.last = 0
+
+    def add(self, deliver: Deliver) -> None:
+        """Messages were agreed."""
+        self._recent.append(deliver)
+        self.last = deliver.last
+        self._bytes += _size_bytes(deliver)
+        while self._bytes > RECENT_BYTES and len(self._recent) > 1:
+            self._bytes -= _size_bytes(self._recent.popleft())
+        self.wake()
+
+    def skip_to(self, number: int) -> None:
+        """A snapshot stands for the messages up to this one."""
+        self._recent.clear()
+        self._bytes, self.last = 0, number
+        self.wake()
+
+    def wake(self) -> None:
+        """Let readers look again."""
+        self._news.set()
+        self._news.clear()
+
+    async def follow(
+        self, number: int, cluster: str = "", portion_bytes: int = PORTION_BYTES
+    ) -> AsyncIterator[list[News]]:
+        """Messages from a number on, now and later, in portions; and in their places gaps and recoveries.
+
+        Args:
+            number: of the first message.
+            cluster: where the reader has this number from. After a recovery it may have to go back.
+            portion_bytes: a portion ends with the batch that reaches this size.
+        """
+        while cluster and self._journal.identity.cluster not in dict(self._state.eras):
+            await self._news.wait()
+        ids = [era.cluster for era in self._state.eras]
+        known = ids.index(cluster) + 1 if cluster in ids else 0 if cluster else 1
+        older: Iterator[Deliver | Missing] = iter(())
+        first = number
+        while True:
+            era = next(iter(self._state.eras[known:]), None)
+            if era is not None and era.after < number:
+                known += 1
+                if cluster or era.after + 1 >= first:
+                    number = era.after + 1 if cluster and number == first else number
+                    yield [era]
+                continue
+            if number > self.last:
+                await self._news.wait()
+                continue
+            upto = era.after if era is not None else self.last
+            if self._recent and number >= self._recent[0].first:
+                portion, older = _portion(self._remembered(number), upto, portion_bytes), iter(())
+            elif not (portion := await asyncio.to_thread(_portion, older, upto, portion_bytes)):
+                older = replay(self._journal.archive, number)
+                portion = await asyncio.to_thread(_portion, older, upto, portion_bytes)
+            if portion:
+                number = portion[-1].last + 1
+                yield [*portion]
+            await asyncio.sleep(0 if portion else AGAIN_S)  # nothing: the disk is behind the memory
+
+    def _remembered(self, number: int) -> Iterator[Deliver]:
+        begin = bisect_right(self._recent, number, key=lambda deliver: deliver.first) - 1
+        return (_from(self._recent[index], number) for index in range(begin, len(self._recent)))
+
+
+def onlooker() -> Member:
+    """A member that only reads a journal."""
+    return Member("", frozenset(), lambda: 0)
+
+
+def replay(archive: Archive, number: int) -> Iterator[Deliver | Missing]:
+    """Messages from a number on, as far as the journal goes now. What is dropped or damaged is `Missing`."""
+    starts = archive.starts()
+    for index, start in enumerate(starts):
+        if any(later.number < number for later in starts[index + 1 :]):
+            continue
+        if start.number >= number:
+            yield Missing(number, start.number)
+            number = start.number + 1
+        try:
+            for deliver in onlooker().restore(archive.records(start)):
+                if type(deliver) is Deliver and deliver.last >= number:
+                    yield _from(deliver, number)
+                    number = deliver.last + 1
+        except FileNotFoundError:
+            pass  # dropped meanwhile
+        except Damaged as damaged:
+            if start != starts[-1]:  # else it may be a block that is being written
+                event(_log, logging.ERROR, "history is damaged; other members may have it", reason=str(damaged))
+        if archive.starts()[-1:] != starts[-1:]:
+            return  # a snapshot has come between: where it ended the reading is no gap
+
+
+def _portion(source: Iterable[Deliver | Missing], upto: int, room_bytes: int) -> list[Deliver | Missing]:
+    portion = []
+    for item in source:
+        portion.append(item)
+        room_bytes -= _size_bytes(item) if type(item) is Deliver else 0
+        if room_bytes <= 0 or item.last >= upto:
+            break
+    return portion
+
+
+def _size_bytes(deliver: Deliver) -> int:
+    return sum(submission.size_bytes for submission in deliver.messages)
+
+
+def _from(deliver: Deliver, number: int) -> Deliver:
+    if deliver.first >= number:
+        return deliver
+    skip, messages = number - deliver.first, []
+    for submission in deliver.messages:
+        if (rest := submission.from_seq(submission.seq + max(skip, 0))) is not None:
+            messages.append(rest)
+        skip -= len(submission.data)
+    return deliver._replace(first=number, messages=tuple(messages))

@@ -1,0 +1,44 @@
+"""Detects that a data directory is a copy: the file `origin` holds its own creation time, which no copy preserves."""
+
+import ctypes
+import os
+from pathlib import Path
+from struct import Struct
+
+from rmb_peer.px.storage.blocks import sync_path
+
+ORIGIN = "origin"
+
+_STATX = Struct("=I76xqI164x")
+"""Of Linux's `struct statx`: the mask of valid fields, and the creation time."""
+
+_AT_FDCWD, _STATX_BTIME = -100, 0x800
+
+
+def is_suspect(directory: Path) -> bool:
+    """Return whether the directory was copied, or marked as suspect, since `mark` last verified it."""
+    path = directory / ORIGIN
+    return path.exists() and path.read_bytes() != _stamp(path)
+
+
+def mark(directory: Path, *, suspect: bool) -> None:
+    """Record durably whether the journal may lack votes."""
+    new = directory / f"{ORIGIN}.new"
+    new.touch(0o600)
+    with new.open("wb") as file:
+        file.write(b"suspect" if suspect else _stamp(new))
+        file.flush()
+        os.fsync(file.fileno())
+    new.replace(directory / ORIGIN)
+    sync_path(directory)
+
+
+def _stamp(path: Path) -> bytes:
+    """The creation time, or the inode where there is none. The change time would not do: `chown` moves it."""
+    statx, result = getattr(ctypes.CDLL(None), "statx", None), ctypes.create_string_buffer(_STATX.size)
+    if statx is not None and statx(_AT_FDCWD, bytes(path), 0, _STATX_BTIME, result) == 0:
+        mask, seconds, nanoseconds = _STATX.unpack(result.raw)
+        if mask & _STATX_BTIME:
+            return b"%d.%09d" % (seconds, nanoseconds)
+    stat = path.stat()
+    return str(getattr(stat, "st_birthtime", stat.st_ino)).encode()

@@ -1,0 +1,223 @@
+"""When the journal is written: one sync for everything that waits, snapshots beside it, and a disk that is full."""
+
+import asyncio
+import logging
+import shutil
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import TypeVar
+
+from rmb_peer.px.application import Application
+from rmb_peer.px.core import events as ev
+from rmb_peer.px.core.entries import size_bytes
+from rmb_peer.px.settings import Settings
+from rmb_peer.px.storage.reader import Start
+from rmb_peer.px.storage.writer import NO_ROOM, Journal, JournalError
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+
+SEGMENT_BYTES = 64 << 20
+SEGMENT_RECORDS = 50_000
+"""After so much a snapshot is made: a start reads no more than that."""
+
+RESERVE_BYTES = 64 << 20
+"""Left free on the disk, for promises and snapshots."""
+
+BACKLOG_BYTES_MAX = 32 << 20
+QUICK_S = 0.01
+"""A disk that syncs so fast is written from the event loop: the way to a thread and back costs a tenth more."""
+
+SEAL_S = 0.01
+"""When nothing follows for so long, an empty block shows that the last one was complete."""
+
+LOOK_S = 1.0
+TRUNCATE_S = 60.0
+
+T = TypeVar("T")
+_log = get_logger("px")
+
+
+class Disk:
+    """Carries out the core's writes.
+
+    Attributes:
+        full: there is no room beyond the reserve.
+        written: the token of the last write that was handed in.
+    """
+
+    def __init__(
+        self,
+        journal: Journal,
+        settings: Settings,
+        application: Application | None,
+        tell: Callable[[ev.Event], None],
+        handed_out: Callable[[], int],
+    ) -> None:
+        """`tell` reaches the core; `handed_out` is the number up to which no output or member lacks anything."""
+        self._journal = journal
+        self._settings = settings
+        self._application = application
+        self._tell = tell
+        self._handed_out = handed_out
+        self._writes: list[ev.Write] = []
+        self._states: deque[Callable[[], bytes]] = deque()
+        self._snapshots = asyncio.Queue[Callable[[], None]]()
+        self._wake = SingleWaiterEvent()
+        self._seal_at_s, self._seal_is_due = inf, False
+        self._backlog_bytes = self._looked_bytes = self._snapshot_bytes = self._records = 0
+        self.written = 0
+        self._closed_s: dict[int, float] = {}
+        self._compacting = self._quick = self.full = False
+
+    def write(self, write: ev.Write) -> None:
+        """Take it; `begin` has to follow."""
+        for record in write.records:
+            if type(record) is ev.Stored:
+                self._backlog_bytes += size_bytes(record.entry)
+            elif type(record) is ev.Checkpoint and not record.installed:
+                self._states.append(self._application.snapshot() if self._application is not None else bytes)
+        self._writes.append(write)
+        self.written = write.token
+
+    def begin(self) -> None:
+        """Begin as soon as the event loop has done what is waiting now."""
+        self._wake.set()
+
+    def is_behind(self) -> bool:
+        """Whether further entries would only fill the memory."""
+        return self._backlog_bytes > BACKLOG_BYTES_MAX
+
+    async def run(self) -> None:
+        """Write until cancelled.
+
+        Raises:
+            JournalError: the disk has failed.
+        """
+        while True:
+            await self._wake.wait()
+            self._wake.clear()
+            writes, self._writes, taken_bytes = self._writes, [], self._backlog_bytes
+            if writes:
+                await self._write([record for write in writes for record in write.records])
+                self._backlog_bytes -= taken_bytes
+                self._tell(ev.Synced(writes[-1].token))
+                self._grown()
+                was_sealed, self._seal_at_s = self._seal_at_s == inf, time.monotonic() + SEAL_S
+                if was_sealed:
+                    self._seal_when_due()
+            elif self._seal_is_due:
+                await self._append([])
+            self._seal_is_due = False
+
+    def _seal_when_due(self) -> None:
+        """One timer that comes too early costs less than a new one for each write."""
+        if (left_s := self._seal_at_s - time.monotonic()) > 0.001:
+            asyncio.get_running_loop().call_later(left_s, self._seal_when_due)
+        else:
+            self._seal_at_s, self._seal_is_due = inf, True
+            self._wake.set()
+
+    async def _write(self, records: list[ev.Record]) -> None:
+        begin = 0
+        for index, record in enumerate(records):
+            if type(record) is ev.Checkpoint:
+                await self._append(records[begin:index])
+                begin, self._records = index + 1, 0
+                start = await self._persist(partial(self._journal.begin_segment, record))
+                if record.installed:
+                    await self._persist(partial(self._journal.write_snapshot, start, record))
+                else:
+                    self._snapshots.put_nowait(partial(self._write_snapshot, start, record, self._states.popleft()))
+        await self._append(records[begin:])
+
+    async def _append(self, records: list[ev.Record]) -> None:
+        def append() -> None:
+            began_s = time.monotonic()
+            self._journal.append(records)
+            self._quick = time.monotonic() - began_s < QUICK_S
+
+        self._records += len(records) + 1
+        await self._persist(append, here=self._quick and self._application is None)  # its event loop is not ours
+
+    async def _persist(self, work: Callable[[], T], *, here: bool = False) -> T:
+        """Do something to the journal, again and again while there is no room for it."""
+        while True:
+            try:
+                return work() if here else await _in_thread(work)
+            except OSError as error:
+                if error.errno not in NO_ROOM:
+                    raise JournalError(
+                        f"{self._journal.folder}: the disk has failed ({error.strerror}); nobody knows what it holds. "
+                        "Start the member again when the disk is well"
+                    ) from None
+                self._set_full(True)
+                await asyncio.sleep(LOOK_S)
+
+    def _grown(self) -> None:
+        size = self._journal.segment_bytes
+        if abs(size - self._looked_bytes) > RESERVE_BYTES // 16:
+            self.look()
+        long = size >= min(SEGMENT_BYTES, self._settings.keep_bytes // 4) or self._records >= SEGMENT_RECORDS
+        if long and size > self._snapshot_bytes and not self._compacting:
+            self._compacting = True
+            self._tell(ev.Compact())
+
+    def look(self) -> None:
+        """See how much room there is."""
+        self._looked_bytes = self._journal.segment_bytes
+        with suppress(FileNotFoundError):
+            self._set_full(shutil.disk_usage(self._journal.folder).free < RESERVE_BYTES)
+
+    def _set_full(self, full: bool) -> None:
+        if full != self.full:
+            self.full = full
+            text = "the disk is full; accepts nothing until there is room" if full else "the disk has room again"
+            event(_log, logging.ERROR if full else logging.INFO, text, folder=str(self._journal.folder))
+            self._tell(ev.DiskFull(full))
+
+    # --- snapshots ----------------------------------------------------------------------------------------------------
+
+    async def compact(self) -> None:
+        """Write snapshots and drop old history, until cancelled. The order does not wait for either."""
+        while True:
+            await self._persist(self._note_snapshots)
+            await self._persist(partial(self._journal.truncate, partial(self._may_go, self._handed_out())))
+            try:
+                async with asyncio.timeout(min(TRUNCATE_S, self._settings.keep_s)):
+                    write_snapshot = await self._snapshots.get()
+            except TimeoutError:
+                continue
+            await self._persist(write_snapshot)
+            self._compacting = False
+
+    def _note_snapshots(self) -> None:
+        """Note on the monotonic clock since when the history before each snapshot is known to be complete."""
+        now_s, known = time.monotonic(), self._closed_s
+        self._closed_s = {start.number: known.get(start.number, now_s) for start in self._journal.archive.starts()}
+
+    def _write_snapshot(self, start: Start, checkpoint: ev.Checkpoint, state: Callable[[], bytes]) -> None:
+        checkpoint = checkpoint._replace(snapshot=checkpoint.snapshot._replace(application=state()))
+        self._snapshot_bytes = self._journal.write_snapshot(start, checkpoint)
+
+    def _may_go(self, handed_out: int, number: int, staying_bytes: int) -> bool:
+        """Who is slow gets as much again; more would let a reader that is stuck fill the disk.
+
+        Age counts only while the member runs: a file's date and the wall clock may both be wrong.
+        """
+        grace = 1 if number <= handed_out else 2
+        keep_bytes, keep_s = grace * self._settings.keep_bytes, grace * self._settings.keep_s
+        return staying_bytes >= keep_bytes or self._closed_s.get(number, inf) < time.monotonic() - keep_s
+
+
+async def _in_thread(work: Callable[[], T]) -> T:
+    """Also when cancelled it ends after the work: the folder's lock must outlast every write."""
+    job = asyncio.get_running_loop().run_in_executor(None, work)
+    try:
+        return await asyncio.shield(job)
+    except asyncio.CancelledError:
+        await asyncio.gather(job, return_exceptions=True)
+        raise

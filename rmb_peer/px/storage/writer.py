@@ -1,0 +1,265 @@
+"""What a member must not forget: writes the segments and snapshots that `archive` reads, and drops old ones."""
+
+import errno
+import fcntl
+import logging
+import os
+import secrets
+import shutil
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from itertools import chain
+from pathlib import Path
+
+import orjson
+
+from rmb_peer.px.codec import encode_checkpoint, encode_records
+from rmb_peer.px.core.events import Checkpoint, Record
+from rmb_peer.px.storage.blocks import HASH_BYTES, NO_HASH, pack, sync_path, write_all, write_durably
+from rmb_peer.px.storage.reader import (
+    BEGINNING,
+    FORMAT,
+    IDENTITY,
+    SEGMENT,
+    SNAPSHOT,
+    SNAPSHOT_HEAD,
+    Archive,
+    Damaged,
+    End,
+    Identity,
+    JournalError,
+    Start,
+    file_name,
+)
+from rmb_peer.runtime.logs import event, get_logger
+
+NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
+
+SMALL_BYTES, ROOM_BYTES = 4 << 10, 128 << 10
+"""Small blocks go into room that is filled with zeros: a sync that has no new length to write takes a third less."""
+
+_log = get_logger("px")
+
+__all__ = ["NO_ROOM", "Damaged", "Journal", "JournalError", "new_storage_id"]
+
+
+def new_storage_id() -> str:
+    """With another one, a member is another member (R9)."""
+    return secrets.token_hex(8)
+
+
+class Journal:
+    """The journal of one member. Only one process at a time may have it open.
+
+    Attributes:
+        archive: to read it, in any thread.
+        identity: whose it is.
+    """
+
+    def __init__(self, folder: Path, name: str | None = None, application: str = "") -> None:
+        """Open or begin a journal; without a name one that is there, whoever's it is.
+
+        Raises:
+            JournalError: another process or another member uses the folder.
+            OSError: the folder cannot be used.
+        """
+        self.folder = folder
+        self.archive = Archive(folder)
+        if name is None:
+            self.archive.identity()
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._lock = os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+        self._file = -1
+        self._room_end = 0
+        self._writing = threading.Lock()
+        self._end = End(1, 0, 0, NO_HASH)
+        try:
+            self.identity = self._take_folder(name, application)
+        except BaseException:
+            os.close(self._lock)
+            raise
+
+    def _take_folder(self, name: str | None, application: str) -> Identity:
+        try:
+            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise JournalError(f"{self.folder} is in use by another px; stop that one first") from None
+        if name is not None and not (self.folder / IDENTITY).exists():
+            if not self.archive.numbered(SEGMENT):
+                self._path(1).touch(0o600)  # first: an identity without a segment has lost it
+            self.identify(Identity(name, new_storage_id(), application=application))
+            sync_path(self.folder.parent)
+        identity = self.archive.identity()
+        if name is not None and identity.member != name:
+            raise JournalError(f"{self.folder} belongs to the member {identity.member!r}, not to {name!r}")
+        if name is not None and identity.application != application:
+            raise JournalError(
+                f"{self.folder} was written by {identity.application or 'the command px'}, and cannot be used by "
+                f"{application or 'the command px'}: each needs a cluster of its own"
+            )
+        return identity
+
+    def identify(self, identity: Identity) -> None:
+        """Change whose journal it is."""
+        write_durably(self.folder / IDENTITY, [orjson.dumps(identity._asdict() | {"format": FORMAT})])
+        self.identity = identity
+
+    def close(self) -> None:
+        """Let another process have it, after a write that is under way."""
+        with self._writing:
+            with suppress(OSError):  # then the next start does it
+                self._cut_room()
+            self._switch_to(-1)
+            os.close(self._lock)
+
+    def _switch_to(self, file: int) -> None:
+        if self._file >= 0:
+            os.close(self._file)
+        self._file, self._room_end = file, 0
+
+    @property
+    def segment_bytes(self) -> int:
+        """The size of the segment that is being written."""
+        return self._end.end
+
+    def is_deleted(self) -> bool:
+        """Whether somebody has taken the folder away: what is written now, no start will find."""
+        return not (self.folder / IDENTITY).exists()
+
+    def _path(self, segment: int, kind: str = SEGMENT) -> Path:
+        return self.folder / file_name(segment, kind)
+
+    # --- starting -----------------------------------------------------------------------------------------------------
+
+    def read(self, *, mend: bool = True) -> Iterator[Record]:
+        """The last checkpoint and every record behind it. With `mend` the journal can be written afterwards.
+
+        Raises:
+            Damaged: accepted entries or a promise may be gone.
+        """
+        try:
+            yield from self._from_last_snapshot(mend)
+        except FileNotFoundError as error:
+            raise Damaged(f"{error.filename} is missing") from None
+        if mend:
+            self.mend()
+
+    def _from_last_snapshot(self, mend: bool) -> Iterator[Record]:
+        """One that is damaged is put aside: the one before it and the segments between them say the same."""
+        for segment in reversed(self.archive.numbered(SNAPSHOT)):
+            try:
+                records = self.archive.records(self.archive.start(segment), self._reach)
+                return chain([next(records)], records)
+            except Damaged as damaged:
+                if not mend:
+                    raise
+                event(_log, logging.ERROR, "a snapshot is damaged; reads the one before", reason=str(damaged))
+                self._path(segment, SNAPSHOT).replace(self._path(segment, f"{SNAPSHOT}.damaged"))
+        return self.archive.records(BEGINNING, self._reach)
+
+    def go_on_from(self, checkpoint: Checkpoint) -> None:
+        """After `Damaged`: this stands for what could be read. The rest is cut off; copies end in `.damaged`."""
+        damage, start = self._end, self.begin_segment(checkpoint)
+        self.write_snapshot(start, checkpoint)
+        for segment in self.archive.numbered(SEGMENT):
+            if damage.segment <= segment < start.segment:
+                shutil.copy(self._path(segment), self._path(segment, f"{SEGMENT}.damaged"))
+                os.truncate(self._path(segment), damage.end if segment == damage.segment else 0)
+
+    def _reach(self, end: End) -> None:
+        self._end = end
+
+    def mend(self) -> None:
+        """Cut off a torn write. Write the last block anew: after a kill or a failed sync only the cache may have it."""
+        segment, begin, end, _ = self._end
+        self._switch_to(os.open(self._path(segment), os.O_RDWR))
+        os.ftruncate(self._file, end)
+        os.lseek(self._file, begin, os.SEEK_SET)
+        write_all(self._file, os.pread(self._file, end - begin, begin))
+        os.fsync(self._file)
+        for unfinished in self.folder.glob("*.new"):
+            unfinished.unlink()
+        sync_path(self.folder)
+
+    # --- writing ------------------------------------------------------------------------------------------------------
+
+    def append(self, records: Sequence[Record]) -> None:
+        """Write records, none of them a checkpoint, and wait until the disk has them.
+
+        Raises:
+            OSError: with `NO_ROOM` nothing was written, and it can be tried again. Else the disk has failed: nobody
+                knows what it holds, and the process must end.
+        """
+        with self._writing:
+            segment, begin, size, before = self._end
+            block = pack(before, encode_records(records))
+            try:
+                write_all(self._file, block)
+            except OSError as error:
+                if error.errno in NO_ROOM:
+                    os.ftruncate(self._file, size)
+                    os.lseek(self._file, size, os.SEEK_SET)
+                raise
+            end = size + len(block)
+            if end > self._room_end and len(block) < SMALL_BYTES and size - begin < SMALL_BYTES:
+                self._room_end = end + ROOM_BYTES
+                with suppress(OSError):  # it goes without; a disk that has failed says so to the sync
+                    os.pwrite(self._file, bytes(ROOM_BYTES), end)
+            self._sync()
+            self._end = End(segment, size, end, block[-HASH_BYTES:])
+
+    def _sync(self) -> None:
+        try:
+            os.fdatasync(self._file)
+        except OSError as error:  # also for lack of room: the next sync could succeed without the data
+            raise OSError(errno.EIO, error.strerror) from None
+
+    def _cut_room(self) -> bool:
+        """Whether there was any. Zeros look like a torn write, which only the last segment may have."""
+        had_room = self._room_end > self._end.end
+        if had_room:
+            os.ftruncate(self._file, self._end.end)
+        return had_room
+
+    def begin_segment(self, checkpoint: Checkpoint) -> Start:
+        """Go on in a new segment. `write_snapshot` follows; for an installed checkpoint before anything else."""
+        with self._writing:
+            if self._cut_room():
+                self._sync()
+            segment = max([0, *self.archive.numbered(SEGMENT), *self.archive.numbered(SNAPSHOT)]) + 1
+            self._switch_to(os.open(self._path(segment), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+            # What follows an installed snapshot must not pass for the sequel of the segment before.
+            before = secrets.token_bytes(HASH_BYTES) if checkpoint.installed else self._end.digest
+            self._end = End(segment, 0, 0, before)
+            sync_path(self.folder)
+            return Start(segment, checkpoint.snapshot.slot, checkpoint.snapshot.number, before)
+
+    def write_snapshot(self, start: Start, checkpoint: Checkpoint) -> int:
+        """May run beside `append`. Returns its size."""
+        head = pack(start.before, SNAPSHOT_HEAD.pack(start.slot, start.number))
+        body = pack(head[-HASH_BYTES:], encode_checkpoint(checkpoint))
+        write_durably(self._path(start.segment, SNAPSHOT), (head, body))
+        return len(body)
+
+    def truncate(self, may_go: Callable[[int, int], bool]) -> None:
+        """Drop history that a snapshot stands for, the oldest first. May run beside `append`.
+
+        Args:
+            may_go: judges a piece of it by its last number, and the bytes that would stay.
+        """
+        files = [
+            (index, self._path(index, kind)) for kind in (SNAPSHOT, SEGMENT) for index in self.archive.numbered(kind)
+        ]
+        end = self._end
+        stats = {path: path.stat() for _, path in files}
+        growing = stats.get(self._path(end.segment)) if self._file >= 0 else None
+        room_bytes = growing.st_size - end.end if growing else 0
+        for start in self.archive.starts():
+            older = {path: stats.pop(path) for index, path in files if index < start.segment and path in stats}
+            if older:
+                if not may_go(start.number, sum(stat.st_size for stat in stats.values()) - room_bytes):
+                    return
+                sync_path(self.folder)  # the snapshot's name first
+                for path in older:
+                    path.unlink()

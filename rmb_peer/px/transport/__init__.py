@@ -1,0 +1,1 @@
+"""Authenticated connections between px members, over TCP or QUIC."""

@@ -1,0 +1,114 @@
+"""Who is at the other end of a stream.
+
+The server's certificate proves its name in the handshake. The dialler proves its own in its first message, bound to
+that certificate, in the same way on every carrier.
+"""
+
+import asyncio
+import hashlib
+import secrets
+from struct import Struct
+
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from rmb_peer.protocol.pb import paxos_pb2 as pb
+from rmb_peer.px.certs import Credentials, NotProven
+from rmb_peer.px.codec import Malformed
+from rmb_peer.px.core.entries import name_of
+from rmb_peer.px.core.validation import is_name
+from rmb_peer.px.settings import Settings
+from rmb_peer.px.transport.streams import HELLO_S, Stream
+
+VERSION = 2
+HELLO_BYTES_MAX = 16 << 10
+LENGTH = Struct("<I")
+
+
+def frame(data: bytes) -> bytes:
+    """A message as it travels."""
+    return LENGTH.pack(len(data)) + data
+
+
+async def read_frame(reader: asyncio.StreamReader, bytes_max: int) -> bytes:
+    """The next message.
+
+    Raises:
+        EOFError, OSError, Malformed: there is none.
+    """
+    (length,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
+    if length > bytes_max:
+        raise Malformed(f"a message of {length} bytes; {bytes_max} are allowed here")
+    return await reader.readexactly(length)
+
+
+class Hellos:
+    """Both ends of the first exchange. Each returns the other's card, or raises `NotProven`."""
+
+    def __init__(self, settings: Settings, card: pb.Card) -> None:
+        """Read the certificates.
+
+        Raises:
+            ValueError: one of the files cannot be used; the text names it.
+        """
+        own_roots = {peer.name: peer.roots for peer in settings.peers if peer.roots is not None}
+        self.credentials = Credentials(settings.certificate, settings.key, settings.roots, own_roots)
+        self._chain = [one.public_bytes(Encoding.DER) for one in self.credentials.chain]
+        self._names = {peer.name for peer in settings.peers}
+        self._card = card
+
+    async def introduce(self, name: str, stream: Stream) -> pb.Card:
+        """Prove who we are, and hear who the server is."""
+        hello = pb.Hello(version=VERSION, card=self._card, certificates=self._chain, nonce=secrets.token_bytes(16))
+        hello.signature = self.credentials.sign(_signed(hello, stream.certificate))
+        stream.write(frame(hello.SerializeToString()))
+        async with asyncio.timeout(HELLO_S):
+            welcome = pb.Welcome.FromString(await read_frame(stream.reader, HELLO_BYTES_MAX))
+        if welcome.refusal:
+            raise NotProven(f"it refuses this member: {welcome.refusal}")
+        if name_of(welcome.card.member) != name:
+            raise NotProven(f"it says that it is {name_of(welcome.card.member)!r}")
+        return self._fitting(welcome.card)
+
+    async def welcome(self, stream: Stream) -> pb.Card:
+        """Check who has dialled. One that is refused hears why: its operator has to mend it."""
+        async with asyncio.timeout(HELLO_S):
+            hello = pb.Hello.FromString(await read_frame(stream.reader, HELLO_BYTES_MAX))
+            try:
+                card = self._fitting(self._proven(hello))
+            except NotProven as error:
+                stream.write(frame(pb.Welcome(refusal=str(error)).SerializeToString()))
+                await asyncio.sleep(0)  # it leaves before the connection is closed
+                raise
+        stream.write(frame(pb.Welcome(card=self._card).SerializeToString()))
+        return card
+
+    def _proven(self, hello: pb.Hello) -> pb.Card:
+        if hello.version != VERSION:
+            raise NotProven(f"one speaks version {hello.version}, the other {VERSION}")
+        name = name_of(hello.card.member)
+        self.credentials.verify(name, list(hello.certificates), hello.signature, _signed(hello, self._chain[0]))
+        if name not in self._names:
+            raise NotProven(f"{name!r} is not among the servers in the configuration file")
+        return hello.card
+
+    def _fitting(self, card: pb.Card) -> pb.Card:
+        if not all(map(is_name, (card.member, card.cluster, card.application))):
+            raise NotProven("its member id, cluster id or application name is too long or has control characters")
+        ours, they, we = self._card, name_of(card.member), name_of(self._card.member)
+        if card.cluster and ours.cluster and card.cluster != ours.cluster:
+            raise NotProven(
+                f"{they} belongs to the cluster {card.cluster}, {we} to {ours.cluster}; "
+                "after `px recover` or `px restore` move the other members' data directories aside"
+            )
+        if card.application != ours.application:
+            raise NotProven(f"{they} runs {card.application or 'plain px'}, {we} {ours.application or 'plain px'}")
+        return card
+
+
+def _signed(hello: pb.Hello, server_certificate: bytes) -> bytes:
+    """What a dialler signs: it is good for this one server only."""
+    unsigned = pb.Hello()
+    unsigned.CopyFrom(hello)
+    unsigned.ClearField("signature")
+    content = unsigned.SerializeToString(deterministic=True)
+    return b"px hello 1\0" + hashlib.sha256(server_certificate).digest() + content

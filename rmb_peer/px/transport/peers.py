@@ -1,0 +1,339 @@
+"""Connections to the other members. Each member dials every other one, so each pair has two lines, both two-way.
+
+The line that the lower name has dialled carries the agreement, the other one old entries and snapshots, which so delay
+no vote. One line is enough: a member that nobody can dial takes part, too.
+
+Who lacks much dials a spare line over TCP for a while: by QUIC old entries cost their sender twice the processor time.
+"""
+
+import asyncio
+import logging
+import random
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+
+from google.protobuf.message import DecodeError
+
+from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.protocol.pb import paxos_pb2 as pb
+from rmb_peer.px.certs import NotProven
+from rmb_peer.px.codec import Malformed, VotersOnly, decode_message, encode_message
+from rmb_peer.px.core import events as ev
+from rmb_peer.px.core.admission import NOT_A_VOTER
+from rmb_peer.px.core.entries import name_of
+from rmb_peer.px.core.messages import Chosen, Message
+from rmb_peer.px.core.state import Snapshot
+from rmb_peer.px.core.validation import is_name
+from rmb_peer.px.preflight import address_problem
+from rmb_peer.px.settings import Peer, Settings
+from rmb_peer.px.transport.connection import CONSUMED_BYTES, Connection
+from rmb_peer.px.transport.handshake import Hellos, frame
+from rmb_peer.px.transport.legacy_nodes import Guests
+from rmb_peer.px.transport.streams import UNPROVEN_MAX, Stream, a_task_each
+from rmb_peer.px.transport.tcp import Carrier, make_carriers
+from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.printable import printable
+
+CONNECT_S = 3.0
+ATTEMPTS_BEFORE_TCP = 3
+SPARE_AGAIN_S = 60.0
+"""After so long a spare line is tried again where TCP did not get through."""
+
+IN_FLIGHT_BYTES_MAX = 32 << 20
+OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
+"""What a member has not read yet. More is dropped: the core repeats what matters."""
+
+LINES_MAX = 4
+"""Connections of one member: one in each direction and a spare one in each. A further one replaces the oldest."""
+
+REASON_CHARS_MAX = 300
+REFUSAL_LOG_S = 1.0
+
+_TROUBLES = (OSError, EOFError, DecodeError, Malformed, NotProven)
+_log = get_logger("px")
+
+
+class Links:
+    """All connections of one member.
+
+    Attributes:
+        card: what this member says about itself.
+        certificates: those that others have shown last, by name.
+        rejected: the number of rejected messages, by the sender's name.
+        trusts: see `Admission.trusts`.
+    """
+
+    def __init__(
+        self, settings: Settings, card: pb.Card, tell: Callable[[ev.Event], None], join: Callable[[str], None]
+    ) -> None:
+        """`tell` reaches the core; `join` hears the first cluster id that comes, and writes it on the card."""
+        self.card = card
+        self._settings = settings
+        self.hellos = Hellos(settings, card)
+        self.certificates: dict[str, bytes] = {}
+        self._peers = {peer.name: peer for peer in settings.peers}
+        self.guests = Guests(settings.name, self._peers, lambda: settings.guests and bool(self.why_not()))
+        self.rejected = Counter[str]()
+        self.trusts: Callable[[str], bool] = lambda member: True
+        self._retry_s = max(settings.retry_s, 0.05)
+        self._carriers = make_carriers(settings)
+        self._tell = tell
+        self._join = join
+        self._lines: dict[str, list[Connection]] = {}
+        self._encoded: tuple[Message | None, bytes] = (None, b"")
+        self._unproven = 0
+        self._refusal, self._refusal_due_s = "", 0.0
+        self._peers_changed = asyncio.Event()
+        self._back: dict[str, asyncio.Event] = {}
+        self._spares: set[str] = set()
+        self._begin_spare: Callable[[str], None] = lambda name: None
+        self._failures = Counter[str]()
+        self._why_not: dict[str, str] = {}
+
+    def send(self, member: str, message: Message) -> None:
+        """Send to a member; nothing happens when there is no connection, or when it reads too slowly."""
+        lines = self._lines.get(member)
+        if lines:
+            old = type(message) in (Chosen, Snapshot)
+            line, limit = (lines[-1], OLD_IN_FLIGHT_BYTES_MAX) if old else (lines[0], IN_FLIGHT_BYTES_MAX)
+            if line.sent - line.consumed < limit:
+                if message is not self._encoded[0]:  # the same message often goes to everybody
+                    self._encoded = (message, frame(encode_message(message, self.card.cluster)))
+                line.send(self._encoded[1])
+
+    def line_for_old(self, member: str) -> Connection | None:
+        """What carries old entries to a member now."""
+        return self._lines[member][-1] if member in self._lines else None
+
+    def is_fetching(self, member: str) -> bool:
+        """Whether old entries or a snapshot are still on their way to a member."""
+        line = self.line_for_old(member)
+        return line is not None and line.sent - line.consumed > 2 * CONSUMED_BYTES
+
+    def carriers(self) -> dict[str, str]:
+        """What carries the agreement to each member that is connected."""
+        return {name_of(member): lines[0].stream.carrier for member, lines in self._lines.items()}
+
+    def why_not(self) -> dict[str, str]:
+        """Why each of the others is not."""
+        connected = self.carriers()
+        return {name: self._why_not.get(name, "no answer yet") for name in self._peers if name not in connected}
+
+    def note_rejected(self, member: str, kind: str, reason: str) -> None:
+        """Count a rejected message. Log the 1st, 2nd, 4th … of each member, so that none can flood the log."""
+        name = name_of(member)
+        self.rejected[name] += 1
+        if (total := self.rejected[name]).bit_count() == 1:
+            event(_log, logging.WARNING, "rejected a message", member=name, kind=kind, reason=reason, total=total)
+
+    def tick(self) -> None:
+        """To be called every second."""
+        for line in self._all_lines():
+            line.tick()
+
+    def _all_lines(self) -> list[Connection]:
+        return [line for lines in self._lines.values() for line in lines]
+
+    def load(self, settings: Settings) -> None:
+        """Take over other certificates, roots and servers. Everybody proves anew who it is.
+
+        Raises:
+            ValueError, OSError: a file cannot be used.
+        """
+        hellos = Hellos(settings, self.card)
+        for carrier in self._carriers:
+            carrier.load(settings)
+        same, self.hellos = hellos.credentials.same_as(self.hellos.credentials), hellos
+        for line in self._all_lines():
+            if not same or self._peers.get(name_of(line.card.member)) not in settings.peers:
+                line.stream.close()
+        self._peers.clear()
+        self._peers.update({peer.name: peer for peer in settings.peers})
+        for waiting in (self._peers_changed, *self._back.values()):
+            waiting.set()
+
+    async def run(self) -> None:
+        """Listen, and keep a line to everybody.
+
+        Raises:
+            OSError: the port cannot be used.
+        """
+        with ExitStack() as stack:
+            accept, keep = stack.enter_context(a_task_each(self._accept)), stack.enter_context(a_task_each(self._keep))
+            self._begin_spare = stack.enter_context(a_task_each(self._keep_spare))
+            try:
+                stack.callback(await self._carriers[0].listen(accept))
+            except (OSError, UnicodeError) as error:
+                address = address_text(self._settings.host, self._settings.port)
+                raise OSError(address_problem(self._settings) or f"me.addr is {address}: {error}") from None
+            for carrier in self._carriers[1:]:
+                try:
+                    stack.callback(await carrier.listen(accept))
+                except OSError as error:
+                    event(_log, logging.WARNING, "cannot be dialled over TCP", reason=str(error))
+            while True:
+                for name in self._peers.keys() - self._back.keys():
+                    self._back[name] = asyncio.Event()
+                    keep(name)
+                await self._peers_changed.wait()
+                self._peers_changed.clear()
+
+    # --- as dialler ---------------------------------------------------------------------------------------------------
+
+    async def _keep(self, name: str) -> None:
+        backoff, back = Backoff(self._retry_s, 30.0, random.random), self._back[name]
+        while name in self._peers:
+            back.clear()
+            try:
+                with closing(await self._connect(self._peers[name])) as stream:
+                    self.certificates[name] = stream.certificate
+                    if stream.guest:
+                        self._why_not[name] = "it is an original px, which cannot take part"
+                        self._tell(ev.LeftOut(name))
+                        backoff.reset()
+                        await self.guests.visit(name, stream)
+                    else:
+                        card = await self.hellos.introduce(name, stream)
+                        backoff.reset()
+                        back.clear()
+                        self._why_not.pop(name, None)
+                        await self._hold(Connection(stream, card, first=self.card.member < card.member))
+            except _TROUBLES as error:
+                self._note(name, _reason(error) or "no answer")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(backoff.next_s()):
+                    await back.wait()
+                    backoff.reset()
+        del self._back[name]
+
+    async def _keep_spare(self, name: str) -> None:
+        if name in self._spares or name not in self._peers:
+            return
+        self._spares.add(name)
+        try:
+            with closing(await _attempt(self._carriers[-1], self._peers[name])) as stream:
+                card = await self.hellos.introduce(name, stream)
+                with suppress(*_TROUBLES):
+                    await self._hold(Connection(stream, card, first=False, spare=True))
+        except _TROUBLES as error:
+            event(_log, logging.INFO, "catches up over QUIC; TCP would be faster", member=name, reason=_reason(error))
+            await asyncio.sleep(SPARE_AGAIN_S)
+        finally:
+            self._spares.discard(name)
+
+    async def _connect(self, peer: Peer) -> Stream:
+        first, last = self._carriers[0], self._carriers[-1]
+        try:
+            stream = await _attempt(first, peer)
+        except TimeoutError:
+            self._failures[peer.name] += 1
+            if self._failures[peer.name] < ATTEMPTS_BEFORE_TCP or first is last:
+                raise
+            (await _attempt(last, peer)).close()
+            try:
+                stream = await _attempt(first, peer)  # the member is there, but may only just have come
+            except TimeoutError:
+                event(_log, logging.WARNING, "QUIC does not get through; uses TCP", member=peer.name)
+                return await _attempt(last, peer)
+        del self._failures[peer.name]
+        return stream
+
+    def _note(self, name: str, reason: str) -> None:
+        if self._why_not.get(name) != reason and name not in self.carriers():
+            self._why_not[name] = reason
+            event(_log, logging.WARNING, "no connection", member=name, reason=reason)
+
+    # --- as server ----------------------------------------------------------------------------------------------------
+
+    async def _accept(self, stream: Stream) -> None:
+        try:
+            if stream.guest:
+                await self.guests.serve(stream.reader)
+            elif self._unproven < UNPROVEN_MAX:
+                await self._serve(stream)
+        except NotProven as error:
+            if self._refusal != _reason(error) and time.monotonic() >= self._refusal_due_s:
+                self._refusal, self._refusal_due_s = _reason(error), time.monotonic() + REFUSAL_LOG_S
+                event(_log, logging.WARNING, "refused a connection", reason=self._refusal)
+        except _TROUBLES as error:
+            event(_log, logging.DEBUG, "a connection ended", reason=_reason(error))
+        finally:
+            stream.close()
+
+    async def _serve(self, stream: Stream) -> None:
+        self._unproven += 1
+        try:
+            card = await self.hellos.welcome(stream)
+        finally:
+            self._unproven -= 1
+        name = name_of(card.member)
+        if name in self._back:
+            self._back[name].set()  # who has just dialled us can be dialled
+        await self._hold(Connection(stream, card, first=card.member < self.card.member))
+
+    # --- either -------------------------------------------------------------------------------------------------------
+
+    async def _hold(self, line: Connection) -> None:
+        """Messages come and go until the line breaks."""
+        member, name = line.card.member, name_of(line.card.member)
+        line.is_trusted = partial(self.trusts, member)
+        self._close_replaced(line)
+        if member not in self._lines:
+            event(_log, logging.INFO, "connected", member=name)
+        lines = self._lines.setdefault(member, [])
+        lines.insert(0 if line.first else len(lines), line)
+        lines.sort(key=lambda one: one.stream.carrier == "tcp")
+        try:
+            self._tell(ev.Linked(member, line.card.reader))
+            await line.read(partial(self._take, line, member))
+        except Malformed as error:
+            self.note_rejected(member, "malformed", _reason(error))
+            raise
+        finally:
+            lines.remove(line)
+            if not lines:
+                del self._lines[member]
+                self._tell(ev.Unlinked(member))
+
+    def _close_replaced(self, new: Connection) -> None:
+        """Close the connections to an earlier process of a member, and those above its limit."""
+        others = [line for line in self._all_lines() if name_of(line.card.member) == name_of(new.card.member)]
+        for newer, other in enumerate(sorted(others, key=lambda line: -line.opened_s), 1):
+            if newer >= LINES_MAX or (other.card.member, other.card.life) != (new.card.member, new.card.life):
+                other.stream.close()
+
+    def _take(self, line: Connection, member: str, data: memoryview) -> None:
+        trusted = self.trusts(member)
+        try:
+            cluster, message = decode_message(data, trusted=trusted)
+        except VotersOnly as error:
+            self.note_rejected(member, str(error), NOT_A_VOTER)
+            return
+        if isinstance(message, int):
+            line.acknowledge(message)
+            return
+        if cluster and cluster != self.card.cluster:
+            if self.card.cluster:
+                raise NotProven(f"{name_of(member)} has joined another cluster")
+            if not is_name(cluster):
+                raise Malformed("the cluster id is too long or has control characters")
+            if not trusted:
+                return  # the id must come from a member that may also supply the log
+            self._join(cluster)
+        if type(message) is Chosen and len(data) > CONSUMED_BYTES and self._lines[member][-1].stream.carrier != "tcp":
+            self._begin_spare(name_of(member))
+        self._tell(ev.Received(member, message))
+
+
+def _reason(error: Exception) -> str:
+    """Return the text of an error, which may quote the other end, as one short line."""
+    return printable(str(error)[:REASON_CHARS_MAX])
+
+
+async def _attempt(carrier: Carrier, peer: Peer) -> Stream:
+    async with asyncio.timeout(CONNECT_S):
+        return await carrier.connect(peer)

@@ -1,0 +1,271 @@
+"""QUIC by qh3: one stream on each connection. This is the only file that knows the library, and its inner parts."""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import groupby
+from typing import Any
+
+from cryptography import x509
+from qh3.asyncio._transport import create_optimized_datagram_transport
+from qh3.asyncio.protocol import QuicConnectionProtocol
+from qh3.asyncio.server import QuicServer
+from qh3.quic import events
+from qh3.quic.configuration import QuicConfiguration
+from qh3.quic.connection import QuicConnection, QuicConnectionError
+from qh3.tls import SignatureAlgorithm
+
+from rmb_peer.px.certs import invalid_now
+from rmb_peer.px.settings import Peer, Settings
+from rmb_peer.px.transport.streams import ALPN, HELLO_S, UNPROVEN_MAX, Stream
+
+GUEST_ALPN = "h3"
+"""What the original px calls its protocol, though nothing of HTTP/3 follows."""
+
+UDP_BUFFER_BYTES = 4 << 20
+"""A batch waits in the kernel while the process is busy: lost packets hold up the votes behind them."""
+
+GUEST_UNREAD_BYTES_MAX = 2 << 20
+"""qh3 cannot make a sender wait, and guests are read slowly: one that is so far ahead is dropped."""
+
+GUEST_BYTES_PER_S, GUEST_BURST_BYTES = 32 << 10, 64 << 10
+"""Datagrams of a guest above this rate are dropped before decryption; its congestion control then slows it down."""
+
+ACK_S = 0.01
+"""So long the acknowledgement of a short burst waits for our answer, to leave in the same packet."""
+
+SHORT_BURST = 4
+
+DATAGRAM_BYTES = 1200
+"""The minimum of QUIC. With IP and UDP headers, qh3's default exceeds the MTU of 1280 that tunnels often have."""
+
+_SIGNATURES = [
+    SignatureAlgorithm[name]
+    for name in (
+        *("ECDSA_SECP256R1_SHA256", "ECDSA_SECP384R1_SHA384", "ECDSA_SECP521R1_SHA512", "ED25519"),
+        *(f"RSA_{padding}_SHA{bits}" for padding in ("PSS_RSAE", "PKCS1") for bits in (256, 384, 512)),
+    )
+]
+"""For every key type that `Credentials` accepts; qh3's default lacks Ed25519 and P-521."""
+
+_LONG_HEADER = 0x80
+_CONNECTION_ID = slice(1, 9)
+
+
+class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
+    """Either end. A second stream ends a member's connection; a guest's is discarded."""
+
+    def __init__(self, quic: QuicConnection, begun: "Callable[[_Connection], None] | None" = None) -> None:
+        """`begun` is for the server: it hears when the stream has come, or a guest."""
+        super().__init__(quic)
+        self._due_s, quic.get_timer = quic.get_timer, self._next_look_s
+        self._begun = begun
+        self._reader = asyncio.StreamReader()
+        self._stream_id: int | None = None
+        self._guest = self._ended = False
+        self._reason = ""
+        self._ack: asyncio.TimerHandle | None = None
+        self._unacknowledged = 0
+        self._has_read = False
+        self._shaken = asyncio.Event()
+        self._guest_due_s = 0.0
+
+    async def open(self, address: Any) -> Stream:
+        """Shake hands, as the client."""
+        self.connect(address)
+        await self._shaken.wait()
+        if self._ended:
+            raise ConnectionError(self._date_problem() or self._reason)
+        self._stream_id = self._quic.get_next_available_stream_id(is_unidirectional=self._guest)
+        return self.stream(self._quic.get_peercert().public_bytes())
+
+    def _date_problem(self) -> str:
+        """qh3 does not say why it rejects a certificate."""
+        if (shown := self._quic.get_peercert()) is not None:
+            with suppress(ValueError, x509.InvalidVersion):
+                if reason := invalid_now(x509.load_der_x509_certificate(shown.public_bytes())):
+                    return f"its certificate {reason}"
+        return ""
+
+    def stream(self, certificate: bytes = b"") -> Stream:
+        return Stream(self._reader, self._write, self.end, "quic", certificate, self._guest, self._unsent)
+
+    def _unsent(self) -> int:
+        return int(self._quic.get_send_buffer_size())
+
+    def _write(self, data: bytes) -> None:
+        if not self._ended:
+            try:
+                self._quic.send_stream_data(self._stream_id, data)
+                self.transmit()
+            except (QuicConnectionError, ValueError):
+                self.end()
+
+    def end(self) -> None:
+        if not self._ended:
+            self._ended = True
+            self._reader.feed_eof()
+            self._shaken.set()
+            with suppress(QuicConnectionError):
+                self.close()
+            if self._begun is None:
+                self._transport.close()
+
+    def _is_within_rate(self, datagram: bytes) -> bool:
+        now_s = self._loop.time()
+        if self._guest_due_s > now_s + GUEST_BURST_BYTES / GUEST_BYTES_PER_S:
+            return False
+        self._guest_due_s = max(self._guest_due_s, now_s) + len(datagram) / GUEST_BYTES_PER_S
+        return True
+
+    def datagram_received(self, data: bytes, addr: Any) -> None:
+        if not self._guest or self._is_within_rate(data):
+            super().datagram_received(data, addr)
+
+    def datagrams_received(self, data: list[bytes], addr: Any) -> None:
+        if self._guest and not (data := list(filter(self._is_within_rate, data))):
+            return
+        self._has_read = False
+        self._quic.receive_many_datagrams(data, addr, now=self._loop.time())
+        self._unacknowledged += len(data)
+        self._process_events()
+        if not self._unacknowledged:
+            return  # an answer has taken the acknowledgement along
+        if not self._has_read or self._unacknowledged > SHORT_BURST or self._quic.get_send_buffer_size():
+            self.transmit()
+        elif self._ack is None:
+            self._ack = self._loop.call_later(ACK_S, self._acknowledge)
+
+    def transmit(self) -> None:
+        self._unacknowledged = 0
+        super().transmit()
+
+    def _next_look_s(self) -> float | None:
+        """qh3 makes a new timer whenever this changes. One that comes too early costs less."""
+        due_s: float | None = self._due_s()
+        return self._timer_at if self._timer is not None and due_s is not None and self._timer_at < due_s else due_s
+
+    def _acknowledge(self) -> None:
+        """A timer that comes in vain costs less than a new one for each packet."""
+        self._ack = None
+        if self._unacknowledged:
+            self.transmit()
+
+    def quic_event_received(self, event: events.QuicEvent) -> None:
+        if isinstance(event, events.StreamDataReceived):
+            if self._stream_id is None and self._begun is not None:
+                self._stream_id = event.stream_id
+                self._begun(self)
+            if event.stream_id == self._stream_id and not self._ended:
+                self._has_read = True
+                self._reader.feed_data(event.data)
+                if event.end_stream or (self._guest and len(self._reader._buffer) > GUEST_UNREAD_BYTES_MAX):  # type: ignore[attr-defined]
+                    self.end()
+            elif not self._guest:
+                self.end()
+        elif isinstance(event, events.HandshakeCompleted):
+            self._guest = event.alpn_protocol == GUEST_ALPN
+            self._shaken.set()
+            if self._guest and self._begun is not None:
+                self._begun(self)  # it owes no hello, and falls silent for good when it writes to a closed connection
+        elif isinstance(event, events.ConnectionTerminated):
+            self._reason = event.reason_phrase
+            self.end()
+
+
+class _Server(QuicServer):  # type: ignore[misc]
+    """Takes datagrams in bursts, which qh3 does for clients only, and limits connections that say nothing."""
+
+    def __init__(self, configuration: QuicConfiguration, accept: Callable[[Stream], None]) -> None:
+        super().__init__(configuration=configuration, create_protocol=self._new)
+        self._accept = accept
+        self._silent: dict[_Connection, asyncio.TimerHandle] = {}
+
+    def _new(self, quic: QuicConnection, **_: object) -> _Connection:
+        connection = _Connection(quic, self._begun)
+        self._silent[connection] = self._loop.call_later(HELLO_S, self._give_up, connection)
+        return connection
+
+    def _give_up(self, connection: _Connection) -> None:
+        del self._silent[connection]
+        connection.end()
+        self._connection_terminated(connection)
+
+    def _begun(self, connection: _Connection) -> None:
+        if connection in self._silent:
+            self._silent.pop(connection).cancel()
+            self._accept(connection.stream())
+
+    def datagram_received(self, data: bytes, addr: Any) -> None:
+        if data and (data[0] < _LONG_HEADER or len(self._silent) < UNPROVEN_MAX):
+            super().datagram_received(data, addr)
+
+    def datagrams_received(self, datagrams: list[bytes], addr: Any) -> None:
+        for connection, burst in groupby(datagrams, lambda data: self._protocols.get(data[_CONNECTION_ID])):
+            if connection is not None:
+                connection.datagrams_received(list(burst), addr)
+            else:
+                for data in burst:
+                    self.datagram_received(data, addr)
+
+
+class QuicCarrier:
+    """QUIC, as px has it."""
+
+    def __init__(self, settings: Settings) -> None:
+        logging.getLogger("quic").setLevel(logging.ERROR)  # warns of every connection that ends
+        self._server = _configuration(is_client=False, alpn_protocols=_protocols(settings))
+        self._attempts: dict[str, int] = {}
+        self.load(settings)
+
+    def load(self, settings: Settings) -> None:
+        """See `Carrier`."""
+        self._server.load_cert_chain(settings.certificate, settings.key)
+        self._settings = settings
+
+    async def connect(self, peer: Peer) -> Stream:
+        """See `Carrier`. Each attempt takes the next of the host's addresses."""
+        roots = str(peer.roots or self._settings.roots)
+        configuration = _configuration(alpn_protocols=[ALPN, GUEST_ALPN], server_name=peer.name, cafile=roots)
+        self._attempts[peer.name] = self._attempts.get(peer.name, -1) + 1
+        connection = _Connection(QuicConnection(configuration=configuration))
+        address = await _open_socket(connection, peer.host, peer.port, self._attempts[peer.name])
+        try:
+            return await connection.open(address)
+        except BaseException:
+            connection.end()
+            raise
+
+    async def listen(self, accept: Callable[[Stream], None]) -> Callable[[], None]:
+        """See `Carrier`."""
+        server = _Server(self._server, accept)
+        await _open_socket(server, self._settings.host, self._settings.port)
+        close: Callable[[], None] = server.close
+        return close
+
+
+def _configuration(**options: Any) -> QuicConfiguration:
+    return QuicConfiguration(max_datagram_size=DATAGRAM_BYTES, signature_algorithms=_SIGNATURES, **options)
+
+
+def _protocols(settings: Settings) -> list[str]:
+    return [ALPN, GUEST_ALPN] if settings.guests else [ALPN]
+
+
+async def _open_socket(protocol: _Connection | _Server, host: str, port: int, attempt: int = 0) -> Any:
+    """Give either end its socket. Returns the server's address."""
+    loop = asyncio.get_running_loop()
+    found = await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
+    family, kind, _, _, address = found[attempt % len(found)]
+    line = socket.socket(family, kind)
+    try:
+        for buffer in (socket.SO_RCVBUF, socket.SO_SNDBUF):
+            line.setsockopt(socket.SOL_SOCKET, buffer, UDP_BUFFER_BYTES)
+        line.bind(address if isinstance(protocol, _Server) else ("", 0))
+    except OSError:
+        line.close()
+        raise
+    await create_optimized_datagram_transport(loop, lambda: protocol, sock=line)
+    return address

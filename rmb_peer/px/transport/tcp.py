@@ -1,0 +1,102 @@
+"""Ways from one member to another: QUIC, and TCP on the same port number for networks without UDP."""
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Callable
+from datetime import UTC, datetime
+from importlib.util import find_spec
+from typing import Protocol
+
+from rmb_peer.px.settings import Peer, Settings
+from rmb_peer.px.transport.streams import ALPN, HELLO_S, Stream
+from rmb_peer.runtime.logs import event, get_logger
+
+BUFFER_BYTES = 1 << 20
+_DATE_ERRORS = (9, 10)
+"""OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
+
+_log = get_logger("px")
+
+
+class Carrier(Protocol):
+    """One way to carry streams. What fails raises `OSError`."""
+
+    def load(self, settings: Settings) -> None:
+        """Read the certificate that is shown from now on."""
+        ...
+
+    async def connect(self, peer: Peer) -> Stream:
+        """A stream to a member whose certificate is accepted."""
+        ...
+
+    async def listen(self, accept: Callable[[Stream], None]) -> Callable[[], None]:
+        """Have `accept` called with every stream that comes. Returns what ends that."""
+        ...
+
+
+def make_carriers(settings: Settings) -> list[Carrier]:
+    """The one that the settings name, then the one to fall back on."""
+    if settings.carrier == "quic":
+        if find_spec("qh3") is not None:
+            from rmb_peer.px.transport.quic import QuicCarrier
+
+            return [QuicCarrier(settings), TcpCarrier(settings)]
+        event(_log, logging.WARNING, 'uses TCP, because QUIC needs a library: pip install "rmb-peer[px]"')
+    return [TcpCarrier(settings)]
+
+
+class TcpCarrier:
+    """TCP with TLS."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._server = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
+        self.load(settings)
+
+    def load(self, settings: Settings) -> None:
+        """See `Carrier`."""
+        self._server.load_cert_chain(settings.certificate, settings.key)
+        self._settings = settings
+
+    async def connect(self, peer: Peer) -> Stream:
+        """See `Carrier`."""
+        context = _context(ssl.create_default_context(cafile=peer.roots or self._settings.roots))
+        context.hostname_checks_common_name = False
+        try:
+            reader, writer = await asyncio.open_connection(
+                peer.host, peer.port, ssl=context, server_hostname=peer.name, limit=BUFFER_BYTES
+            )
+        except ssl.SSLCertVerificationError as error:
+            if error.verify_code not in _DATE_ERRORS:
+                raise
+            clock = f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
+            raise ConnectionError(f"its {error.verify_message}, and this machine's clock says {clock}") from None
+        return _stream(reader, writer, writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
+
+    async def listen(self, accept: Callable[[Stream], None]) -> Callable[[], None]:
+        """See `Carrier`."""
+        server = await asyncio.start_server(
+            lambda reader, writer: accept(_stream(reader, writer)),
+            self._settings.host,
+            self._settings.port,
+            ssl=self._server,
+            ssl_handshake_timeout=HELLO_S,
+            limit=BUFFER_BYTES,
+        )
+        return server.close
+
+
+def _context(context: ssl.SSLContext) -> ssl.SSLContext:
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.set_alpn_protocols([ALPN])
+    return context
+
+
+def _stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, certificate: bytes = b"") -> Stream:
+    def write(data: bytes) -> None:
+        if not writer.is_closing():
+            writer.write(data)
+
+    return Stream(
+        reader, write, writer.transport.abort, "tcp", certificate, unsent=writer.transport.get_write_buffer_size
+    )
