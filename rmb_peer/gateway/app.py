@@ -19,19 +19,19 @@ from rmb_peer.endpoint.sealing.keeper import Keeper
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig
+from rmb_peer.gateway.dead_letter_quota import LetterRoom
 from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.http import listening
 from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
-from rmb_peer.gateway.letter_room import LetterRoom
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
 from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, urls_of_record
-from rmb_peer.gateway.pending import Remembered
+from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.gateway.probe import Prober
-from rmb_peer.gateway.registration import Wish
+from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
-from rmb_peer.gateway.status import Observation, Parts
+from rmb_peer.gateway.status import Parts, StatusCollector
 from rmb_peer.gossip.closed import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.topics import Topics, direct_socket
@@ -152,7 +152,7 @@ class Gateway:
             except Stopped:
                 event(_LOG, logging.INFO, "stopped before it ran")
                 return
-            observation = Observation(
+            observation = StatusCollector(
                 queues=queues,
                 journal=self._journal,
                 why_refused=queues.why_refused,
@@ -189,7 +189,7 @@ class Gateway:
         cache: CachedRegistry,
         own_record: OwnRecord,
         twin: Twin,
-        observation: Observation,
+        observation: StatusCollector,
         check: Callable[[], Awaitable[None]],
         workers: Workers | None,
     ) -> None:
@@ -211,7 +211,7 @@ class Gateway:
         await self._unless_stopped(keeper.start())
         queues.rollbacks.listeners.append(keeper.write_all)
         relays = Relays(self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max)
-        writer, remembered = OutboxWriter(queues), Remembered(queues)
+        writer, remembered = OutboxWriter(queues), PendingRequests(queues)
         uid_key = await self._unless_stopped(queues.uid_key())
         async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
             endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring)
@@ -346,9 +346,9 @@ class Gateway:
             self._failure = error
         self._stop.set()
 
-    def _wish(self) -> Wish:
+    def _wish(self) -> DesiredRecord:
         config, relays = self._config, self._config.relay_names
-        return Wish(
+        return DesiredRecord(
             relays=chain_relays(relays) if config.substrate else relays,
             no_update=config.no_update,
             costs_a_fee=bool(config.substrate),

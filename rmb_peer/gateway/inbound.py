@@ -13,11 +13,11 @@ from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.large import in_pieces
+from rmb_peer.gateway.dead_letter_quota import LetterRoom
 from rmb_peer.gateway.extra_answers import ExtraAnswers
 from rmb_peer.gateway.known_commands import KnownCommands
-from rmb_peer.gateway.letter_room import LetterRoom
 from rmb_peer.gateway.outbox_writer import OutboxWriter
-from rmb_peer.gateway.pending import Remembered
+from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.protocol.errors import (
     CannotDecrypt,
     InvalidSignature,
@@ -64,7 +64,7 @@ class Inbound:
         self,
         endpoint: Endpoint,
         queues: LocalQueues,
-        remembered: Remembered,
+        remembered: PendingRequests,
         writer: OutboxWriter,
         tasks: asyncio.TaskGroup,
         journal: Journal,

@@ -15,8 +15,8 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.sender import Draft, SendBarrier, SharedPayload
 from rmb_peer.gateway.deadlines import GRACE_S
 from rmb_peer.gateway.envelopes import LargeDat, large_dat, request_envelope, response_envelope
-from rmb_peer.gateway.outbox_writer import OutboxWriter, Ticket
-from rmb_peer.gateway.pending import Remembered
+from rmb_peer.gateway.outbox_writer import OutboxEntryTracker, OutboxWriter
+from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, destination_of
 from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, OtherError, RefusedByRelay, RequestExpired, RmbError
@@ -86,7 +86,7 @@ class Outbound:
         self,
         endpoint: Endpoint,
         queues: LocalQueues,
-        remembered: Remembered,
+        remembered: PendingRequests,
         writer: OutboxWriter,
         uid_key: bytes,
         journal: Journal,
@@ -156,7 +156,7 @@ class Outbound:
         count = 0
         for plan in outgoing:
             held = None if plan.waiting is None or plan.taken.remembered else hold
-            ticket = Ticket(plan.taken.entry, len(plan.indices), self._writer)
+            ticket = OutboxEntryTracker(plan.taken.entry, len(plan.indices), self._writer)
             for index in plan.indices:
                 if not self._room.is_set():  # each is made when there is room: `dst` may be long, and the payload too
                     if remembering is not None:
@@ -268,7 +268,7 @@ class Outbound:
                 f"payload of {payload_bytes} bytes is too large: relays carry at most {bytes_max} bytes"
             )
 
-    def _send(self, plan: _Outgoing, ticket: Ticket, index: int, hold: SendBarrier | None) -> None:
+    def _send(self, plan: _Outgoing, ticket: OutboxEntryTracker, index: int, hold: SendBarrier | None) -> None:
         envelope, request, signed = plan.envelope, plan.request, False
         if request is None:
             twin = envelope.destination.twin
@@ -284,7 +284,7 @@ class Outbound:
         failed, postponed = partial(self._failed, plan, ticket, index), partial(self._postponed, plan)
         self._endpoint.send(Draft(envelope, arrived, failed, plan.large, hold, postponed, plan.shared, signed))
 
-    def _arrived(self, plan: _Outgoing, ticket: Ticket, uid: str, twin: int, reached: Reached) -> None:
+    def _arrived(self, plan: _Outgoing, ticket: OutboxEntryTracker, uid: str, twin: int, reached: Reached) -> None:
         """It is known how far the message has come."""
         self._journal.note(uid, str(reached), twin=twin)
         self._ended(plan, ticket)
@@ -295,7 +295,7 @@ class Outbound:
         self._make_room(plan)
         plan.postponed = True
 
-    def _failed(self, plan: _Outgoing, ticket: Ticket, index: int, error: RmbError) -> None:
+    def _failed(self, plan: _Outgoing, ticket: OutboxEntryTracker, index: int, error: RmbError) -> None:
         twin = plan.envelope.destination.twin if plan.request is None else plan.request.destinations[index]
         self._journal.note(plan.envelope.uid, "not-sent", twin=twin, code=error.code, why=str(error))
         if plan.waiting is not None:
@@ -316,7 +316,7 @@ class Outbound:
                 return
         self._ended(plan, ticket)
 
-    def _ended(self, plan: _Outgoing, ticket: Ticket) -> None:
+    def _ended(self, plan: _Outgoing, ticket: OutboxEntryTracker) -> None:
         self._make_room(plan)
         ticket.one_ended()
 

@@ -10,7 +10,10 @@ import logging
 from collections.abc import Iterable
 
 from rmb_peer.queues.base import DeadLetter, Delivery, LocalQueues
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 ACKNOWLEDGE_AFTER_S = 0.05
 """How long a finished entry may wait for others, so that the store is asked once for many. What a crash meanwhile sends
@@ -68,7 +71,7 @@ class OutboxWriter:
             await self._queues.conclude(errors, letters, entries)
 
 
-class Ticket:
+class OutboxEntryTracker:
     """One outbox entry with one or more messages made from it; acknowledged when the last of them has ended."""
 
     __slots__ = ("_entry", "_left", "_writer")

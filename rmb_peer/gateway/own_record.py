@@ -10,7 +10,7 @@ import random
 import time
 from collections.abc import Callable, Sequence
 
-from rmb_peer.gateway.registration import Wish, settle_own_record
+from rmb_peer.gateway.registration import DesiredRecord, settle_own_record
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
@@ -43,7 +43,9 @@ class NewTwinId(Exception):
 class OwnRecord:
     """The record of one gateway."""
 
-    def __init__(self, registry: Registry, queues: LocalQueues, identity: Identity, wish: Wish, label: str) -> None:
+    def __init__(
+        self, registry: Registry, queues: LocalQueues, identity: Identity, wish: DesiredRecord, label: str
+    ) -> None:
         """Set up.
 
         Args:
@@ -113,7 +115,7 @@ class OwnRecord:
         if self._settling is not None:
             await end_tasks([self._settling])
 
-    async def _settle(self, wish: Wish, level: int) -> Twin:
+    async def _settle(self, wish: DesiredRecord, level: int) -> Twin:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
@@ -143,7 +145,7 @@ def _told(before: Twin, now: Twin) -> Twin:
     return now
 
 
-def urls_of_record(twin: Twin, urls: Sequence[str], wish: Wish) -> list[str]:
+def urls_of_record(twin: Twin, urls: Sequence[str], wish: DesiredRecord) -> list[str]:
     """The relays to connect to: those that we were given, and the others of our record, which people use to reach us.
 
     A record has names only. The others are taken to speak as the first relay does, with or without TLS. If the record

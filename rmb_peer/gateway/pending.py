@@ -7,7 +7,10 @@ nothing: the script that delivers an answer checks whether it still counts.
 from collections.abc import Iterable, Sequence
 
 from rmb_peer.queues.base import Damaged, LocalQueues, PendingRequest
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
+
+keep_former_names(__name__)
 
 REQUESTS_MAX = 10_000
 """Requests in memory, about 5 MB: twice what is under way at once. For others the store is asked."""
@@ -17,7 +20,7 @@ TEXT_CHARS_MAX = 256
 """A request to more twins, or with longer names, is left to the store: so the bytes are bounded, too. Estimates."""
 
 
-class Remembered:
+class PendingRequests:
     """A memory in front of `LocalQueues.recall`."""
 
     def __init__(self, queues: LocalQueues, requests_max: int = REQUESTS_MAX) -> None:

@@ -13,7 +13,10 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 _LOG = get_logger("gateway")
 
@@ -23,7 +26,7 @@ class NoTwin(OtherError):
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class DesiredRecord:
     """What our record should say, and what may be done for it.
 
     Attributes:
@@ -38,7 +41,7 @@ class Wish:
     costs_a_fee: bool = False
     overwrite_relays: bool = False
 
-    def without_fee(self) -> "Wish":
+    def without_fee(self) -> "DesiredRecord":
         """The same, but nothing is written where that costs a fee."""
         return replace(self, no_update=self.no_update or self.costs_a_fee)
 
@@ -58,14 +61,14 @@ class Decision:
     kept: bool
 
 
-def decide(record: Twin, wish: Wish, public_key: bytes) -> Decision:
+def decide(record: Twin, wish: DesiredRecord, public_key: bytes) -> Decision:
     """Compare a record with a wish; relays are sets. Pure."""
     kept = len(record.relays) > 1 and bool(record.relays - wish.relays) and not wish.overwrite_relays
     relays = record.relays if kept else wish.relays
     return Decision(relays, (relays, public_key) != (record.relays, record.public_key), kept)
 
 
-async def settle_own_record(registry: Registry, identity: Identity, wish: Wish) -> Twin:
+async def settle_own_record(registry: Registry, identity: Identity, wish: DesiredRecord) -> Twin:
     """Find our record, write it where that is needed and allowed, and return it.
 
     Raises:

@@ -27,8 +27,11 @@ from rmb_peer.protocol import errors
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.journal import CODES, Journal
 from rmb_peer.runtime.answer import CLOCK_S_MAX
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+
+keep_former_names(__name__)
 
 PUBLISH_EVERY_S = 5.0
 """How often the status is written when no link changes: one command, and one look at the lengths of our streams.
@@ -67,7 +70,7 @@ class Readiness:
     facts: dict[str, Any]
 
 
-class Observation:
+class StatusCollector:
     """Observes one gateway.
 
     Attributes:

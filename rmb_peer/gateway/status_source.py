@@ -7,7 +7,7 @@ from typing import Any
 
 from redis.exceptions import RedisError
 
-from rmb_peer.gateway.status import Observation
+from rmb_peer.gateway.status import StatusCollector
 from rmb_peer.gateway.status_view import SERIES, numbers_of, view_of
 from rmb_peer.inspection.search import traces_of, uids_of
 from rmb_peer.inspection.store_reader import Queue, StoreReader
@@ -29,7 +29,7 @@ REST = 20
 class GatewaySource:
     """What one gateway knows."""
 
-    def __init__(self, observation: Observation, redis_url: str) -> None:
+    def __init__(self, observation: StatusCollector, redis_url: str) -> None:
         """Set up; the store at `redis_url` is asked only while somebody looks."""
         self._observation = observation
         self._redis_url = redis_url

@@ -13,7 +13,7 @@ from rmb_peer.gateway import own_record
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.gateway.own_record import NewTwinId, OwnRecord, urls_of_record
-from rmb_peer.gateway.registration import Wish
+from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
@@ -85,7 +85,7 @@ async def watched(
     """The task that looks after the record of twin 1."""
     monkeypatch.setattr(own_record, "LOOK_S", 0.001)
     queues = MemoryQueues(now=time.monotonic, random_bytes=os.urandom)
-    ours = OwnRecord(registry, queues, new_identity(), Wish(frozenset({A})), "memory:")
+    ours = OwnRecord(registry, queues, new_identity(), DesiredRecord(frozenset({A})), "memory:")
     task = asyncio.create_task(ours.look_after(await ours.find(), links))
     yield task
     task.cancel()
@@ -193,7 +193,7 @@ async def test_a_gateway_begins_anew_under_another_id(tmp_path: Path, monkeypatc
 def test_relays_that_only_the_record_names() -> None:
     """People use them to reach us, so we connect to them, too; four are the most."""
     twin = Twin(1, bytes(32), frozenset({A, B, "c.test:81"}), None)
-    wish = Wish(frozenset({A}))
+    wish = DesiredRecord(frozenset({A}))
     assert urls_of_record(twin, ["wss://a.test"], wish) == ["wss://a.test", "wss://b.test", "wss://c.test:81"]
     assert urls_of_record(twin, ["ws://a.test"] * 3, wish) == ["ws://a.test"] * 3 + ["ws://b.test"]
-    assert urls_of_record(twin, ["ws://10.0.0.1"], Wish(frozenset({"10.0.0.1"}))) == ["ws://10.0.0.1"]
+    assert urls_of_record(twin, ["ws://10.0.0.1"], DesiredRecord(frozenset({"10.0.0.1"}))) == ["ws://10.0.0.1"]

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from rmb_peer.gateway.pending import DESTINATIONS_MAX, TEXT_CHARS_MAX, Remembered
+from rmb_peer.gateway.pending import DESTINATIONS_MAX, TEXT_CHARS_MAX, PendingRequests
 from rmb_peer.queues.base import Damaged, PendingRequest
 from tests.support.memory_queues import MemoryQueues
 
@@ -28,7 +28,7 @@ async def test_the_store_is_asked_for_what_is_not_in_memory() -> None:
     store = Store()
     ours, earlier = waiting("ours"), waiting("of an earlier run")
     await store.remember([ours, earlier])
-    remembered = Remembered(store)
+    remembered = PendingRequests(store)
     remembered.keep([ours])
     assert await remembered.recall(["of an earlier run", "ours", "nobody's"]) == [earlier, ours, None]
     assert store.asked == ["of an earlier run", "nobody's"]
@@ -38,7 +38,7 @@ async def test_the_store_is_asked_for_what_is_not_in_memory() -> None:
 async def test_what_is_large_or_long_ago_is_left_to_the_store() -> None:
     """The memory is bounded by count, and by the bytes of each request."""
     store = Store()
-    remembered = Remembered(store, requests_max=2)
+    remembered = PendingRequests(store, requests_max=2)
     requests = [
         waiting("long", reply_to="r" * (TEXT_CHARS_MAX + 1)),
         waiting("many", destinations=DESTINATIONS_MAX + 1),

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from rmb_peer.gateway.registration import NoTwin, Wish, decide, settle_own_record
+from rmb_peer.gateway.registration import DesiredRecord, NoTwin, decide, settle_own_record
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.chain_client import new_identity
@@ -15,7 +15,7 @@ PK, OTHER = b"\2" + bytes(32), b"\3" + bytes(32)
 
 def _decide(recorded: set[str], wanted: set[str], *, key: bytes | None = PK, overwrite: bool = False) -> object:
     record = Twin(1, bytes(32), frozenset(recorded), key)
-    decision = decide(record, Wish(frozenset(wanted), costs_a_fee=True, overwrite_relays=overwrite), PK)
+    decision = decide(record, DesiredRecord(frozenset(wanted), costs_a_fee=True, overwrite_relays=overwrite), PK)
     return decision.relays, decision.write, decision.kept
 
 
@@ -46,10 +46,10 @@ async def test_a_twin_that_costs_is_never_made() -> None:
     """The error names the command that makes one."""
     registry, me = MemoryRegistry(), new_identity("ed25519")
     with pytest.raises(NoTwin, match=r"no twin found on this network with given key: .*rmb-peer twin create"):
-        await settle_own_record(registry, me, Wish(frozenset({A}), costs_a_fee=True))
+        await settle_own_record(registry, me, DesiredRecord(frozenset({A}), costs_a_fee=True))
     with pytest.raises(NoTwin, match="without --no-update"):
-        await settle_own_record(registry, me, Wish(frozenset({A}), no_update=True))
-    assert (await settle_own_record(registry, me, Wish(frozenset({A})))).relays == {A}
+        await settle_own_record(registry, me, DesiredRecord(frozenset({A}), no_update=True))
+    assert (await settle_own_record(registry, me, DesiredRecord(frozenset({A})))).relays == {A}
 
 
 async def test_a_record_of_several_is_kept_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
@@ -57,11 +57,11 @@ async def test_a_record_of_several_is_kept_with_a_warning(caplog: pytest.LogCapt
     registry, me = MemoryRegistry(), new_identity("ed25519")
     await registry.put(me.signer, frozenset({A, B}), me.public_key)
     with caplog.at_level(logging.WARNING, "rmb.gateway"):
-        twin = await settle_own_record(registry, me, Wish(frozenset({C}), costs_a_fee=True))
+        twin = await settle_own_record(registry, me, DesiredRecord(frozenset({C}), costs_a_fee=True))
     assert twin.relays == {A, B}
     assert "--overwrite-relays" in caplog.text
     for wish, relays in (
-        (Wish(frozenset({C}), costs_a_fee=True, overwrite_relays=True, no_update=True), {A, B}),
-        (Wish(frozenset({C}), costs_a_fee=True, overwrite_relays=True), {C}),
+        (DesiredRecord(frozenset({C}), costs_a_fee=True, overwrite_relays=True, no_update=True), {A, B}),
+        (DesiredRecord(frozenset({C}), costs_a_fee=True, overwrite_relays=True), {C}),
     ):
         assert (await settle_own_record(registry, me, wish)).relays == relays

@@ -6,7 +6,7 @@ from typing import Any, cast
 import orjson
 
 from rmb_peer.gateway import status
-from rmb_peer.gateway.status import Observation
+from rmb_peer.gateway.status import StatusCollector
 from rmb_peer.queues.base import JournalLimits, LocalQueues
 from rmb_peer.queues.journal import Journal
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
@@ -34,7 +34,7 @@ async def test_a_link_that_changes_is_published_at_once(monkeypatch: Any) -> Non
     """`rmb-peer status` is asked right after a start, for example by systemd."""
     monkeypatch.setattr(status, "PUBLISH_EVERY_S", 3600.0)
     store, changed = Store(), SingleWaiterEvent()
-    observation = Observation(
+    observation = StatusCollector(
         queues=cast(LocalQueues, store),
         journal=Journal(JournalLimits(bytes_max=0, age_s_max=0)),
         why_refused=none,
@@ -60,7 +60,7 @@ async def test_a_wrong_clock_is_named_until_it_is_corrected(caplog: Any) -> None
     async def store_clock() -> float:
         return 1000.0
 
-    observation = Observation(
+    observation = StatusCollector(
         queues=cast(LocalQueues, store),
         journal=Journal(),
         why_refused=none,

@@ -19,7 +19,7 @@ from rmb_peer.gateway.inbound import Inbound
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.outbound import Outbound
 from rmb_peer.gateway.outbox_writer import OutboxWriter
-from rmb_peer.gateway.pending import Remembered
+from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, seal_and_sign
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.signatures import KeyType
@@ -164,7 +164,7 @@ async def running_node(
     twin = await registry.put(identity.signer, frozenset(relay_names), identity.public_key)
     cache = CachedRegistry(registry, absent_s=0.05, refresh_s=0.0)
     uid_key = await queues.uid_key()
-    writer, remembered = OutboxWriter(queues), Remembered(queues)
+    writer, remembered = OutboxWriter(queues), PendingRequests(queues)
     journal = Journal(JournalLimits(10**6, 3600))
     who, relays = (
         LocalTwin(twin.id, identity, sealed_only=sealed_only, **formats),
