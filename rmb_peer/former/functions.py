@@ -19,7 +19,7 @@ from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues.sole_gateway import PATIENCE_S, Rivals
+from rmb_peer.queues.instance_guard import PATIENCE_S, InstanceGuard
 from rmb_peer.registry.kept import decode_twin
 from rmb_peer.runtime import server, signals
 from rmb_peer.runtime.hangups import Terminal
@@ -76,13 +76,13 @@ def encode_sequence(specs: Sequence[tuple[int, ChunkRanges]]) -> bytes:
 
 
 async def claim(redis: Redis, own_name: str, patience_s: float = PATIENCE_S) -> None:
-    """Return when no older gateway is connected to this database; see `Rivals.wait_until_gone`."""
-    await Rivals(redis, own_name).wait_until_gone(patience_s)
+    """Return when no older gateway is connected to this database; see `InstanceGuard.wait_until_gone`."""
+    await InstanceGuard(redis, own_name).wait_until_gone(patience_s)
 
 
 async def older_rivals(redis: Redis, own_name: str) -> list[dict[str, str]]:
-    """Connections of older gateways to this database; see `Rivals.older`."""
-    return await Rivals(redis, own_name).older()
+    """Connections of older gateways to this database; see `InstanceGuard.older`."""
+    return await InstanceGuard(redis, own_name).older()
 
 
 async def says_cluster(store: Redis) -> bool:

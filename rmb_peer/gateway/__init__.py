@@ -9,7 +9,7 @@ This is the way of one request, and of its answer.
 **1. A program asks.** It pushes a JSON object to the list `msgbus.system.local`. The object names the command, the
 twins that are asked (`dst`), and the list on which the program waits for answers (`ret`).
 
-**2. The gateway takes it** (`outbound.py`, `queues/taking.py`). One script moves everything that is there into a
+**2. The gateway takes it** (`outbound.py`, `queues/dequeue.py`). One script moves everything that is there into a
 stream, the *outbox*. From now on the gateway answers for the message: if the process dies, the next run finds it in
 the outbox.
 

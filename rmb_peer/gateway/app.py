@@ -42,14 +42,14 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import JournalLimits
+from rmb_peer.queues.instance_guard import AnotherGateway, InstanceGuard, describe, gateway_client_name
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import FORMAT, twin_key
 from rmb_peer.queues.lease_events import LeaseEvent, listen
 from rmb_peer.queues.opening import connect
+from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
-from rmb_peer.queues.shares import WaitingLimits
-from rmb_peer.queues.sole_gateway import AnotherGateway, Rivals, describe, gateway_client_name
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.credentials import Credentials
@@ -383,7 +383,7 @@ class Gateway:
                 redis = await self._unless_stopped(connect(url, name))
             except (ConnectionError, ValueError) as error:
                 raise OtherError(f"no Redis at {public_url(url)} ({error}): start one, or give --redis") from None
-            config, rivals = self._config, Rivals(redis, name)
+            config, rivals = self._config, InstanceGuard(redis, name)
             queues = RedisQueues(
                 redis,
                 random_bytes=os.urandom,

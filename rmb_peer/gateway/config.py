@@ -19,7 +19,7 @@ from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from rmb_peer.queues.dead_letters import DeadLetterLimits
 from rmb_peer.queues.journal import AGE_S_DEFAULT, BYTES_DEFAULT
 from rmb_peer.queues.ordered_messages import GROUPS_MAX, check_group
-from rmb_peer.queues.shares import WaitingLimits
+from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import LogFormat

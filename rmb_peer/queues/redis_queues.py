@@ -26,14 +26,14 @@ from rmb_peer.queues.base import (
     TakenItem,
 )
 from rmb_peer.queues.dead_letters import DeadLetterLimits, DeadLetterTrimmer
+from rmb_peer.queues.dequeue import Taker
 from rmb_peer.queues.large_values import LargeValues
 from rmb_peer.queues.messages import DESTINATIONS_MAX
+from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.rollbacks import Rollbacks
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.queues.service_lists import ServiceLists
-from rmb_peer.queues.shares import WaitingLimits
-from rmb_peer.queues.taking import Taker
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient

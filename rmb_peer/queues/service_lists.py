@@ -1,4 +1,4 @@
-"""Room in the lists of services: who may use it, and how long lists live. `shares.py` counts; this asks the store."""
+"""Room in the lists of services: who may use it, and how long lists live. `quotas.py` counts; this asks the store."""
 
 import math
 import time
@@ -10,8 +10,8 @@ from redis import exceptions
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
+from rmb_peer.queues.quotas import SenderQuotas, WaitingLimits
 from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.shares import Waiting, WaitingLimits
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
@@ -42,7 +42,7 @@ class ServiceLists:
     def __init__(self, store: StoreClient, limits: WaitingLimits) -> None:
         """Use a client of the store; the caller closes it."""
         self._store = store
-        self._waiting = Waiting(limits)
+        self._waiting = SenderQuotas(limits)
         self._measured_s = -math.inf
 
     async def admit(self, deliveries: Sequence[Delivery], store: RetryingStore) -> list[int | DeliveryResult]:

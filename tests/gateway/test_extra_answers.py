@@ -8,7 +8,7 @@ import pytest
 from rmb_peer.gateway.extra_answers import RELAYS, ExtraAnswers
 from rmb_peer.queues import service_lists
 from rmb_peer.queues.keys import LOCAL_REQUESTS
-from rmb_peer.queues.shares import WaitingLimits
+from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.queues.test_service_lists import setup as store_with
 from tests.support.direct_peer import direct_peer

@@ -18,7 +18,7 @@ from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
-from rmb_peer.queues.shares import Waiting, WaitingLimits
+from rmb_peer.queues.quotas import SenderQuotas, WaitingLimits
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.direct_peer import DirectPeer, direct_peer
 from tests.support.gateways import Node, new_identity, running_node
@@ -358,7 +358,7 @@ async def test_a_full_service_list_is_answered() -> None:
 async def test_a_twin_that_has_its_share_is_refused() -> None:
     """With 429, and without a dead letter, of which strangers could make as many as they like. Others are served."""
     async with scene() as s:
-        s.node.memory.waiting = Waiting(WaitingLimits(bytes_max=40_000))
+        s.node.memory.waiting = SenderQuotas(WaitingLimits(bytes_max=40_000))
         for _ in range(2):
             await s.peer.send(s.peer.request(s.node.twin.id, "nobody", b"1"))
         await s.peer.send(s.peer.request(s.node.twin.id, "nobody-else", b"1"))

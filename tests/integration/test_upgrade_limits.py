@@ -14,8 +14,8 @@ from rmb_peer.queues import dead_letters, keys
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.opening import connect
+from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
-from rmb_peer.queues.shares import WaitingLimits
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.queues import test_service_lists as lists

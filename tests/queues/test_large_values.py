@@ -14,7 +14,7 @@ from redis import Redis, exceptions
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.inspection.search import uids_of
 from rmb_peer.inspection.store_reader import StoreReader
-from rmb_peer.queues import keys, large_values, taking
+from rmb_peer.queues import dequeue, keys, large_values
 from rmb_peer.queues.base import DeadLetter, Delivery, DeliveryResult, PendingRequest, RequestEnding, TakenItem
 from rmb_peer.queues.large_values import LARGE_BYTES, PIECE_BYTES, LargeValues
 from rmb_peer.queues.opening import connect
@@ -198,7 +198,7 @@ async def test_fetching_is_repeated_when_the_connection_breaks(tmp_path: Path, m
 
 async def test_one_take_returns_a_bounded_number_of_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Many large ones of an earlier run are not all fetched at once."""
-    monkeypatch.setattr(taking, "TAKE_BYTES_MAX", 2 * LARGE_BYTES)
+    monkeypatch.setattr(dequeue, "TAKE_BYTES_MAX", 2 * LARGE_BYTES)
     async with setup(tmp_path) as (queues, program, url):
         for _ in range(5):
             await program.lpush(keys.TAKING_REQUESTS, LARGE)

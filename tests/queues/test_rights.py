@@ -18,12 +18,12 @@ from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, Delivery, JournalLimits, PendingRequest, RequestEnding
+from rmb_peer.queues.instance_guard import InstanceGuard, gateway_client_name
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal_chunks import pack
 from rmb_peer.queues.large_values import LARGE_BYTES
 from rmb_peer.queues.opening import connect
 from rmb_peer.queues.redis_queues import RedisQueues
-from rmb_peer.queues.sole_gateway import Rivals, gateway_client_name
 from rmb_peer.sdk import Client, Service
 from rmb_peer.sdk.errors import NotTaken
 from rmb_peer.store.library import open_synchronous_redis
@@ -59,7 +59,7 @@ async def test_a_gateway(store: tuple[str, Any]) -> None:
     url, admin = store
     name = gateway_client_name(b"one")
     redis = await connect(url_for("gateway", url), name)
-    await Rivals(redis, name).wait_until_gone()
+    await InstanceGuard(redis, name).wait_until_gone()
     queues = RedisQueues(redis, random_bytes=os.urandom)
     await queues.uid_key()
     await admin.lpush(keys.LOCAL_REQUESTS, b"{}", b"x" * LARGE_BYTES)

@@ -11,8 +11,8 @@ from rmb_peer.queues import keys, service_lists
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.opening import connect
+from rmb_peer.queues.quotas import ENTRY_BYTES, WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
-from rmb_peer.queues.shares import ENTRY_BYTES, WaitingLimits
 from tests.support.requests import entry
 from tests.support.services import valkey
 

@@ -18,7 +18,7 @@ from rmb_peer.queues.base import (
     RequestEnding,
     TakenItem,
 )
-from rmb_peer.queues.shares import Waiting, WaitingLimits
+from rmb_peer.queues.quotas import SenderQuotas, WaitingLimits
 
 
 class MemoryQueues(LocalQueues):
@@ -46,7 +46,7 @@ class MemoryQueues(LocalQueues):
         self._uid_key = random_bytes(32)
         self.gone: set[str] = set()
         self.commands: set[str] = set()
-        self.waiting = Waiting(WaitingLimits())
+        self.waiting = SenderQuotas(WaitingLimits())
         self.live = b""
         self.journal: list[bytes] = []
         self._waiting: dict[str, tuple[PendingRequest, float]] = {}

@@ -65,7 +65,7 @@ class _ServiceList:
     under_way: int = 0
 
 
-class Waiting:
+class SenderQuotas:
     """Counts what waits. Times are seconds of any clock that does not go back."""
 
     def __init__(self, limits: WaitingLimits) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.queues import keys, taking
+from rmb_peer.queues import dequeue, keys
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.opening import connect
 from rmb_peer.queues.redis_queues import RedisQueues
@@ -66,7 +66,7 @@ async def test_a_gateway_that_takes_no_more_leaves_the_lists_alone(tmp_path: Pat
 
 async def test_both_lists_at_once_never_wait_for_a_move_to_give_up(tmp_path: Path, monkeypatch) -> None:
     """However takes of three connections meet, each item comes at once, once, and in the order of the outbox."""
-    monkeypatch.setattr(taking, "WAIT_S", 3600.0)
+    monkeypatch.setattr(dequeue, "WAIT_S", 3600.0)
     chance = random.Random(1)
     async with setup(tmp_path) as (queues, program):
         items = []
@@ -102,7 +102,7 @@ async def test_a_missing_answer_is_noticed(tmp_path: Path) -> None:
 
 async def test_a_missing_answer_is_noticed_while_nothing_comes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A take that a dead connection ran late is found when the next move gives up waiting."""
-    monkeypatch.setattr(taking, "WAIT_S", 0.1)
+    monkeypatch.setattr(dequeue, "WAIT_S", 0.1)
     async with setup(tmp_path) as (queues, program):
         waiting = await armed(queues, program)
         await program.lpush(keys.TAKING_REQUESTS, "1")
@@ -212,7 +212,7 @@ async def test_a_store_that_forgets_scripts_is_told_them(tmp_path: Path) -> None
 
 async def test_one_item_at_a_time_while_both_lists_bring_some(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """What a take of one item leaves behind is taken at once, not when the next move gives up waiting."""
-    monkeypatch.setattr(taking, "WAIT_S", 3600.0)
+    monkeypatch.setattr(dequeue, "WAIT_S", 3600.0)
     async with setup(tmp_path) as (queues, program):
         waiting = await armed(queues, program)
         waiting.cancel()

@@ -41,7 +41,7 @@ def gateway_client_name(random_bytes: bytes) -> str:
     return GATEWAY_CLIENT_PREFIX + random_bytes.hex()
 
 
-class Rivals:
+class InstanceGuard:
     """Other gateways on the store of this one."""
 
     def __init__(self, redis: Redis, own_name: str) -> None:

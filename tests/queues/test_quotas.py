@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.queues.base import DeliveryResult
-from rmb_peer.queues.shares import ENTRY_BYTES, MARKS_BYTES, Waiting, WaitingLimits
+from rmb_peer.queues.quotas import ENTRY_BYTES, MARKS_BYTES, SenderQuotas, WaitingLimits
 
 LISTS, TWINS = st.sampled_from("abc"), st.integers(1, 3)
 STEPS = st.lists(
@@ -19,7 +19,7 @@ STEPS = st.lists(
 @given(STEPS)
 def test_the_count_is_right_once_lists_were_measured(steps: list[tuple[str | int, ...]]) -> None:
     """Whatever was pushed, refused by the store, taken or over; and without lists nothing is left."""
-    waiting, now_s = Waiting(WaitingLimits()), 0
+    waiting, now_s = SenderQuotas(WaitingLimits()), 0
     lists: dict[str, list[tuple[int, int]]] = {}
     ends_s: dict[str, int] = {}
     for step in steps:
@@ -50,7 +50,7 @@ def test_the_count_is_right_once_lists_were_measured(steps: list[tuple[str | int
 
 def test_lists_that_nobody_serves_are_bounded_by_number() -> None:
     """Each has one tiny request: what the store needs for it counts."""
-    waiting = Waiting(WaitingLimits(bytes_max=1024 * 1024))
+    waiting = SenderQuotas(WaitingLimits(bytes_max=1024 * 1024))
     for number in range(1024 * 1024 // 4 // ENTRY_BYTES + 1):
         refusal = waiting.refusal(f"list {number}", 7, 0)
         if refusal is None:
@@ -61,7 +61,7 @@ def test_lists_that_nobody_serves_are_bounded_by_number() -> None:
 
 def test_marks_of_requests_that_live_long_count_until_they_are_over() -> None:
     """Services may take each at once: what recognises repeats stays in the store for a day."""
-    waiting = Waiting(WaitingLimits(bytes_max=4 * 1000 * MARKS_BYTES))
+    waiting = SenderQuotas(WaitingLimits(bytes_max=4 * 1000 * MARKS_BYTES))
     for _ in range(1000):
         waiting.add("a", 7, 0, 24 * 3600, 0)
         waiting.pushed("a", 1)

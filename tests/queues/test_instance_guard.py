@@ -9,9 +9,9 @@ import pytest
 from redis import exceptions
 from redis.asyncio import Redis
 
-from rmb_peer.queues import sole_gateway
+from rmb_peer.queues import instance_guard
+from rmb_peer.queues.instance_guard import AnotherGateway, InstanceGuard, gateway_client_name
 from rmb_peer.queues.opening import connect
-from rmb_peer.queues.sole_gateway import AnotherGateway, Rivals, gateway_client_name
 from tests.support.services import valkey
 
 FIRST, SECOND = gateway_client_name(b"first"), gateway_client_name(b"second")
@@ -26,11 +26,11 @@ async def url(tmp_path: Path) -> AsyncIterator[str]:
 async def test_who_came_later_gives_way(url: str) -> None:
     """The first one stays, and does not even see the second as a rival; the error says what to do."""
     first, second = await connect(url, FIRST), await connect(url, SECOND)
-    await Rivals(first, FIRST).wait_until_gone()
+    await InstanceGuard(first, FIRST).wait_until_gone()
     with pytest.raises(AnotherGateway, match=r"another gateway uses this Redis database \(connected from .*--redis"):
-        await Rivals(second, SECOND).wait_until_gone(patience_s=0.05)
-    assert await Rivals(first, FIRST).older() == []
-    assert len(await Rivals(second, SECOND).older()) == 1
+        await InstanceGuard(second, SECOND).wait_until_gone(patience_s=0.05)
+    assert await InstanceGuard(first, FIRST).older() == []
+    assert len(await InstanceGuard(second, SECOND).older()) == 1
     await first.aclose()
     await second.aclose()
 
@@ -39,7 +39,7 @@ async def test_two_that_start_at_once_do_not_both_give_way(url: str) -> None:
     """Exactly one of them may run."""
     clients = {name: await connect(url, name) for name in (FIRST, SECOND)}
     results = await asyncio.gather(
-        *(Rivals(client, name).wait_until_gone(patience_s=0.2) for name, client in clients.items()),
+        *(InstanceGuard(client, name).wait_until_gone(patience_s=0.2) for name, client in clients.items()),
         return_exceptions=True,
     )
     assert [type(result) for result in results] == [type(None), AnotherGateway]
@@ -50,7 +50,7 @@ async def test_two_that_start_at_once_do_not_both_give_way(url: str) -> None:
 async def test_a_predecessor_that_goes_is_waited_for(url: str) -> None:
     """A killed process is mostly still listed when its successor looks for the first time."""
     first, second = await connect(url, FIRST), await connect(url, SECOND)
-    claiming = asyncio.create_task(Rivals(second, SECOND).wait_until_gone(patience_s=60.0))
+    claiming = asyncio.create_task(InstanceGuard(second, SECOND).wait_until_gone(patience_s=60.0))
     await asyncio.sleep(0)
     await first.aclose()
     await claiming
@@ -63,16 +63,16 @@ async def test_another_database_and_other_clients_are_no_rivals(url: str) -> Non
     other = Redis.from_url(url, client_name="some-service")
     redis: Any = other
     await redis.ping()
-    await Rivals(second, SECOND).wait_until_gone(patience_s=0.0)
+    await InstanceGuard(second, SECOND).wait_until_gone(patience_s=0.0)
     for client in (first, second, other):
         await client.aclose()
 
 
 async def test_a_gateway_that_lost_its_machine_is_cut_off(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Half-open connections stay listed for minutes; idle ones are closed, so that nobody wakes up in between."""
-    monkeypatch.setattr(sole_gateway, "DEAD_IDLE_S", 0)
+    monkeypatch.setattr(instance_guard, "DEAD_IDLE_S", 0)
     first, second = await connect(url, FIRST), await connect(url, SECOND)
-    await Rivals(second, SECOND).wait_until_gone(patience_s=0.0)
+    await InstanceGuard(second, SECOND).wait_until_gone(patience_s=0.0)
     clients: Any = await second.client_list()
     assert FIRST not in {client["name"] for client in clients}
     await first.aclose()
@@ -85,7 +85,7 @@ async def test_a_store_that_shows_no_clients_is_used(url: str, rule: str, caplog
     admin: Any = Redis.from_url(url)
     await admin.execute_command("ACL", "SETUSER", "few", "on", ">x", "~*", "+@all", rule)
     client = await connect(url.replace("://", "://few:x@"), FIRST)
-    rivals = Rivals(client, FIRST)
+    rivals = InstanceGuard(client, FIRST)
     await rivals.wait_until_gone()
     assert await rivals.older() == []
     assert caplog.text.count("cannot see whether another gateway uses this store") == 1
@@ -101,5 +101,5 @@ async def test_a_refusal_without_a_code(caplog: pytest.LogCaptureFixture) -> Non
             raise exceptions.ResponseError("unknown command 'CLIENT|LIST'")
 
     redis: Any = Hosted()
-    assert await Rivals(redis, FIRST).older() == []
+    assert await InstanceGuard(redis, FIRST).older() == []
     assert "cannot see whether another gateway uses this store" in caplog.text
