@@ -20,14 +20,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
-from rmb_peer.endpoint.allowance import Allowance
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.built_in import answer_built_in
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.crypto import Crypto, InlineCrypto
+from rmb_peer.endpoint.dedup import Deduplicator
 from rmb_peer.endpoint.format_1 import Format1Policy
+from rmb_peer.endpoint.in_flight_limit import Allowance
 from rmb_peer.endpoint.receiver import Receiver, Receivers
-from rmb_peer.endpoint.repeats import Repeats
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
 from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
@@ -177,7 +177,7 @@ class Endpoint:
         self._answers: _Route | None = None
         self._admission: Callable[[Arrival], None] | None = None
         self._expected: dict[str, _Route] = {}
-        self._repeats = Repeats()
+        self._repeats = Deduplicator()
         self._errors_left = Allowance(ERRORS_MAX, ERRORS_BYTES_MAX)
         self._answers_left = Allowance(ANSWERS_MAX, ANSWERS_BYTES_MAX)
         self._renewals: set[int] = set()

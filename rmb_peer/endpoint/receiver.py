@@ -11,9 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from rmb_peer.endpoint.allowance import Allowance
 from rmb_peer.endpoint.checks import Arrival, examine, mark_of_format_2
 from rmb_peer.endpoint.crypto import Crypto
+from rmb_peer.endpoint.in_flight_limit import Allowance
 from rmb_peer.endpoint.large import LargeQueue, verify_and_open
 from rmb_peer.endpoint.sealing.negotiation import Negotiation
 from rmb_peer.endpoint.sender import LocalTwin

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from rmb_peer.endpoint.allowance import Allowance
+from rmb_peer.endpoint.in_flight_limit import Allowance
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope

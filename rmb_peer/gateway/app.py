@@ -15,7 +15,7 @@ from rmb_peer.bao.core.engines import chosen_engine_name
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
-from rmb_peer.endpoint.sealing.keeper import Keeper
+from rmb_peer.endpoint.sealing.prekey_store import Keeper
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig

@@ -11,9 +11,9 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable
 
-from rmb_peer.endpoint.allowance import Allowance
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.in_flight_limit import Allowance
 from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope

@@ -27,7 +27,7 @@ class _First:
         self.repeats.clear()
 
 
-class Repeats:
+class Deduplicator:
     """The marks of messages that came."""
 
     def __init__(self, marks_max: int = MARKS_MAX) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from redis.exceptions import NoPermissionError, ResponseError
 
-from rmb_peer.endpoint.sealing import keeper
+from rmb_peer.endpoint.sealing import prekey_store
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.sealed_pb2 import FormatPin
@@ -27,7 +27,7 @@ TWIN = Twin(1, WHO.identity.account, frozenset(), None)
 @pytest.fixture
 async def call(store_of_worker, monkeypatch):
     for name in ("_RETRY_S", "LOOK_S", "WRITE_AGAIN_S"):
-        monkeypatch.setattr(keeper, name, 0.01)
+        monkeypatch.setattr(prekey_store, name, 0.01)
     async with emptied(store_of_worker):
         queues = RedisQueues(await connect(store_of_worker), random_bytes=bytes)
         yield queues.call
@@ -36,7 +36,7 @@ async def call(store_of_worker, monkeypatch):
 
 async def started(call, twin=TWIN):
     ring = WHO.new_keyring()
-    await (keeping := keeper.Keeper(ring, call, twin, None)).start()
+    await (keeping := prekey_store.Keeper(ring, call, twin, None)).start()
     return ring, keeping
 
 
@@ -86,7 +86,7 @@ async def test_a_host_that_keeps_a_future_dated_prekey_is_reported_and_not_flood
             puts.append(signed)
             return twin
 
-    keeping = keeper.Keeper(ring := WHO.new_keyring(), call, twin, ReleasedHost())
+    keeping = prekey_store.Keeper(ring := WHO.new_keyring(), call, twin, ReleasedHost())
     await keeping.start()
     for _ in range(5):
         await keeping._publish()
