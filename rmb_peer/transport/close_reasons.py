@@ -4,6 +4,9 @@ import re
 from collections.abc import Callable
 
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 GOING_AWAY = 1001
 """The relay is shutting down (RFC 6455, 7.4.1). Its text may say when to come back."""
@@ -33,7 +36,7 @@ def asked_pause_s(reason: str) -> float:
     return min(float(found[1]), ASKED_S_MAX) if found else 0.0
 
 
-class Manners:
+class ReconnectPolicy:
     """How long to stay away after each Close."""
 
     def __init__(self, random: Callable[[], float]) -> None:

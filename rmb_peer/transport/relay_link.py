@@ -21,17 +21,17 @@ from rmb_peer.runtime.answer import Answer
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import read_response
-from rmb_peer.transport.close_reasons import SUPERSEDED, Manners
+from rmb_peer.transport.close_reasons import SUPERSEDED, ReconnectPolicy
 from rmb_peer.transport.dialling import dial
+from rmb_peer.transport.driver import DriverContext, Speaker, until_one_fails
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.offer import Offer
+from rmb_peer.transport.negotiation import Offer
 from rmb_peer.transport.outgoing_envelope import LinkStatus, OutgoingEnvelope
 from rmb_peer.transport.refused import TICKET_HEADER, understand
 from rmb_peer.transport.retries import Retries
 from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.sign_in import SignIn
-from rmb_peer.transport.speaker import Speaker, Surroundings, until_one_fails
 from rmb_peer.transport.tcp import limit_unsent
 
 if TYPE_CHECKING:
@@ -105,10 +105,10 @@ class RelayLink:
         self._clock = clock
         self._wall_clock = wall_clock
         self._retries = Retries(clock, random)
-        self._manners = Manners(random)
+        self._manners = ReconnectPolicy(random)
         self._twin = twin
         self._frame_bytes_max = frame_bytes_max(message_bytes_max)
-        self._around = Surroundings(
+        self._around = DriverContext(
             url,
             partial(pool.next_parcel, self),
             partial(pool.arrived, self),

@@ -15,10 +15,10 @@ from rmb_peer.protocol.errors import InvalidPayloadType
 from rmb_peer.protocol.held_pongs import HeldPongs
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import ClientSocket
+from rmb_peer.transport.driver import DriverContext, Speaker, until_one_fails
 from rmb_peer.transport.inbox import Received
+from rmb_peer.transport.keepalive import Pulse
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
-from rmb_peer.transport.pulse import Pulse
-from rmb_peer.transport.speaker import Speaker, Surroundings, until_one_fails
 
 WINDOW_PARCELS = 1024
 """Parcels on one connection that are not yet proven to be read: about what a relay reads in 50 ms."""
@@ -35,7 +35,7 @@ class Rmb1(Speaker):
     name = "rmb.1"
     understood = True
 
-    def __init__(self, socket: ClientSocket, around: Surroundings) -> None:
+    def __init__(self, socket: ClientSocket, around: DriverContext) -> None:
         """Begin with a connection that was just made."""
         self._socket = socket
         self._around = around

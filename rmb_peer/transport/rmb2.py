@@ -15,10 +15,10 @@ from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX, FRA
 from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode, Window
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.transport.client_socket import ClientSocket
+from rmb_peer.transport.driver import DriverContext, Speaker, until_one_fails
 from rmb_peer.transport.inbox import Received
+from rmb_peer.transport.keepalive import Pulse
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
-from rmb_peer.transport.pulse import Pulse
-from rmb_peer.transport.speaker import Speaker, Surroundings, until_one_fails
 
 WINDOW = Window(1024, 32 * 1024 * 1024)
 """What the relay may send before earlier envelopes are in local lists: what a gateway with a local store
@@ -47,7 +47,7 @@ class Rmb2(Speaker):
 
     name = SUBPROTOCOL
 
-    def __init__(self, socket: ClientSocket, around: Surroundings) -> None:
+    def __init__(self, socket: ClientSocket, around: DriverContext) -> None:
         """Begin with a connection that was just made."""
         self._socket = socket
         self._around = around

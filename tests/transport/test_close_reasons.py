@@ -12,7 +12,7 @@ from rmb_peer.transport.close_reasons import (
     SUPERSEDED_RETRY_S,
     SUPERSEDED_RETRY_S_MAX,
     TRY_AGAIN_LATER,
-    Manners,
+    ReconnectPolicy,
     asked_pause_s,
 )
 
@@ -43,14 +43,14 @@ def test_noise_asks_for_little(reason: str) -> None:
 def test_a_relay_that_stops_is_left_alone_for_a_random_while(code: int) -> None:
     """Between half of what it asks for and all of it; other codes ask for nothing."""
     text = "retry after 2 s"
-    assert Manners(lambda: 0.0).closed(code, text, 5.0) == 1.0
-    assert Manners(lambda: 0.999).closed(code, text, 5.0) == pytest.approx(2.0, abs=0.01)
-    assert Manners(lambda: 0.0).closed(1011, text, 5.0) == 0.0
+    assert ReconnectPolicy(lambda: 0.0).closed(code, text, 5.0) == 1.0
+    assert ReconnectPolicy(lambda: 0.999).closed(code, text, 5.0) == pytest.approx(2.0, abs=0.01)
+    assert ReconnectPolicy(lambda: 0.0).closed(1011, text, 5.0) == 0.0
 
 
 def test_two_gateways_with_one_identity_do_not_evict_each_other_for_ever() -> None:
     """Each takes over seldom, and more seldom each time, however long it held the connection in between."""
-    manners = [Manners(lambda: 0.5), Manners(lambda: 0.25)]
+    manners = [ReconnectPolicy(lambda: 0.5), ReconnectPolicy(lambda: 0.25)]
     now_s, taken_over = 0.0, 0
     evicted = 1
     held_since = [0.0, 0.0]
@@ -64,7 +64,7 @@ def test_two_gateways_with_one_identity_do_not_evict_each_other_for_ever() -> No
 
 def test_the_quarrel_is_forgotten() -> None:
     """After a connection that nobody took over for long, the pause is the first one again."""
-    manners = Manners(lambda: 0.0)
+    manners = ReconnectPolicy(lambda: 0.0)
     pauses = [manners.closed(SUPERSEDED, "", 1.0) for _ in range(6)]
     assert pauses[0] == SUPERSEDED_RETRY_S and pauses[-1] == SUPERSEDED_RETRY_S_MAX
     assert manners.closed(SUPERSEDED, "", SUPERSEDED_FORGOTTEN_S + 1) == SUPERSEDED_RETRY_S

@@ -34,10 +34,10 @@ from rmb_peer.runtime.answer import one_line
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import ClientSocket, read_response
 from rmb_peer.transport.dialling import dial
+from rmb_peer.transport.driver import DriverContext
 from rmb_peer.transport.inbox import Inbox, Received
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
-from rmb_peer.transport.speaker import Surroundings
 from rmb_peer.transport.tcp import limit_unsent
 
 DIAL_S_MAX = 10.0
@@ -282,7 +282,7 @@ class _Connection:
                 raise NegotiationError(f"no {SUBPROTOCOL} was selected")
             limit_unsent(socket.transport)
             clock = asyncio.get_running_loop().time
-            around = Surroundings(
+            around = DriverContext(
                 way.url, self._next_parcel, _arrived, _refused, _OneWay(), clock, self._rhythm, _MESSAGE_BYTES_MAX
             )
             self._rmb2 = Rmb2(socket, around)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from rmb_peer.protocol.heartbeat import Rhythm
-from rmb_peer.transport.pulse import Pulse
+from rmb_peer.transport.keepalive import Pulse
 
 
 class Line:

@@ -10,14 +10,14 @@ from rmb_peer.protocol.heartbeat import Rhythm
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.inbox import Inbox, Received
+from rmb_peer.transport.keepalive import Pulse
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
-from rmb_peer.transport.pulse import Pulse
 
 _LOG = get_logger("link")
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class DriverContext:
     """What a speaker is joined to.
 
     Attributes:
@@ -59,7 +59,7 @@ class Speaker(Protocol):
     name: str
     pulse: Pulse[Any]
     understood: bool
-    _around: Surroundings
+    _around: DriverContext
 
     @property
     def in_flight(self) -> int:

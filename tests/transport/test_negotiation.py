@@ -7,7 +7,7 @@ from websockets.frames import Close
 from websockets.http11 import Response
 
 from rmb_peer.protocol.link.outcomes import LinkBroken
-from rmb_peer.transport.offer import WITHOUT_S, Offer
+from rmb_peer.transport.negotiation import WITHOUT_S, Offer
 
 OURS = ("rmb.2",)
 
