@@ -23,10 +23,10 @@ from rmb_peer.queues.program_side import UnreadableAnswer, read_answer, request_
 from rmb_peer.queues.redis_url import default_redis
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk import forks
-from rmb_peer.sdk.asking import Asker, Caller, Question
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Call, Outcome
 from rmb_peer.sdk.errors import StoreUnavailable
 from rmb_peer.sdk.order import Order
+from rmb_peer.sdk.pending_calls import Asker, Caller, PendingCall
 from rmb_peer.sdk.topics import Topic
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -149,7 +149,7 @@ class _LoopClient(Asker):
             self._reader.cancel()
             await asyncio.gather(self._reader, return_exceptions=True)
 
-    async def _ask(self, asked: Mapping[str, Question]) -> None:
+    async def _ask(self, asked: Mapping[str, PendingCall]) -> None:
         entries = [self._entry(reference, question) for reference, question in asked.items()]
         self._somebody_waits.set()
         if self._reader is None:
@@ -162,7 +162,7 @@ class _LoopClient(Asker):
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
-    async def _take_back(self, unanswered: Mapping[str, Question]) -> frozenset[str]:
+    async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         not_taken = frozenset[str]()
         with contextlib.suppress(*AWAY):  # a store that is away has been or will be noticed
             async with asyncio.timeout(TAKE_BACK_S_MAX):
@@ -174,11 +174,11 @@ class _LoopClient(Asker):
             await self._redis.close()
         return not_taken
 
-    def _removal(self, reference: str, question: Question) -> Packed:
+    def _removal(self, reference: str, question: PendingCall) -> Packed:
         entry = self._entry(reference, question)
         return pack(("LREM", keys.LOCAL_REQUESTS, -1, entry), len(entry) >= LARGE_BYTES)
 
-    def _entry(self, reference: str, question: Question) -> bytes:
+    def _entry(self, reference: str, question: PendingCall) -> bytes:
         call = question.awaited.call
         return request_json(
             reference=reference,
@@ -232,7 +232,7 @@ class _LoopClient(Asker):
             else:
                 await self._redis.call(("DEL", self._list))
 
-    def _expect_late(self, unanswered: Iterable[Question]) -> None:
+    def _expect_late(self, unanswered: Iterable[PendingCall]) -> None:
         ends_s = [question.began_s + question.timeout_s + _LATE_S for question in unanswered]
         self._late_until_s = max(self._late_until_s, *ends_s, -math.inf)
 

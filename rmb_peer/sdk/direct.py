@@ -38,9 +38,9 @@ from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import Stopped, until_stopped
-from rmb_peer.sdk.asking import Asker, Question
 from rmb_peer.sdk.errors import RelayUnavailable
 from rmb_peer.sdk.handling import Command, Commands, F, Request
+from rmb_peer.sdk.pending_calls import Asker, PendingCall
 from rmb_peer.store.url import normal_url
 from rmb_peer.transport.tickets import check_ticket
 
@@ -275,7 +275,7 @@ class DirectClient(Asker):
 
     # --- asking -------------------------------------------------------------------------------------------------------
 
-    async def _ask(self, asked: Mapping[str, Question]) -> None:
+    async def _ask(self, asked: Mapping[str, PendingCall]) -> None:
         if self._endpoint is None or self._running is None or self._running.done():
             raise RelayUnavailable("this client is not connected: use it as an async context manager")
         if self._running.get_loop() is not asyncio.get_running_loop():
@@ -288,7 +288,7 @@ class DirectClient(Asker):
             for twin in twins:
                 self._endpoint.send(self._request(uid, question, twin, shared))
 
-    def _request(self, uid: str, question: Question, twin: int, shared: SharedPayload | None) -> Draft:
+    def _request(self, uid: str, question: PendingCall, twin: int, shared: SharedPayload | None) -> Draft:
         call = question.awaited.call
         envelope = Envelope(
             uid=uid,
@@ -308,7 +308,7 @@ class DirectClient(Asker):
 
         return Draft(envelope, failed=failed, signed=call.sign, shared=shared)
 
-    async def _take_back(self, unanswered: Mapping[str, Question]) -> frozenset[str]:
+    async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         return frozenset()  # what a relay has read cannot be called back; an answer to it is thrown away
 
     def _answered(self, arrival: Arrival) -> None:

@@ -1,6 +1,6 @@
 """Takes entries from Redis lists under leases, and ends each together with its answer (docs/guides/leases.md).
 
-A `Heart` says that this process lives. A `Slot` has one entry in hand at a time: it takes it with a move into its lease
+A `LeaseHeartbeat` says that this process lives. A `Slot` has one entry in hand at a time: it takes it with a move into its lease
 list, lets it be handled, and ends it with one atomic script, which does nothing when the lease was lost meanwhile: then
 somebody else answers. Redis may go away and come back at any point; what is in hand is kept.
 """
@@ -23,7 +23,7 @@ from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.sdk.patience import Patience
+from rmb_peer.sdk.reconnect import Patience
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.library import AWAY, open_redis
 
@@ -67,7 +67,7 @@ class Slot:
         self,
         url: str,
         lease: LeaseList,
-        heart: "Heart",
+        heart: "LeaseHeartbeat",
         handle: Callable[[bytes], Awaitable[LeaseEnding]],
         stopped: Callable[[bytes], LeaseEnding],
     ) -> None:
@@ -239,7 +239,7 @@ class Slot:
                 return
 
 
-class Heart:
+class LeaseHeartbeat:
     """Says that this process lives, and notices when it was thought dead."""
 
     def __init__(

@@ -31,7 +31,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.signals import watch_signals
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
 from rmb_peer.sdk.handling import Command, Commands, F, Handler, Request
-from rmb_peer.sdk.leasing import Heart, LeaseEnding, Slot
+from rmb_peer.sdk.leasing import LeaseEnding, LeaseHeartbeat, Slot
 from rmb_peer.store.library import open_redis
 
 _LOG = get_logger("serve")
@@ -146,7 +146,7 @@ class Service:
         self._loop = asyncio.get_running_loop()
         redis = open_redis(self._url)
         worker = secrets.token_hex(8)
-        heart = Heart(redis, self._url, worker, self._lease_s)
+        heart = LeaseHeartbeat(redis, self._url, worker, self._lease_s)
         self._slots = [
             self._slot(LeaseList(worker, str(number), command.name), heart, command)
             for command in self._commands
@@ -200,7 +200,7 @@ class Service:
         await self._stopping.wait()
         await asyncio.gather(*(slot.stop() for slot in self._slots))
 
-    def _slot(self, lease: LeaseList, heart: Heart, command: Command) -> Slot:
+    def _slot(self, lease: LeaseList, heart: LeaseHeartbeat, command: Command) -> Slot:
         async def handle(entry: bytes) -> LeaseEnding:
             return await self._handle(entry, lease, command)
 

@@ -13,9 +13,9 @@ from concurrent.futures import CancelledError, Future
 from typing import Any, Generic, Self, TypeVar, cast
 
 from rmb_peer.sdk import forks
-from rmb_peer.sdk.asking import EMPTY, Progress
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome
 from rmb_peer.sdk.client import TAKE_BACK_S_MAX, Client
+from rmb_peer.sdk.pending_calls import EMPTY, Progress
 
 T = TypeVar("T")
 

@@ -30,8 +30,8 @@ from rmb_peer.sdk import (
     UnknownTwin,
 )
 from rmb_peer.sdk import client as client_module
-from rmb_peer.sdk.asking import CALLS_MAX
 from rmb_peer.sdk.calls import DESTINATIONS_MAX
+from rmb_peer.sdk.pending_calls import CALLS_MAX
 from tests.support.gateway_script import response, scripted_gateway
 from tests.support.schemas import faults
 

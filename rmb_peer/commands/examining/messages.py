@@ -12,10 +12,10 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.tfchain.records import chain_relays
-from rmb_peer.sdk.asking import Caller
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.direct import DirectClient
 from rmb_peer.sdk.errors import CallError, NoAnswer, RelayUnavailable, RemoteError, RmbSdkError, UnknownTwin
+from rmb_peer.sdk.pending_calls import Caller
 from rmb_peer.transport.tickets import Tickets
 
 ANSWER_S_MAX = 10.0

@@ -24,7 +24,7 @@ Progress = Callable[[Outcome, int, int], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class PendingCall:
     """A request whose answers somebody waits for.
 
     Attributes:
@@ -145,7 +145,7 @@ class Asker(Caller):
 
     def __init__(self) -> None:
         """Begin without questions."""
-        self._questions: dict[str, Question] = {}
+        self._questions: dict[str, PendingCall] = {}
 
     async def outcomes(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT
@@ -158,7 +158,8 @@ class Asker(Caller):
         begin_s = time.monotonic()
         arrived: asyncio.Queue[Outcome | StoreUnavailable] = asyncio.Queue()
         asked = {
-            uuid.uuid4().hex: Question(Awaited(call), arrived, begin_s, timeout_s, begin_call(call)) for call in calls
+            uuid.uuid4().hex: PendingCall(Awaited(call), arrived, begin_s, timeout_s, begin_call(call))
+            for call in calls
         }
         missing = sum(len(call.twins) for call in calls)
         self._questions |= asked
@@ -185,11 +186,11 @@ class Asker(Caller):
                 yield failure
 
     @abstractmethod
-    async def _ask(self, asked: Mapping[str, Question]) -> None:
+    async def _ask(self, asked: Mapping[str, PendingCall]) -> None:
         """Send questions; the keys are their references."""
 
     @abstractmethod
-    async def _take_back(self, unanswered: Mapping[str, Question]) -> frozenset[str]:
+    async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         """Nobody waits any longer: the answer says which of the questions never left."""
 
 
