@@ -16,16 +16,16 @@ from rmb_peer import __version__
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.author_search import AUTHOR, announcement
 from rmb_peer.bridges.authors import Authors
-from rmb_peer.bridges.carrier import Carrier, open_carrier
 from rmb_peer.bridges.control import serve_commands
 from rmb_peer.bridges.health import health, metrics
 from rmb_peer.bridges.keys import author_key
 from rmb_peer.bridges.nats.connection import NatsConnection
-from rmb_peer.bridges.objects.room import Buckets
+from rmb_peer.bridges.objects.buckets import Buckets
 from rmb_peer.bridges.positions import Positions, open_positions
 from rmb_peer.bridges.preflight import check_settings
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.streams import Streams
+from rmb_peer.bridges.transport import Carrier, open_carrier
 from rmb_peer.endpoint.answers import ErrorAnswer, UnknownCommand
 from rmb_peer.monitoring.http import Page, json_page, serve_pages
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE

@@ -11,10 +11,10 @@ from contextlib import suppress
 from typing import Any
 
 from rmb_peer.bridges.author_search import AUTHOR
-from rmb_peer.bridges.carrier import Carrier, UnknownAccount
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.transport import Carrier, UnknownAccount
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import OtherError, RmbError
 from rmb_peer.registry.base import RegistryUnavailable

@@ -13,7 +13,7 @@ from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.core.subjects import why_reserved
 from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.stream import StreamFacts, stream_facts, streams_with
-from rmb_peer.bridges.nats.target import NotStored, Place, Placement, Target
+from rmb_peer.bridges.nats.target import NotStored, Placement, StreamPosition, Target
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.subscription import Subscription
@@ -76,7 +76,7 @@ class StreamCopy:
         went_back = [await self._check(facts) for facts in targets]
         progress.overflowed = False
         for facts in targets:
-            since = Place(facts.name, progress.local.get(facts.name, 0))
+            since = StreamPosition(facts.name, progress.local.get(facts.name, 0))
             async with aclosing(self._target.stored_since(since, self._subscription.author, self._stream)) as records:
                 async for record in records:
                     if any(went_back):  # older messages were not lost: they had expired there

@@ -5,13 +5,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from rmb_peer.bridges.core.subjects import overlap
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.peeking import reader
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import short, unexpected
-from rmb_peer.bridges.serving import Publication
 
 CHECK_EVERY_S, RETRY_S = 15.0, 2.0
 """Pauses after a check that passed, and after one that failed."""

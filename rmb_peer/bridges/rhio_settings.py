@@ -15,9 +15,9 @@ from rmb_peer.bridges import bucket_settings
 from rmb_peer.bridges.core.subjects import check_filter
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import BadSetting, Fields, key_of
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats_settings import read_login
-from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import (
     NETWORK,
     BridgeSettings,

@@ -1,9 +1,9 @@
 """`bridge rewind` and `bridge skip`. Each raises `BadRequest` if it cannot be done."""
 
 from rmb_peer.bridges.core.start import Start
-from rmb_peer.bridges.following import Follower
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.subscriber import Follower
 from rmb_peer.protocol.errors import BadRequest
 
 

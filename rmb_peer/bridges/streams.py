@@ -7,10 +7,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rmb_peer.bridges.authors import Authors
-from rmb_peer.bridges.carrier import Carrier
-from rmb_peer.bridges.core.questions import MESSAGES
+from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.core.subjects import overlap
-from rmb_peer.bridges.following import Follower
+from rmb_peer.bridges.message_server import MessageServer, Publication
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.target import Target
@@ -18,10 +17,11 @@ from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.publications import PublicationChecks
 from rmb_peer.bridges.receive_window import ReceiveWindow
 from rmb_peer.bridges.restarts import keep_running
-from rmb_peer.bridges.serving import MessageServer, Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
 from rmb_peer.bridges.stream_commands import rewind, skip
+from rmb_peer.bridges.subscriber import Follower
 from rmb_peer.bridges.subscription import Subscription, parse_start
+from rmb_peer.bridges.transport import Carrier
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.tasks import end_tasks
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from rmb_peer.bridges.core.positions import WINDOW
-from rmb_peer.bridges.core.questions import NUMBER_MAX
+from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.core.subjects import mapped, matches, why_reserved
 

@@ -30,8 +30,8 @@ from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.subjects import check_filter, check_mapping
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import Fields
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats_settings import read_login
-from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import (
     NETWORK,
     BridgeSettings,

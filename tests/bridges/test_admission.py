@@ -10,9 +10,9 @@ import pytest_asyncio
 
 from rmb_peer.bridges import running as program
 from rmb_peer.bridges.bucket_settings import WantedBucket
-from rmb_peer.bridges.core.questions import MESSAGES, Question, Reply
+from rmb_peer.bridges.core.requests import MESSAGES, Question, Reply
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import NETWORK, BridgeSettings, Wanted
 from rmb_peer.commands import bridge as bridge_command
 from rmb_peer.endpoint.answers import ErrorAnswer

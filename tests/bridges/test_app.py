@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges import following, toml_settings
+from rmb_peer.bridges import subscriber, toml_settings
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.health import health, metrics
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
 from rmb_peer.commands import bridge_status
 from rmb_peer.endpoint.answers import ErrorAnswer
@@ -36,7 +36,7 @@ async def until(condition):
 
 async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monkeypatch):
     """A reload takes them without a restart; author keys find their twin by themselves."""
-    monkeypatch.setattr(following, "RETRY_S_MAX", 0.5)
+    monkeypatch.setattr(subscriber, "RETRY_S_MAX", 0.5)
     async with nats_server(tmp_path / "n") as server, connected(NatsLogin((server.url,))) as connection:
         await make_stream(connection, "A", "a.>")
         await make_stream(connection, "B", "b.>", "a2.>")

@@ -7,8 +7,8 @@ import pytest
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges import author_search
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
 from rmb_peer.protocol.errors import NoAnswer
 from tests.bridges.test_app import relay, until  # noqa: F401 - a fixture

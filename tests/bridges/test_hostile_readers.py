@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from blake3 import blake3
 
-from rmb_peer.bridges import serving
+from rmb_peer.bridges import message_server
 from rmb_peer.bridges.bucket_settings import BucketSettings, PublishedBucket
-from rmb_peer.bridges.core.object_questions import (
+from rmb_peer.bridges.core.object_requests import (
     BYTES,
     OBJECTS,
     BytesQuestion,
@@ -20,9 +20,9 @@ from rmb_peer.bridges.core.object_questions import (
     Piece,
     read_bytes_answer,
 )
-from rmb_peer.bridges.core.questions import MESSAGES, Question, Reply
+from rmb_peer.bridges.core.requests import MESSAGES, Question, Reply
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import NETWORK, BridgeSettings
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.pb import bridge_pb2 as pb
@@ -73,7 +73,7 @@ def hostile_request(rng, author):
 
 @pytest.mark.slow
 async def test_hostile_requests_disturb_neither_the_bridge_nor_another_reader(tmp_path, relay, monkeypatch):
-    monkeypatch.setattr(serving, "FLOWS_MAX", FLOWS)
+    monkeypatch.setattr(message_server, "FLOWS_MAX", FLOWS)
     async with (
         nats_server(tmp_path / "nats") as nats,
         connected(NatsLogin((nats.url,))) as connection,

@@ -8,9 +8,9 @@ from random import Random
 
 import pytest
 
-from rmb_peer.bridges import following, restarts
+from rmb_peer.bridges import restarts, subscriber
 from rmb_peer.bridges.core.progress import RANGES_MAX, SKIPPED_MAX
-from rmb_peer.bridges.core.questions import Reply
+from rmb_peer.bridges.core.requests import Reply
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.receive_window import BUFFER_BYTES_MAX
 from rmb_peer.protocol.errors import RefusedByRelay
@@ -26,9 +26,9 @@ SUBJECTS = ("$JS.API.STREAM.DELETE.GOOD", "$JS.API.STREAM.PURGE.GOOD", "$SYS.REQ
 @pytest.fixture
 async def nats(tmp_path, monkeypatch):
     for name in ("RETRY_S_FIRST", "RETRY_S_MAX", "PROBE_S_MAX", "IDLE_S", "LOOK_FOR_STREAMS_EVERY_S"):
-        monkeypatch.setattr(following, name, 0.1 if name.startswith("LOOK") else 0.01)
-    monkeypatch.setattr(following, "STREAMS_MAX", 8)
-    monkeypatch.setattr(following._LOG, "disabled", True)  # pytest would keep every line of a long run
+        monkeypatch.setattr(subscriber, name, 0.1 if name.startswith("LOOK") else 0.01)
+    monkeypatch.setattr(subscriber, "STREAMS_MAX", 8)
+    monkeypatch.setattr(subscriber._LOG, "disabled", True)  # pytest would keep every line of a long run
     async with nats_server(tmp_path) as server, connected(NatsLogin((server.url,))) as connection:
         yield connection
 
@@ -84,14 +84,14 @@ class Hostile:
 
 
 def assert_bounded(follower, positions):
-    assert len(follower.streams) <= following.STREAMS_MAX
-    assert len(follower.pending) <= following.STREAMS_MAX
+    assert len(follower.streams) <= subscriber.STREAMS_MAX
+    assert len(follower.pending) <= subscriber.STREAMS_MAX
     assert len(follower.last_error) <= 10 * restarts.REASON_CHARACTERS_MAX
     assert follower.last_error.isprintable()
     assert not any("Error: " in why for why in follower._errors.values()), "an unexpected exception"
     assert all(0 <= window.buffered_bytes <= BUFFER_BYTES_MAX for window in follower._windows.values())
-    assert len(asyncio.all_tasks()) < 20 + 10 * following.STREAMS_MAX
-    assert len(positions) <= following.STREAMS_MAX
+    assert len(asyncio.all_tasks()) < 20 + 10 * subscriber.STREAMS_MAX
+    assert len(positions) <= subscriber.STREAMS_MAX
     for saved in map(json.loads, positions.values()):
         assert len(saved["skipped"]) <= SKIPPED_MAX
         assert len(saved["ahead"]) <= 2 * RANGES_MAX

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from rmb_peer.bridges.core.positions import Step
-from rmb_peer.bridges.serving import Publication
+from rmb_peer.bridges.message_server import Publication
 from tests.support.bridges import sides
 from tests.support.nats import make_stream
 

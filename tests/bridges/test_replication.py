@@ -6,12 +6,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from rmb_peer.bridges import following, publications
-from rmb_peer.bridges.core.questions import Question, Reply
+from rmb_peer.bridges import publications, subscriber
+from rmb_peer.bridges.core.requests import Question, Reply
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.errors import OriginAway
+from rmb_peer.bridges.message_server import ALIKE_FLOWS_MAX, Publication
 from rmb_peer.bridges.publications import PublicationChecks
-from rmb_peer.bridges.serving import ALIKE_FLOWS_MAX, Publication
 from rmb_peer.bridges.sources import LOOPS
 from rmb_peer.bridges.stream_commands import rewind, skip
 from rmb_peer.protocol.errors import BadRequest
@@ -24,7 +24,7 @@ from tests.support.scripted_streams import until
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
     for name in ("RETRY_S_FIRST", "RETRY_S_MAX", "PROBE_S_MAX", "CHECK_TARGET_EVERY_S", "WAIT_S"):
-        monkeypatch.setattr(following, name, 0.05)
+        monkeypatch.setattr(subscriber, name, 0.05)
     monkeypatch.setattr(publications, "RETRY_S", 0.05)
 
 
@@ -284,8 +284,8 @@ async def test_requests_keep_their_order_while_abandoned_flows_are_closed(pair):
 
 async def test_a_silent_publisher_is_reported_and_a_lost_request_is_repeated(pair, monkeypatch):
     a, b = pair
-    monkeypatch.setattr(following, "OVERDUE_S", 0.2)
-    monkeypatch.setattr(following, "SILENCE_S", 0.3)
+    monkeypatch.setattr(subscriber, "OVERDUE_S", 0.2)
+    monkeypatch.setattr(subscriber, "SILENCE_S", 0.3)
 
     async def silent(twin, data):
         if Question.from_bytes(data).bytes_max == 1:  # a probe

@@ -12,8 +12,8 @@ from rmb_peer.bridges import rhio_settings, toml_settings
 from rmb_peer.bridges.bucket_settings import BucketSettings, PublishedBucket, WantedBucket
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.keys import read_seed
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.s3.login import S3Login
-from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import DirectLinks, Wanted, check_rules
 from rmb_peer.direct.core.peers import peer_of_key
 from rmb_peer.gateway.config import read_config_file

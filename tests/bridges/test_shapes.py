@@ -8,10 +8,10 @@ from nacl.signing import SigningKey
 from nats.protocol.command import hpub_cmd, pub_cmd
 
 from rmb_peer.bridges.core.headers import serialize
-from rmb_peer.bridges.core.questions import Question, Reply
 from rmb_peer.bridges.core.records import Record, encode
+from rmb_peer.bridges.core.requests import Question, Reply
 from rmb_peer.bridges.core.signatures import sign
-from rmb_peer.bridges.serving import Publication
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.protocol.errors import PeerError
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import nats
 import pytest
 
-from rmb_peer.bridges import following
+from rmb_peer.bridges import subscriber as subscriber_module
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.connection import NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import BridgeSettings, Wanted
 from rmb_peer.embedded.folder import free_port
 from tests.support.bridge_programs import running
@@ -153,7 +153,7 @@ async def test_replaced_and_deleted_objects_free_their_chunks(tmp_path):
 
 @pytest.mark.parametrize("behind_leaf", [False, True])
 async def test_a_durable_publication_holds_messages_until_they_are_stored(tmp_path, behind_leaf, monkeypatch):
-    monkeypatch.setattr(following, "WAIT_S", 0.5)
+    monkeypatch.setattr(subscriber_module, "WAIT_S", 0.5)
     origin, full = {"retention": "interest"}, {"max_msgs": 3, "discard": "new"}
     setup = bridged(tmp_path, "S", "s.>", origin, full, durable=True, behind_leaf=behind_leaf)
     async with setup as (there, here, subscriber):

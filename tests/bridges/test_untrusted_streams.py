@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges.core.questions import Reply
+from rmb_peer.bridges.core.requests import Reply
 from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.nats.login import NatsLogin
 from tests.support.nats import connected, make_stream, nats_server

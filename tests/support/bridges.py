@@ -9,13 +9,13 @@ from pathlib import Path
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.core.records import Record, from_stored
-from rmb_peer.bridges.following import Follower, Subscription
+from rmb_peer.bridges.message_server import MessageServer, Publication
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, Stored
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.positions import FilePositions
-from rmb_peer.bridges.serving import MessageServer, Publication
+from rmb_peer.bridges.subscriber import Follower, Subscription
 from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.embedded.nats import EmbeddedNats
 from rmb_peer.protocol.errors import NoAnswer, PeerError, RefusedByRelay

@@ -11,11 +11,11 @@ from nacl.signing import SigningKey
 
 from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
 from rmb_peer.bridges.bucket_settings import WantedBucket
-from rmb_peer.bridges.core.object_questions import BYTES
+from rmb_peer.bridges.core.object_requests import BYTES
 from rmb_peer.bridges.objects.following import BucketFollower
-from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.objects.published import PublishedBucket, open_published
 from rmb_peer.bridges.objects.publishing import Publisher
+from rmb_peer.bridges.objects.rate_limit import Pace
 from rmb_peer.bridges.objects.serving import ObjectServer, Offer
 from rmb_peer.bridges.objects.subscribed import open_subscribed
 from rmb_peer.bridges.s3.store import S3Store

@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 
 from nacl.signing import SigningKey
 
-from rmb_peer.bridges.core.questions import Question, Reply
 from rmb_peer.bridges.core.records import Record, encode
-from rmb_peer.bridges.following import Follower, Subscription
+from rmb_peer.bridges.core.requests import Question, Reply
 from rmb_peer.bridges.nats.target import Target
+from rmb_peer.bridges.subscriber import Follower, Subscription
 from rmb_peer.protocol.errors import RefusedByRelay
 from rmb_peer.runtime.tasks import end_tasks
 

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from rmb_peer.bridges.core.questions import NUMBER_MAX
+from rmb_peer.bridges.core.requests import NUMBER_MAX
 
 
 class Start(NamedTuple):

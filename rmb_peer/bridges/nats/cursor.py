@@ -55,7 +55,7 @@ class Stored(NamedTuple):
         return len(self.payload) + len(self.subject) + sum(len(name) + len(value) + 4 for name, value in self.headers)
 
 
-class Place(NamedTuple):
+class AckMetadata(NamedTuple):
     """What the acknowledgement subject of a delivered message says about it."""
 
     sequence: int
@@ -64,7 +64,7 @@ class Place(NamedTuple):
     pending: int
 
 
-def place_of(reply: str) -> Place:
+def place_of(reply: str) -> AckMetadata:
     """Read `$JS.ACK.…`, in the short form and in the longer one of newer servers.
 
     Raises:
@@ -74,7 +74,7 @@ def place_of(reply: str) -> Place:
     if tokens[:2] != ["$JS", "ACK"] or len(tokens) < 9:
         raise ValueError(f"no place in a stream: {reply!r}")
     numbers = tokens[5:9] if len(tokens) == 9 else tokens[7:11]
-    return Place(*(int(number) for number in numbers))
+    return AckMetadata(*(int(number) for number in numbers))
 
 
 class Cursor:

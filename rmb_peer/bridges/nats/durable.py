@@ -21,7 +21,7 @@ from rmb_peer.bridges.nats.connection import (
     NatsConnection,
     NatsUnavailable,
 )
-from rmb_peer.bridges.nats.cursor import Cursor, Place, place_of
+from rmb_peer.bridges.nats.cursor import AckMetadata, Cursor, place_of
 from rmb_peer.bridges.nats.peeking import Peeker
 from rmb_peer.bridges.nats.pulls import Pulls, StreamGone
 from rmb_peer.bridges.nats.stream import stream_facts
@@ -56,7 +56,7 @@ class Durable:
         self.name = f"rmb-bridge-{hashlib.blake2s(author + subject.encode(), digest_size=6).hexdigest()}"
         self.last_error = "the durable consumer is not created yet"
         self._confirmations = Confirmations(readers)
-        self._held: dict[int, tuple[str, str, Place]] = {}
+        self._held: dict[int, tuple[str, str, AckMetadata]] = {}
         self._undelivered = 0
         self._has_news = False
 

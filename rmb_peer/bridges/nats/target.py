@@ -30,6 +30,9 @@ from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, JetStreamRefused, Nat
 from rmb_peer.bridges.nats.peeking import reader
 from rmb_peer.bridges.nats.stores import free_replaced
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts, streams_with
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 ROUTES_TTL_S, BATCH_ROUTES_TTL_S = 1.0, 0.05
 """How long the configuration of the local streams is cached for a single record, and for several."""
@@ -57,7 +60,7 @@ class NotStored(Exception):
         self.record, self.is_oversized = record, is_oversized
 
 
-class Place(NamedTuple):
+class StreamPosition(NamedTuple):
     """Where a record is stored: stream and sequence at the target."""
 
     stream: str
@@ -120,7 +123,7 @@ class _Batch:
     changed_stream: str = ""
     sent: int = 0
     messages: list[_Message] = field(default_factory=list)
-    results: dict[int, Place | NotStored] = field(default_factory=dict)
+    results: dict[int, StreamPosition | NotStored] = field(default_factory=dict)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def sendable(self, sent: int, done: int, window: int) -> range:
@@ -150,7 +153,7 @@ class Target:
         self,
         records: Sequence[tuple[Record, bytes]],
         placement: Placement = _UNCHANGED,
-    ) -> AsyncGenerator[Sequence[tuple[Record, Place]], None]:
+    ) -> AsyncGenerator[Sequence[tuple[Record, StreamPosition]], None]:
         """Store records with their signatures; yields them in order, some at a time, when they are confirmed.
 
         After an unforeseen rejection, the last yield has those that were in flight and stored nevertheless.
@@ -177,7 +180,7 @@ class Target:
                     await self._publish(batch, indexes)
                     sent = indexes.stop
                 confirmed = []
-                while isinstance(result := batch.results.get(done), Place):
+                while isinstance(result := batch.results.get(done), StreamPosition):
                     confirmed.append((batch.messages[done].record, result))
                     done += 1
                 if confirmed:
@@ -197,12 +200,12 @@ class Target:
         finally:
             del self._batches[str(batch.number)]
 
-    async def _drain(self, batch: _Batch, indexes: range) -> list[tuple[Record, Place]]:
+    async def _drain(self, batch: _Batch, indexes: range) -> list[tuple[Record, StreamPosition]]:
         """Return which of the messages in flight are stored. A stream responds in order, so the last one tells."""
         while indexes and indexes[-1] not in batch.results and await self._wait(batch):
             pass
         results = ((batch.messages[index].record, batch.results.get(index)) for index in indexes)
-        return [(record, result) for record, result in results if isinstance(result, Place)]
+        return [(record, result) for record, result in results if isinstance(result, StreamPosition)]
 
     async def _prepare(
         self,
@@ -349,7 +352,7 @@ class Target:
             return False
         return True
 
-    async def stored_since(self, place: Place, author: bytes, stream: str) -> AsyncGenerator[Record, None]:
+    async def stored_since(self, place: StreamPosition, author: bytes, stream: str) -> AsyncGenerator[Record, None]:
         """Records of one author's stream that the target has got behind a place.
 
         What was being stored when this program was killed, or when a confirmation was lost, is found here.
@@ -377,7 +380,7 @@ class Target:
             await cursor.close()
 
 
-def _result(reply: Raw, message: _Message) -> Place | NotStored | None:
+def _result(reply: Raw, message: _Message) -> StreamPosition | NotStored | None:
     """Return where a record was stored or why not; `None` for the reply of a service that listens on its subject."""
     if reply.headers.startswith(b"NATS/1.0 503"):
         return _no_stream(message.record, message.subject)
@@ -393,7 +396,7 @@ def _result(reply: Raw, message: _Message) -> Place | NotStored | None:
             message, error.get("description", "rejected"), is_oversized=error.get("err_code") in _OVERSIZED
         )
     if error is None and ack.get("stream") == stream and isinstance(sequence, int) and sequence > 0:
-        return Place(stream, sequence)
+        return StreamPosition(stream, sequence)
     return None
 
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from rmb_peer.bridges.core.changes import Change
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.object_questions import ARCHIVED, OBJECTS, Listing, ObjectsQuestion, ObjectsReply
+from rmb_peer.bridges.core.object_requests import ARCHIVED, OBJECTS, Listing, ObjectsQuestion, ObjectsReply
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.sources import Sources
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket

@@ -16,7 +16,7 @@ from pathlib import Path
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.bucket_settings import SingleRun, WantedBucket
 from rmb_peer.bridges.core.changes import GONE
-from rmb_peer.bridges.core.object_questions import ARCHIVED, Piece
+from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece
 from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
 from rmb_peer.bridges.core.parts import GROUP_BYTES, part_bytes
 from rmb_peer.bridges.core.sidecars import outboard_key
@@ -28,10 +28,10 @@ from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures
 from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
-from rmb_peer.bridges.objects.large import LargeFetch, Line, Superseded
 from rmb_peer.bridges.objects.local import LocalObjects
-from rmb_peer.bridges.objects.notes import Sidecars
-from rmb_peer.bridges.objects.pace import Pace, Rate
+from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded, TransferContext
+from rmb_peer.bridges.objects.rate_limit import Pace, Rate
+from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.sources import RELAYED_BYTES, Archived, Ask, NotFetched, NotThere, Sources
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
 from rmb_peer.bridges.restarts import short, unexpected
@@ -104,7 +104,7 @@ class BucketFollower:
         self.sidecars = Sidecars(store, wanted.local, self.failures.sidecar_failed)
         self._lost_count = 0
         self.rate = Rate()
-        self._line = Line(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
+        self._line = TransferContext(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
         self.deletions = Deletions(database, notes.id, wanted)
         self.feed = ChangeFeed(
             self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None

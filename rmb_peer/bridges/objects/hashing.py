@@ -19,7 +19,7 @@ from rmb_peer.bao.core.engines.constants import CV_BYTES
 from rmb_peer.bao.files.encoding import PlacedPairs
 from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, pieces
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.pace import Pace
+from rmb_peer.bridges.objects.rate_limit import Pace
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, Version
 

@@ -8,7 +8,7 @@ from rmb_peer.bridges.bucket_settings import WantedBucket
 from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.objects.hashing import Hashing
-from rmb_peer.bridges.objects.pace import Pace
+from rmb_peer.bridges.objects.rate_limit import Pace
 from rmb_peer.bridges.objects.sources import RELAYED_BYTES
 from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, Version
 

@@ -8,7 +8,7 @@ import weakref
 from collections import Counter
 from collections.abc import Mapping
 
-from rmb_peer.bridges.core.object_questions import PROBLEMS_MAX, Problem
+from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Problem
 from rmb_peer.bridges.s3.store import Version
 
 ARCHIVED_RETRY_S = 6 * 3600.0

@@ -15,6 +15,9 @@ from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.s3.store import Headers, Version
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 FILE = "published.sqlite"
 
@@ -66,7 +69,7 @@ class Noted:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class ObjectRef:
     """Where a content is."""
 
     key: str
@@ -251,14 +254,14 @@ class PublishedBucket:
                 )
             ]  # fmt: skip
 
-    def find(self, root: bytes) -> Place | None:
+    def find(self, root: bytes) -> ObjectRef | None:
         """The newest object with this content, which is the least likely to be archived."""
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT key, etag, size FROM objects WHERE bucket = ? AND root = ? ORDER BY id DESC LIMIT 1",
                 (self._id, root),
             ).fetchone()
-        return None if found is None or root == GONE else Place(*found)
+        return None if found is None or root == GONE else ObjectRef(*found)
 
     def totals(self) -> tuple[int, int]:
         """Objects and their bytes."""

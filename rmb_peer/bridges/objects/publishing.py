@@ -21,15 +21,15 @@ from typing import Any
 
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
-from rmb_peer.bridges.core.object_questions import PROBLEMS_MAX, Listing, Problem
+from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Listing, Problem
 from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import Hashing
 from rmb_peer.bridges.objects.listings import Listings, stall_alarm
-from rmb_peer.bridges.objects.notes import Sidecars
-from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.objects.problems import Problems
 from rmb_peer.bridges.objects.published import Noted, PublishedBucket
+from rmb_peer.bridges.objects.rate_limit import Pace
+from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.trees import LocalTrees
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError, Version
 from rmb_peer.protocol.backoff import Backoff

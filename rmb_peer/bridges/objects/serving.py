@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.core.changes import encode
-from rmb_peer.bridges.core.object_questions import (
+from rmb_peer.bridges.core.object_requests import (
     ARCHIVED,
     PIECE_BYTES_MAX,
     BytesQuestion,
@@ -29,9 +29,9 @@ from rmb_peer.bridges.core.sidecars import OUTBOARD, former_key, outboard_key
 from rmb_peer.bridges.core.signatures import sign
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.pace import Pace
-from rmb_peer.bridges.objects.published import Place
+from rmb_peer.bridges.objects.published import ObjectRef
 from rmb_peer.bridges.objects.publishing import SMALL_BYTES, Publisher
+from rmb_peer.bridges.objects.rate_limit import Pace
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError
@@ -238,7 +238,7 @@ class ObjectServer:
             publisher.served(place.key, None)
         return found
 
-    async def _read_own(self, publisher: Publisher, place: Place, piece: Piece) -> bytes:
+    async def _read_own(self, publisher: Publisher, place: ObjectRef, piece: Piece) -> bytes:
         bucket = publisher.bucket.name
         if piece.is_outboard:
             if place.size <= SMALL_BYTES:

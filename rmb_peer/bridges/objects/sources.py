@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.object_questions import ARCHIVED, BYTES, BytesQuestion, Piece, read_bytes_answer
+from rmb_peer.bridges.core.object_requests import ARCHIVED, BYTES, BytesQuestion, Piece, read_bytes_answer
 from rmb_peer.protocol.errors import RmbError
 
 DIRECT_BYTES = 2 * 1024 * 1024

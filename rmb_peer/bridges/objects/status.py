@@ -4,7 +4,7 @@ import time
 from typing import Any
 
 from rmb_peer.bridges.bucket_settings import PublishedBucket, WantedBucket
-from rmb_peer.bridges.core.object_questions import Listing
+from rmb_peer.bridges.core.object_requests import Listing
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.audit import REPLACED
 from rmb_peer.bridges.objects.following import BucketFollower

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from rmb_peer.bridges.core.changes import GONE, Change, decode, encode
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.object_questions import BytesQuestion, ObjectsQuestion, ObjectsReply
+from rmb_peer.bridges.core.object_requests import BytesQuestion, ObjectsQuestion, ObjectsReply
 from rmb_peer.bridges.core.parts import GROUP_BYTES, PARTS_MAX, part_bytes, pieces
 from rmb_peer.bridges.core.s3_events import changed_objects
 from rmb_peer.bridges.core.sidecars import Meta, meta_key, outboard_key

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rmb_peer.bridges.core.object_questions import bytes_answer, read_bytes_answer
+from rmb_peer.bridges.core.object_requests import bytes_answer, read_bytes_answer
 from rmb_peer.bridges.core.parts import piece_bytes
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 

@@ -9,7 +9,7 @@ from rmb_peer.bridges.core.records import Record, encode, from_stored
 from rmb_peer.bridges.core.signatures import Verifier, sign
 from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.nats.target import NotStored, Place, Target
+from rmb_peer.bridges.nats.target import NotStored, StreamPosition, Target
 from tests.support.nats import connected, make_stream, nats_server
 
 KEY = SigningKey(bytes(range(32)))
@@ -45,7 +45,9 @@ async def test_records_are_stored_once_and_in_order(nats):
     control = ((b"Nats-Rollup", b"all"),)
     records = [signed(number, payload=bytes([number % 256]), headers=control) for number in range(1, 600)]
     assert [number for number, _ in await store(Target(nats), records)] == list(range(1, 600))
-    assert await store(Target(nats), records[-3:]) == [(number, Place("PLANT", number)) for number in (597, 598, 599)]
+    assert await store(Target(nats), records[-3:]) == [
+        (number, StreamPosition("PLANT", number)) for number in (597, 598, 599)
+    ]
     found = [from_stored(one.subject, one.headers, one.payload) for one in await stored(nats)]
     assert found == records
     for record, signature in found:

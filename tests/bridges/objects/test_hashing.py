@@ -7,7 +7,7 @@ import pytest
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import Hashing
-from rmb_peer.bridges.objects.pace import Pace
+from rmb_peer.bridges.objects.rate_limit import Pace
 from rmb_peer.bridges.s3.store import StoreError, Version
 
 STEP = 64 * 1024

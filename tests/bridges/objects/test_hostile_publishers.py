@@ -16,10 +16,10 @@ from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.authors import Authors
 from rmb_peer.bridges.bucket_settings import BucketSettings, PublishedBucket, WantedBucket
 from rmb_peer.bridges.core.changes import GONE, Change, encode
-from rmb_peer.bridges.core.object_questions import OBJECTS, BytesQuestion, ObjectsQuestion, ObjectsReply, bytes_answer
+from rmb_peer.bridges.core.object_requests import OBJECTS, BytesQuestion, ObjectsQuestion, ObjectsReply, bytes_answer
 from rmb_peer.bridges.objects import published, subscribed
+from rmb_peer.bridges.objects.buckets import Buckets
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.room import Buckets
 from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import CONNECTIONS

@@ -7,10 +7,10 @@ import pytest
 import pytest_asyncio
 
 from rmb_peer.bridges.core import parts
-from rmb_peer.bridges.core.object_questions import bytes_answer, read_bytes_answer
+from rmb_peer.bridges.core.object_requests import bytes_answer, read_bytes_answer
 from rmb_peer.bridges.core.sidecars import meta_key, outboard_key
-from rmb_peer.bridges.objects import large
-from rmb_peer.bridges.objects.large import LargeFetch
+from rmb_peer.bridges.objects import multipart_fetch
+from rmb_peer.bridges.objects.multipart_fetch import LargeFetch
 from rmb_peer.bridges.s3.store import StoreError
 from tests.support.objects import becomes, sides, until
 from tests.support.s3 import contents, s3_server, s3_store
@@ -67,7 +67,7 @@ LARGE = 64 << 20
 async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
     """At 10, 50 and 99 %: little crosses twice, nothing is visible before its time, nothing is left over."""
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
-    monkeypatch.setattr(large, "DIRECT_BYTES", 1 << 20)
+    monkeypatch.setattr(multipart_fetch, "DIRECT_BYTES", 1 << 20)
     author, reader, out, into = pair
     content = random.Random(7).randbytes(LARGE)
     await author.store.put(out, "large", content)
@@ -82,7 +82,9 @@ async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
         async with reader.following(author, out, into) as follower:
             await until(lambda: follower.notes.totals().held == 1)
         assert await contents(reader.store, into) == {"large": content}
-        lost = large.PARTS_UNDER_WAY * (5 << 20) + large.PIECES_UNDER_WAY * (1 << 20)  # at most, at each kill
+        lost = multipart_fetch.PARTS_UNDER_WAY * (5 << 20) + multipart_fetch.PIECES_UNDER_WAY * (
+            1 << 20
+        )  # at most, at each kill
         assert author.sent_bytes < 1.01 * LARGE + 3 * lost
         assert await reader.store.uploads(into, "large") == []
         assert list((reader.folder / "fetching").iterdir()) == []

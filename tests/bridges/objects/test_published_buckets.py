@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 import pytest_asyncio
 
-from rmb_peer.bridges.core.object_questions import (
+from rmb_peer.bridges.core.object_requests import (
     ARCHIVED,
     BytesQuestion,
     Listing,

@@ -4,9 +4,9 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 
-from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.objects.published import Noted, PublishedBucket, open_published
 from rmb_peer.bridges.objects.publishing import Publisher
+from rmb_peer.bridges.objects.rate_limit import Pace
 from rmb_peer.bridges.s3.store import ObjectGone, Version
 from tests.support.objects import until
 

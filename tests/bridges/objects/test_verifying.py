@@ -8,7 +8,7 @@ import pytest
 import pytest_asyncio
 
 from rmb_peer.bridges.bucket_settings import DeleteLimit
-from rmb_peer.bridges.core.object_questions import ARCHIVED
+from rmb_peer.bridges.core.object_requests import ARCHIVED
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.objects import audit, change_feed, following, serving
 from rmb_peer.bridges.objects.status import of_follower

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 from nacl.signing import SigningKey
 
+from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.rules import Rules
-from rmb_peer.bridges.serving import Publication
 from rmb_peer.bridges.settings import BridgeSettings, DirectLinks, Wanted
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.gateway.access import Access

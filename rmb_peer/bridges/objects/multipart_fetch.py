@@ -20,11 +20,11 @@ from rmb_peer.bao.core import Check, Damage, OutboardStore, Subtree
 from rmb_peer.bao.core.check import children
 from rmb_peer.bao.core.engines import Bytes
 from rmb_peer.bao.core.geometry import pairs_bytes
-from rmb_peer.bridges.core.object_questions import Piece
+from rmb_peer.bridges.core.object_requests import Piece
 from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, part_bytes, piece_bytes, pieces
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import Hashing
-from rmb_peer.bridges.objects.pace import Pace, Rate
+from rmb_peer.bridges.objects.rate_limit import Pace, Rate
 from rmb_peer.bridges.objects.sources import DIRECT_BYTES, RELAYED_BYTES, NotFetched, Sources
 from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
 from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
@@ -40,7 +40,7 @@ class Superseded(Exception):
 
 
 @dataclass
-class Line:
+class TransferContext:
     """What the objects of one subscription share on their way.
 
     Attributes:
@@ -84,7 +84,13 @@ class LargeFetch:
     """
 
     def __init__(
-        self, store: S3Store, target: tuple[str, str], wanted: Wanted, notes: SubscribedBucket, line: Line, folder: Path
+        self,
+        store: S3Store,
+        target: tuple[str, str],
+        wanted: Wanted,
+        notes: SubscribedBucket,
+        line: TransferContext,
+        folder: Path,
     ) -> None:
         """Bring `wanted` to `target`, a bucket and a key; keep what belongs to it in `folder`."""
         self._store, self._target, self._wanted, self._notes = store, target, wanted, notes

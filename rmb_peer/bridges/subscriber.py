@@ -20,7 +20,7 @@ from typing import Any
 from rmb_peer.bridges.copying import StreamCopy
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step, step
-from rmb_peer.bridges.core.questions import MESSAGES, NUMBER_MAX, Question, Reply
+from rmb_peer.bridges.core.requests import MESSAGES, NUMBER_MAX, Question, Reply
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.subjects import is_stream_name
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable

@@ -10,7 +10,7 @@ from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
-from rmb_peer.bridges.objects.pace import Pace
+from rmb_peer.bridges.objects.rate_limit import Pace
 
 LOOK_EVERY_S = 0.25
 LIVE_S = 2.0

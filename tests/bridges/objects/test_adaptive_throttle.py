@@ -3,8 +3,8 @@
 from itertools import count
 from math import inf
 
-from rmb_peer.bridges.objects.giving_way import BYTES_PER_S_MIN, LOOK_EVERY_S, GivingWay, Sample
-from rmb_peer.bridges.objects.pace import Pace
+from rmb_peer.bridges.objects.adaptive_throttle import BYTES_PER_S_MIN, LOOK_EVERY_S, GivingWay, Sample
+from rmb_peer.bridges.objects.rate_limit import Pace
 
 MIB = 1024 * 1024
 FULL = 200 * MIB
@@ -41,7 +41,7 @@ def test_full_speed_two_seconds_after_the_last_message():
 
 
 async def test_what_passes_a_subscription_is_seen(monkeypatch):
-    monkeypatch.setattr("rmb_peer.bridges.objects.giving_way.LOOK_EVERY_S", 0)
+    monkeypatch.setattr("rmb_peer.bridges.objects.adaptive_throttle.LOOK_EVERY_S", 0)
     common, seen = GivingWay(int), []
     common.look = seen.append
     for size in (5, 7, 1):

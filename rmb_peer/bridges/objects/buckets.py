@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.bridges.authors import Authors
 from rmb_peer.bridges.bucket_settings import BucketSettings, WantedBucket
 from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
-from rmb_peer.bridges.core.object_questions import BYTES, OBJECTS
+from rmb_peer.bridges.core.object_requests import BYTES, OBJECTS
 from rmb_peer.bridges.core.s3_events import changed_objects
+from rmb_peer.bridges.objects.adaptive_throttle import GivingWay
 from rmb_peer.bridges.objects.dry_run import DryRun
 from rmb_peer.bridges.objects.following import BucketFollower
-from rmb_peer.bridges.objects.giving_way import GivingWay
 from rmb_peer.bridges.objects.operations import Operations
-from rmb_peer.bridges.objects.pace import Pace
 from rmb_peer.bridges.objects.published import PublishedBucket, open_published
 from rmb_peer.bridges.objects.publishing import Publisher
+from rmb_peer.bridges.objects.rate_limit import Pace
 from rmb_peer.bridges.objects.serving import ObjectServer, Offer
 from rmb_peer.bridges.objects.sources import Ask
 from rmb_peer.bridges.objects.status import of_follower, of_publisher, of_stopped, of_unknown

@@ -14,11 +14,10 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from rmb_peer.bridges.core.positions import Position
-from rmb_peer.bridges.core.questions import Question, Reply
+from rmb_peer.bridges.core.requests import Question, Reply
 from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.core.subjects import intersection, overlap, without_covered
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
-from rmb_peer.bridges.following import Follower
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
 from rmb_peer.bridges.nats.durable import Durable
@@ -27,6 +26,7 @@ from rmb_peer.bridges.nats.peeking import Peeker, reader
 from rmb_peer.bridges.nats.stream import stream_facts, streams_with
 from rmb_peer.bridges.signing_work import in_thread_unless_few
 from rmb_peer.bridges.sources import REMOVED, HeldStream, OwnStream, Source
+from rmb_peer.bridges.subscriber import Follower
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.errors import PeerError
 

@@ -8,8 +8,8 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.bridges.core.changes import KEY_BYTES_MAX, ROOT_BYTES, Change, decode
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.questions import ANSWER_BYTES, NUMBER_MAX, WAIT_S_MAX
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
+from rmb_peer.bridges.core.requests import ANSWER_BYTES, NUMBER_MAX, WAIT_S_MAX
 from rmb_peer.bridges.core.signatures import Verifier
 from rmb_peer.protocol.leb128 import unsigned
 from rmb_peer.protocol.pb import bridge_pb2 as pb
