@@ -9,7 +9,7 @@ from rmb_peer.remaphore import config_file, options
 from rmb_peer.remaphore.core import command_line, configuration, subjects
 from rmb_peer.remaphore.core.command_line import Flag, Parsed, Usage
 from rmb_peer.remaphore.core.settings import Settings
-from rmb_peer.remaphore.notes import Notes
+from rmb_peer.remaphore.diagnostics import Notes
 from rmb_peer.runtime.command import run_command
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.init_process import leave_process_1

@@ -9,8 +9,8 @@ from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.seen import Full, SeenSet, key_of
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
-from rmb_peer.remaphore.earlier import EarlierRuns, file_of_user
-from rmb_peer.remaphore.notes import Notes
+from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.replay_cache import EarlierRuns, file_of_user
 
 CLOCK_DESTINATION = b"**.remaphore-clock"
 """Addresses nobody, by section 8. Receivers of this program answer such a request with their time, and that is all."""

@@ -5,10 +5,10 @@ from typing import Any
 
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
+from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.durable import DurableMessages
 from rmb_peer.remaphore.intake import Intake
-from rmb_peer.remaphore.kept import Kept
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
-from rmb_peer.remaphore.notes import Notes
 
 
 class Listener:
@@ -45,7 +45,7 @@ class Listener:
         self._up = asyncio.Event()
         self._connection: Connection | None = None
         self.ready = asyncio.Event()
-        self.kept: Kept | None = None
+        self.kept: DurableMessages | None = None
 
     async def run(self) -> None:
         """Stay subscribed; run this as a task and cancel it at the end.
@@ -86,7 +86,7 @@ class Listener:
                 await asyncio.wait({following})
 
     async def _follow(self, connection: Connection, wanted_ns: int) -> asyncio.Future[None]:
-        kept = self.kept = await Kept.open(connection, self._settings, wanted_ns)
+        kept = self.kept = await DurableMessages.open(connection, self._settings, wanted_ns)
         caught_up = asyncio.Event()
         following = asyncio.ensure_future(
             kept.follow(

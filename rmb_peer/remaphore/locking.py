@@ -27,10 +27,10 @@ from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.lease import Lease
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
-from rmb_peer.remaphore.kept import JETSTREAM_S, ask, knows_message_ttl, open_bucket
+from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.durable import JETSTREAM_S, ask, knows_message_ttl, open_bucket
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
-from rmb_peer.remaphore.notes import Notes
-from rmb_peer.remaphore.patience import Patience
+from rmb_peer.remaphore.timeouts import Patience
 from rmb_peer.runtime.program import end_with_parent, kill_group
 
 BUCKET_BYTES_MAX = 64 * 1024 * 1024

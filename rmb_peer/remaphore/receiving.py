@@ -13,11 +13,11 @@ from rmb_peer.remaphore.core.envelopes import CannotSign, sign_reply
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
+from rmb_peer.remaphore.diagnostics import Notes
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import FLUSH_S, Dialer, LinkError, Lost
 from rmb_peer.remaphore.listening import Listener, until_ready
-from rmb_peer.remaphore.notes import Notes
-from rmb_peer.remaphore.patience import Patience
+from rmb_peer.remaphore.timeouts import Patience
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024

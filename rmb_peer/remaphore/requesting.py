@@ -11,10 +11,10 @@ from rmb_peer.remaphore.core import replies, subjects, wire
 from rmb_peer.remaphore.core.envelopes import Refused, open_reply
 from rmb_peer.remaphore.core.settings import Peer, Settings
 from rmb_peer.remaphore.core.text import to_text
+from rmb_peer.remaphore.diagnostics import Notes
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
-from rmb_peer.remaphore.notes import Notes
-from rmb_peer.remaphore.patience import Patience
 from rmb_peer.remaphore.sending import Outgoing, Sending, timed_out
+from rmb_peer.remaphore.timeouts import Patience
 
 TELL_AFTER_S = 5.0
 """Without `-t`, when it is said whom we wait for."""

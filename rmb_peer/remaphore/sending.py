@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from rmb_peer.remaphore.core import durations, envelopes, wire
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.core.settings import Identity, Settings
-from rmb_peer.remaphore.kept import DEFAULT_RETENTION_NS, Kept
+from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS, DurableMessages
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
-from rmb_peer.remaphore.notes import Notes
-from rmb_peer.remaphore.patience import Patience
+from rmb_peer.remaphore.timeouts import Patience
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class Sending:
         """
         out, encoded = self._outgoing, self.sign()
         if out.retention_ns is not None:
-            kept = await Kept.open(connection, out.settings, out.retention_ns, sends=True)
+            kept = await DurableMessages.open(connection, out.settings, out.retention_ns, sends=True)
             lasts_ns = await kept.keep(out.subject, wire.parse(encoded), encoded)
             if lasts_ns < (out.retention_ns or DEFAULT_RETENTION_NS):
                 self._notes.say(f"the message is kept for {durations.show(lasts_ns)} only: its bucket is made for that")

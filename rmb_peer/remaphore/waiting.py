@@ -8,12 +8,12 @@ from rmb_peer.remaphore.core.quorum import Quorum
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.core.wire import Message
+from rmb_peer.remaphore.diagnostics import Notes
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import Dialer
 from rmb_peer.remaphore.listening import Listener, until_ready
-from rmb_peer.remaphore.notes import Notes
-from rmb_peer.remaphore.patience import Patience
 from rmb_peer.remaphore.requesting import Printer
+from rmb_peer.remaphore.timeouts import Patience
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from rmb_peer.remaphore.core import envelopes, subjects, wire
 from rmb_peer.remaphore.core.configuration import parse
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.core.settings import BOUND_ANSWERS
-from rmb_peer.remaphore.earlier import FILE_BYTES_MAX, EarlierRuns, file_of_user
+from rmb_peer.remaphore.replay_cache import FILE_BYTES_MAX, EarlierRuns, file_of_user
 from tests.support.remaphore import Nodes, nats
 
 A, B = "com.example.us.a", "com.example.us.b"

@@ -140,7 +140,7 @@ async def _open_or_make(connection: Connection, config: KeyValueConfig) -> KeyVa
         raise
 
 
-class Kept:
+class DurableMessages:
     """The bucket of one root subject, seen through one connection."""
 
     def __init__(self, connection: Connection, bucket: Bucket, wanted_ns: int) -> None:
@@ -159,7 +159,7 @@ class Kept:
     @classmethod
     async def open(
         cls, connection: Connection, settings: Settings, retention_ns: int, *, sends: bool = False
-    ) -> "Kept":
+    ) -> "DurableMessages":
         """Open the bucket, or make it.
 
         Args:
