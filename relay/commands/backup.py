@@ -5,11 +5,11 @@ import argparse
 from relay.commands.common import make_parser
 from relay.commands.store import add_store_flags
 from relay.store.keys import FORMAT, OURS, REGISTRY_FEED
-from rmb_peer.embedded.keeping import add_backup_flags, back_up_command
-from rmb_peer.store.backup import Kept
+from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
+from rmb_peer.store.backup import BackupScope
 
 NAME = "backup"
-RELAY = Kept("relay", FORMAT, OURS, (REGISTRY_FEED,))
+RELAY = BackupScope("relay", FORMAT, OURS, (REGISTRY_FEED,))
 
 _EPILOG = """\
 examples:

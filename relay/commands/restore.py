@@ -9,7 +9,7 @@ from relay.commands.backup import RELAY
 from relay.commands.common import make_parser
 from relay.commands.store import add_store_flags
 from relay.store.keys import PROCESSES
-from rmb_peer.embedded.keeping import restore_command
+from rmb_peer.embedded.backup_commands import restore_command
 from rmb_peer.runtime.settings import path_type
 from rmb_peer.store.backup import BackupFailed, Copied, restore
 from rmb_peer.store.data_format import RESTORING

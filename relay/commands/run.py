@@ -12,8 +12,8 @@ from relay.settings import flags
 from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.heaps import reuse_memory
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
+from rmb_peer.runtime.malloc_tuning import reuse_memory
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory
 from rmb_peer.runtime.service_manager import READY, kept_alive, tell
 from rmb_peer.runtime.signals import stop_or_give_up, watch_signals

@@ -7,7 +7,7 @@ from http import HTTPStatus
 
 from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
-from rmb_peer.runtime.answer import REFUSAL_HEADER, RELAY_HEADER
+from rmb_peer.runtime.http_response import REFUSAL_HEADER, RELAY_HEADER
 
 PUBLIC_VERSION = f"{__version__.partition('.')[0]}.x"
 """What strangers are told: the rest would say which faults this relay still has."""

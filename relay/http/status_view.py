@@ -10,7 +10,7 @@ from relay.signin.invitations import Guest
 from rmb_peer import __version__
 from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
-from rmb_peer.runtime.spans import span_text
+from rmb_peer.runtime.durations import span_text
 
 SERIES = (
     Series("in", "Messages in"),

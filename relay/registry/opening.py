@@ -21,8 +21,8 @@ from relay.store.keys import AGREED_POSITION, twin_key
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
-from rmb_peer.registry.kept import KeptTwins
 from rmb_peer.registry.lookup import RefreshingLookup
+from rmb_peer.registry.persistent_cache import KeptTwins
 from rmb_peer.registry.urls import REGISTRY_PATH
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks

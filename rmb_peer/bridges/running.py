@@ -9,8 +9,8 @@ from rmb_peer.bridges.app import Bridge
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.protocol.identity import Identity
-from rmb_peer.runtime.heaps import give_memory_back
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.malloc_tuning import give_memory_back
 from rmb_peer.runtime.server import run_until_signalled
 
 LOOK_EVERY_S = 2.0

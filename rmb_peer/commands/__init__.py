@@ -1,7 +1,7 @@
 """The subcommands of `rmb-peer`: the file of each has its name, as in `call.py`.
 
 Actions of a subcommand have files such as `twin_list.py`; `shared/` holds what several subcommands use. `serve` is
-built from `serving/`, `dev` from `demo/`, `doctor` from `examining/`. Each module has `main(argv) -> exit code` and
+built from `serving/`, `dev` from `demo/`, `doctor` from `diagnostics/`. Each module has `main(argv) -> exit code` and
 imports only what it needs, because commands run in shell loops.
 """
 

@@ -4,13 +4,13 @@ import argparse
 from pathlib import Path
 
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
-from rmb_peer.embedded.keeping import add_backup_flags, back_up_command
+from rmb_peer.embedded.backup_commands import add_backup_flags, back_up_command
 from rmb_peer.queues.keys import FORMAT, TOPIC_NUMBERS
 from rmb_peer.runtime.settings import path_type
-from rmb_peer.store.backup import Kept
+from rmb_peer.store.backup import BackupScope
 
 PROG = "rmb-peer backup"
-GATEWAY = Kept("gateway", FORMAT, made_anew=(TOPIC_NUMBERS,))
+GATEWAY = BackupScope("gateway", FORMAT, made_anew=(TOPIC_NUMBERS,))
 
 _EPILOG = """\
 examples:

@@ -127,7 +127,7 @@ def run_once(
     """
     from rmb_peer.bridges.bucket_settings import SingleRun
     from rmb_peer.bridges.objects.operations import select
-    from rmb_peer.runtime.heaps import give_memory_back
+    from rmb_peer.runtime.malloc_tuning import give_memory_back
     from rmb_peer.runtime.server import run_until_signalled
 
     assert settings.buckets is not None

@@ -17,7 +17,7 @@ from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USA
 from rmb_peer.runtime.settings import read_flags
 
 if TYPE_CHECKING:
-    from rmb_peer.commands.examining.findings import Finding
+    from rmb_peer.commands.diagnostics.findings import Finding
     from rmb_peer.gateway.config import GatewayConfig
     from rmb_peer.protocol.identity import Identity
 
@@ -86,9 +86,9 @@ async def _examine(config: "GatewayConfig", identity: "Identity", twins: list[in
 
 async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[int]) -> "AsyncIterator[Finding]":
     """Everything, in the order in which it depends on each other."""
-    from rmb_peer.commands.examining.messages import ask_twins, find_record, greet_by
-    from rmb_peer.commands.examining.relay import examine_relay
-    from rmb_peer.commands.examining.store import examine_store, gateway_runs, store_url
+    from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
+    from rmb_peer.commands.diagnostics.relay import examine_relay
+    from rmb_peer.commands.diagnostics.store import examine_store, gateway_runs, store_url
     from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.opening import open_registry
     from rmb_peer.transport.tickets import Tickets

@@ -4,7 +4,7 @@ import argparse
 
 from rmb_peer.commands.backup import GATEWAY, place_of
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
-from rmb_peer.embedded.keeping import restore_command
+from rmb_peer.embedded.backup_commands import restore_command
 from rmb_peer.runtime.settings import path_type
 
 PROG = "rmb-peer restore"

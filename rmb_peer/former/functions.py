@@ -20,7 +20,7 @@ from rmb_peer.protocol.errors import UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.instance_guard import PATIENCE_S, InstanceGuard
-from rmb_peer.registry.kept import decode_twin
+from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.runtime import server, signals
 from rmb_peer.runtime.hangups import Terminal
 from rmb_peer.store.server import ask_server

@@ -53,9 +53,9 @@ from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.credentials import Credentials
-from rmb_peer.registry.kept import KeptTwins
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.opening import open_registry
+from rmb_peer.registry.persistent_cache import KeptTwins
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads

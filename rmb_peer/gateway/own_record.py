@@ -18,7 +18,7 @@ from rmb_peer.protocol.names import RELAYS_MAX
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.registry.base import Registry, RegistryUnavailable
-from rmb_peer.registry.kept import decode_twin, encode_twin
+from rmb_peer.registry.persistent_cache import decode_twin, encode_twin
 from rmb_peer.registry.tfchain.errors import WrongChain
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks

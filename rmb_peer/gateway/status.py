@@ -26,8 +26,8 @@ from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol import errors
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.journal import CODES, Journal
-from rmb_peer.runtime.answer import CLOCK_S_MAX
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.http_response import CLOCK_S_MAX
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 

@@ -17,7 +17,7 @@ from rmb_peer.protocol.ids import request_uid
 from rmb_peer.queues import backlog, json_fields, keys
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.journal_chunks import Event, events_about
-from rmb_peer.runtime.spans import span_text as span_text
+from rmb_peer.runtime.durations import span_text as span_text
 from rmb_peer.store.server import eviction_problem
 
 PAGE = 500

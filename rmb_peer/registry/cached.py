@@ -22,8 +22,10 @@ from rmb_peer.runtime.lru import Lru
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
-    from rmb_peer.registry.kept import KeptTwins  # with a client of Redis: a program without a gateway needs none
     from rmb_peer.registry.known_twins import KnownTwins
+    from rmb_peer.registry.persistent_cache import (
+        KeptTwins,  # with a client of Redis: a program without a gateway needs none
+    )
 
 FRESH_S = 300.0
 """How long a record is believed without asking again; 5 minutes, as in the Rust gateway (spec rmb 7.4)."""

@@ -11,7 +11,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin_record import sign_claim, verify_claim
 from rmb_peer.registry.urls import RegistryUrl, http_of_relay
-from rmb_peer.runtime.answer import TICKET_HEADER
+from rmb_peer.runtime.http_response import TICKET_HEADER
 
 SCHEME = "RMB-Account"
 """Of the header `Authorization`."""

@@ -9,8 +9,8 @@ import orjson
 
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.session import Session, open_session
-from rmb_peer.runtime.answer import Answer
 from rmb_peer.runtime.failures import why_unreachable
+from rmb_peer.runtime.http_response import Answer
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.proxies import ProxyFailed
 

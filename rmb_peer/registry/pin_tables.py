@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, Protocol
 
-from rmb_peer.registry.kept import Call
+from rmb_peer.registry.persistent_cache import Call
 
 _SCAN_COUNT = 1000
 

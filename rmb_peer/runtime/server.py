@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol, TypeVar
 
-from rmb_peer.runtime.heaps import reuse_memory
+from rmb_peer.runtime.malloc_tuning import reuse_memory
 from rmb_peer.runtime.service_manager import kept_alive
 from rmb_peer.runtime.signals import watch_signals
 

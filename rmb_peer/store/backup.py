@@ -17,9 +17,12 @@ from redis import exceptions
 
 from rmb_peer import __version__
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.archive import BackupBad, Entry, Header, check_archive, entries_of, new_archive
 from rmb_peer.store.data_format import FORMAT, FORMAT_SINCE, RELEASE, RESTORING, VERSION, check_fields
 from rmb_peer.store.dump_payload import VERSION_OLDEST, empty_string, for_target, form_of
+
+keep_former_names(__name__)
 
 if TYPE_CHECKING:
     from redis import Redis
@@ -48,7 +51,7 @@ class BackupFailed(LocalError):
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class BackupScope:
     """Whose data it is.
 
     Attributes:
@@ -94,7 +97,7 @@ class Copied:
     expired: int = 0
 
 
-def back_up(redis: "Redis", kept: Kept, path: Path, *, pause_s: float | None) -> Copied:
+def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | None) -> Copied:
     """Copy everything into a file, and read the file again.
 
     Args:
@@ -131,7 +134,7 @@ def back_up(redis: "Redis", kept: Kept, path: Path, *, pause_s: float | None) ->
     return Copied(header, archive.entries, 0.0 if pause_s is None else paused_s)
 
 
-def restore(redis: "Redis", kept: Kept, path: Path, *, replace: bool = False) -> Copied:
+def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = False) -> Copied:
     """Copy a backup into a store. A failure changes nothing; if this program is killed, nothing starts on a part.
 
     Args:
@@ -173,7 +176,7 @@ def restore(redis: "Redis", kept: Kept, path: Path, *, replace: bool = False) ->
     return Copied(header, len(target.written), expired=expired)
 
 
-def _swap(redis: "Redis", kept: Kept, staged: list[bytes], version: dict[Any, Any]) -> None:
+def _swap(redis: "Redis", kept: BackupScope, staged: list[bytes], version: dict[Any, Any]) -> None:
     """Replace the existing keys by the staged ones, atomically."""
     with redis.pipeline(transaction=True) as swap:
         swap.unlink(kept.format_key, *kept.made_anew, *kept.keys(redis))
@@ -188,7 +191,7 @@ def _unlink(redis: "Redis", keys: list[bytes]) -> None:
         redis.unlink(*keys[start : start + BATCH_KEYS_MAX])
 
 
-def _check_backup(kept: Kept, path: Path) -> Header:
+def _check_backup(kept: BackupScope, path: Path) -> Header:
     foreign: list[bytes] = []
 
     def check_key(key: bytes) -> None:

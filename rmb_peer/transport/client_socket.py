@@ -18,8 +18,8 @@ from websockets.protocol import State
 
 from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import LinkBroken
-from rmb_peer.runtime.answer import Answer
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.http_response import Answer
 
 keep_former_names(__name__)
 

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from rmb_peer.runtime.answer import REFUSAL_HEADER, Answer
-from rmb_peer.runtime.answer import TICKET_HEADER as TICKET_HEADER
+from rmb_peer.runtime.http_response import REFUSAL_HEADER, Answer
+from rmb_peer.runtime.http_response import TICKET_HEADER as TICKET_HEADER
 
 RETRY_AFTER_S_MAX = 600.0
 """Longest time that we stay away because a relay says so. With a longer pause a mistake

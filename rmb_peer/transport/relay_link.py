@@ -17,8 +17,8 @@ from websockets.frames import CloseCode
 from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import Rhythm
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode
-from rmb_peer.runtime.answer import Answer
 from rmb_peer.runtime.failures import why_unreachable
+from rmb_peer.runtime.http_response import Answer
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import read_response
 from rmb_peer.transport.close_reasons import SUPERSEDED, ReconnectPolicy

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay, relay_of_url
-from rmb_peer.runtime.answer import Answer
+from rmb_peer.runtime.http_response import Answer
 
 TokenFor = Callable[[str], str]
 """Makes a fresh token for the relay of this name alone."""

@@ -7,7 +7,7 @@ import pytest
 from redis import Redis
 
 from rmb_peer.commands import status
-from rmb_peer.commands.examining.store import _gateway
+from rmb_peer.commands.diagnostics.store import _gateway
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.queues import keys
 from tests.support.services import emptied

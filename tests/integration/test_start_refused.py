@@ -10,7 +10,7 @@ from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.config import GatewayConfig
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
-from rmb_peer.registry.kept import encode_twin
+from rmb_peer.registry.persistent_cache import encode_twin
 from tests.support.gateways import new_identity
 from tests.support.services import valkey
 

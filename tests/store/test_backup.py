@@ -9,10 +9,10 @@ import pytest
 from redis import Redis
 
 from rmb_peer.store.archive import BackupBad, entries_of
-from rmb_peer.store.backup import BackupFailed, Kept, back_up, restore
+from rmb_peer.store.backup import BackupFailed, BackupScope, back_up, restore
 from rmb_peer.store.data_format import DataUnfit
 
-ALL, SOME = Kept("gateway", "rmb:format"), Kept("relay", "relay.format", (b"relay.", b"stream:"))
+ALL, SOME = BackupScope("gateway", "rmb:format"), BackupScope("relay", "relay.format", (b"relay.", b"stream:"))
 
 
 @pytest.fixture

@@ -14,10 +14,10 @@ from contextlib import suppress
 import pytest
 from redis import Redis, exceptions
 
-from rmb_peer.store.backup import BackupFailed, Kept, back_up, restore
+from rmb_peer.store.backup import BackupFailed, BackupScope, back_up, restore
 from rmb_peer.store.dump_payload import for_target
 
-ALL = Kept("gateway", "rmb:format")
+ALL = BackupScope("gateway", "rmb:format")
 SERVERS = [shutil.which("redis-server"), *filter(None, os.environ.get("RMB_REDIS_SERVERS", "").split(":"))]
 NUMBERS = [sign * 2**bits + step for bits in (0, 7, 12, 15, 23, 31, 62) for sign in (1, -1) for step in (-1, 0)]
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.runtime.answer import Answer
+from rmb_peer.runtime.http_response import Answer
 from rmb_peer.transport.refused import NOT_ADMITTED_S, RETRY_AFTER_S_MAX, Refused, understand
 
 

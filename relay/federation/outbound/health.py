@@ -17,7 +17,7 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.runtime.answer import CLOCK_S_MAX
+from rmb_peer.runtime.http_response import CLOCK_S_MAX
 
 RETRY_AFTER_S_MAX = 300.0
 """Longest pause that another relay may ask for: many envelopes expire within an hour."""

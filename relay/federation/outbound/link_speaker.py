@@ -30,7 +30,7 @@ from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
 from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import Rhythm
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome
-from rmb_peer.runtime.answer import one_line
+from rmb_peer.runtime.http_response import one_line
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import ClientSocket, read_response
 from rmb_peer.transport.dialling import dial

@@ -19,7 +19,7 @@ from relay.federation.places import PlaceRefused, Places
 from relay.federation.resolver import CheckedResolver
 from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
-from rmb_peer.runtime.answer import TEXT_CHARS_MAX, Answer
+from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, Answer
 
 BYTES_PER_S = 256 * 1024
 """A large envelope gets additional time, as on a slow line."""

@@ -9,7 +9,7 @@ Only the words of a relay are passed on. The record of a twin, which anybody can
 
 from relay.federation.outbound.speaker import Accepted, PostResult, Rejected, TryAgain
 from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
-from rmb_peer.runtime.answer import Answer, one_line, read_date
+from rmb_peer.runtime.http_response import Answer, one_line, read_date
 
 REJECTED = "remote relay rejected permanently: "
 """How a refusal of the other relay begins (spec rmb 6.8)."""

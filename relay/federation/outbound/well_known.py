@@ -14,7 +14,7 @@ import orjson
 from relay.federation.outbound.post_speaker import read_answer
 from relay.federation.peers import FAILED_S, KeyUnknown
 from relay.federation.places import PlaceRefused, Places
-from rmb_peer.runtime.answer import Answer
+from rmb_peer.runtime.http_response import Answer
 
 PATH = ".well-known/rmb"
 FIELD = "relay_key"

@@ -18,7 +18,7 @@ from rmb_peer.protocol.sealed.prekeys import read_prekey, supersedes
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
 from rmb_peer.registry.base import Registry
-from rmb_peer.registry.kept import Call
+from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_S = 5.0

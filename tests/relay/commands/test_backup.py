@@ -18,7 +18,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.protocol.working_keys import with_new_key
 from rmb_peer.store.archive import BackupBad, Entry, Header, entries_of, new_archive
-from rmb_peer.store.backup import Kept, back_up, restore
+from rmb_peer.store.backup import BackupScope, back_up, restore
 from tests.support.processes import run_here
 
 
@@ -134,7 +134,7 @@ def test_a_backup_cannot_overwrite_keys_of_other_programs(store_of_worker, tmp_p
     with Redis.from_url(store_of_worker) as redis:
         redis.flushall()
         redis.set("shop:price", "forged")
-        back_up(redis, Kept("relay", keys.FORMAT), tmp_path / "x", pause_s=30)
+        back_up(redis, BackupScope("relay", keys.FORMAT), tmp_path / "x", pause_s=30)
         redis.set("shop:price", "real")
         with pytest.raises(BackupBad, match="shop:price"):
             restore(redis, RELAY, tmp_path / "x")

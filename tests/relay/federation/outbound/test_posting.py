@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from relay.federation.outbound.posting import REJECTED, outcome_of, wait_s
 from relay.federation.outbound.speaker import Accepted, PostResult, Rejected, TryAgain
-from rmb_peer.runtime.answer import TEXT_CHARS_MAX, Answer
+from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, Answer
 
 
 def outcome(status: int, body: bytes = b"", **headers: str) -> PostResult:

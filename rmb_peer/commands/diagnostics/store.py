@@ -6,7 +6,7 @@ from typing import Any
 from redis import Redis
 from redis.exceptions import RedisError
 
-from rmb_peer.commands.examining.findings import Finding, doubtful, good, wrong
+from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.gateway.config import GatewayConfig

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.commands.examining.store import examine_store
+from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.gateway.config import GatewayConfig
 from tests.support.services import valkey
 

@@ -18,7 +18,7 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.output_files import for_directory_owner, ownership_advice
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
-from rmb_peer.store.backup import PAUSE_S_DEFAULT, Copied, Kept, back_up, restore
+from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, Copied, back_up, restore
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_synchronous_redis
 
@@ -45,7 +45,7 @@ def add_backup_flags(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def back_up_command(prog: str, kept: Kept, arguments: argparse.Namespace, url: str | None, folder: Path) -> int:
+def back_up_command(prog: str, kept: BackupScope, arguments: argparse.Namespace, url: str | None, folder: Path) -> int:
     """Write the backup.
 
     Args:
@@ -71,7 +71,7 @@ def back_up_command(prog: str, kept: Kept, arguments: argparse.Namespace, url: s
 
 def restore_command(
     prog: str,
-    kept: Kept,
+    kept: BackupScope,
     file: Path,
     url: str | None,
     folder: Path,

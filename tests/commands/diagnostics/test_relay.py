@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from rmb_peer.commands.examining.findings import Finding
-from rmb_peer.commands.examining.relay import examine_relay
+from rmb_peer.commands.diagnostics.findings import Finding
+from rmb_peer.commands.diagnostics.relay import examine_relay
 from tests.support.certificates import authority_pem, issue
 
 

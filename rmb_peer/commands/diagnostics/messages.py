@@ -3,7 +3,7 @@
 import time
 from collections.abc import AsyncIterator, Sequence
 
-from rmb_peer.commands.examining.findings import Finding, doubtful, good, wrong
+from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import NoEcho, greet_ourselves
 from rmb_peer.gateway.config import GatewayConfig

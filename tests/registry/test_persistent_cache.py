@@ -8,8 +8,8 @@ import pytest
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
-from rmb_peer.registry.kept import WRITE_AGAIN_S, KeptTwins, decode_twin, encode_twin
 from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.registry.persistent_cache import WRITE_AGAIN_S, KeptTwins, decode_twin, encode_twin
 from tests.support.hosted_registry import signer
 
 KEY = bytes([2]) * 33

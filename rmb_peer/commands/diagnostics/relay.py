@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncIterator
 from urllib.parse import urlsplit
 
-from rmb_peer.commands.examining.findings import Finding, doubtful, good, wrong
+from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of
 from rmb_peer.protocol.names import relay_of_url
