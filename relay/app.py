@@ -27,15 +27,15 @@ from relay.delivery.sessions import Sessions
 from relay.entrance.certificates import CertificateBad, Certificates
 from relay.entrance.listener import Listener
 from relay.entrance.request_middleware import RequestMiddleware
-from relay.federation.awaited import AwaitedAnswers
+from relay.federation.address_policy import Places, is_at_home
+from relay.federation.expected_responses import AwaitedAnswers
 from relay.federation.identity import RelayIdentity
 from relay.federation.inbound.opening import open_gate, open_identity
 from relay.federation.outbound.federation import Federation
+from relay.federation.outbound.mailbox_migration import MailHere
 from relay.federation.outbound.metrics import federation_families
-from relay.federation.outbound.moved_mail import MailHere
 from relay.federation.outbound.opening import open_federation
 from relay.federation.outbound.outbox import Outboxes, OutboxShare
-from relay.federation.places import Places, is_at_home
 from relay.http.admin import add_admin_routes
 from relay.http.server import Server, prepare
 from relay.http.status_source import relay_source

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from relay.federation.places import PlaceRefused, Places
+from relay.federation.address_policy import PlaceRefused, Places
 
 THREADS = 32
 """Look-ups at once. Each remote relay has one at most, with long pauses when there is no answer."""

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import uvloop
 
+from relay.federation.address_policy import Places
 from relay.federation.inbound.settings import InboundSettings
-from relay.federation.outbound.link_speaker import LinkSpeaker, Way
+from relay.federation.outbound.link_transport import LinkSpeaker, LinkTarget
 from relay.federation.outbound.outbox import PAGE_ENTRIES_MAX
-from relay.federation.outbound.post_speaker import PostSpeaker, open_session
-from relay.federation.outbound.speaker import Accepted, QueuedEnvelope, Speaker
-from relay.federation.places import Places
+from relay.federation.outbound.post_transport import PostSpeaker, open_session
+from relay.federation.outbound.transport import Accepted, QueuedEnvelope, Speaker
 from relay.federation.settings import FederationSettings
 from relay.federation.signature import sign_post
 from tests.support.calling_relay import calling_relay
@@ -68,8 +68,8 @@ async def main(count: int) -> None:
 
             directory.reset(*range(100, 100 + TWINS), relays=(name,))
 
-            async def way() -> Way:
-                return Way(f"ws://{name}/", ["127.0.0.1"])
+            async def way() -> LinkTarget:
+                return LinkTarget(f"ws://{name}/", ["127.0.0.1"])
 
             places = Places(frozenset({calling.name}))
             session = open_session(places, 2.0)

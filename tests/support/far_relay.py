@@ -13,7 +13,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
-from relay.federation.outbound.link_speaker import Way
+from relay.federation.outbound.link_transport import LinkTarget
 from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, LinkBroken, LinkOutcome, Window
@@ -54,9 +54,9 @@ class FarRelay:
         self._numbers: dict[str, int] = {}
         self._changed = asyncio.Event()
 
-    async def way(self) -> Way:
+    async def way(self) -> LinkTarget:
         """The address of this relay, for a link's speaker."""
-        return Way(self.url, ["127.0.0.1"])
+        return LinkTarget(self.url, ["127.0.0.1"])
 
     async def until(self, condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(PATIENCE_S):

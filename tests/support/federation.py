@@ -14,7 +14,7 @@ from websockets.asyncio.client import connect
 
 from relay.app import RelayApp
 from relay.federation.outbound.known_relays import RelayStatus
-from relay.federation.outbound.speaker import QueuedEnvelope
+from relay.federation.outbound.transport import QueuedEnvelope
 from relay.federation.settings import FederationSettings
 from relay.settings.config import RelayConfig
 from rmb_peer.protocol.address import Address

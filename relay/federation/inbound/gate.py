@@ -8,7 +8,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from relay.federation.awaited import AwaitedAnswers
+from relay.federation.expected_responses import AwaitedAnswers
 from relay.federation.inbound.admission import (
     ACCEPTED,
     Caller,
@@ -33,7 +33,10 @@ from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import read_address
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 CALLERS_MAX = 10_000
 """Relays and addresses whose rate is remembered. The one seen longest ago is forgotten first."""
@@ -53,7 +56,7 @@ _LOG = get_logger("relay.federation")
 
 
 @dataclass(frozen=True, slots=True)
-class Entrant:
+class AdmittedRelay:
     """A relay whose post may be read.
 
     Attributes:
@@ -113,7 +116,7 @@ class PostGate:
         self._bytes = AddressRates(BYTES_PER_MINUTE, CALLERS_MAX)
         self._told_at: float | None = None
 
-    async def enter(self, authorization: str | None, address: str) -> Entrant | PostAnswer:
+    async def enter(self, authorization: str | None, address: str) -> AdmittedRelay | PostAnswer:
         """Decide whether a post may be read.
 
         Args:
@@ -137,10 +140,10 @@ class PostGate:
             key = await self._keys.key(claim.from_domain, address)
         except KeyUnknown as error:
             return self._refuse(no_key(claim, str(error), error.final, error.after_s), address)
-        return Entrant(address, admit_signed(claim), claim, key)
+        return AdmittedRelay(address, admit_signed(claim), claim, key)
 
     async def accept(
-        self, entrant: Entrant, body: bytes, handle: Callable[[bytes], Awaitable[PostAnswer]]
+        self, entrant: AdmittedRelay, body: bytes, handle: Callable[[bytes], Awaitable[PostAnswer]]
     ) -> PostAnswer:
         """Check the signature over a body, and have the envelope handled.
 
@@ -210,7 +213,7 @@ class PostGate:
         """Count an envelope on a link like a post. Returns the refusal when the relay sends too fast."""
         return self._too_fast(caller, size_bytes)
 
-    async def _enter_unsigned(self, address: str) -> Entrant | PostAnswer:
+    async def _enter_unsigned(self, address: str) -> AdmittedRelay | PostAnswer:
         admitted = admit_unsigned(address, await self._listed.named(address), self._settings.open_to_all)
         caller = admitted or Caller(address, False, address)
         refusal = self._too_fast(caller)
@@ -218,9 +221,9 @@ class PostGate:
             refusal = unsigned(address)
         if refusal is not None:
             return self._refuse(refusal, address)
-        return Entrant(address, caller, answers_only=admitted is None)
+        return AdmittedRelay(address, caller, answers_only=admitted is None)
 
-    async def _refuse_signature(self, entrant: Entrant, body: bytes, purpose: bytes = POST) -> Refusal | None:
+    async def _refuse_signature(self, entrant: AdmittedRelay, body: bytes, purpose: bytes = POST) -> Refusal | None:
         """Check the signature. One that fails may have been made with a new key, so the key is fetched once more."""
         claim = entrant.claim
         if claim is None or claim.is_signed_by(entrant.key, body, purpose):

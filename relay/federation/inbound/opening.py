@@ -5,17 +5,17 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from relay.federation.awaited import AwaitedAnswers
+from relay.federation.address_policy import Places
+from relay.federation.expected_responses import AwaitedAnswers
 from relay.federation.identity import IdentityFailed, RelayIdentity, identity_in_file, identity_in_store
 from relay.federation.inbound.gate import PostGate
 from relay.federation.inbound.kept_keys import StoredKeys
 from relay.federation.inbound.listed import ListedRelays
 from relay.federation.inbound.repeats import Repeats
 from relay.federation.inbound.settings import InboundSettings
-from relay.federation.outbound.post_speaker import open_session
+from relay.federation.outbound.post_transport import open_session
 from relay.federation.outbound.well_known import WellKnown
 from relay.federation.peers import RelayKeys
-from relay.federation.places import Places
 from relay.monitoring.metrics import Metrics
 from relay.store.client import STORE_ERRORS, Store
 

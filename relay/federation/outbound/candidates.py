@@ -6,8 +6,8 @@ A destination keeps its relay while that one works, so that its envelopes stay i
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from relay.federation.address_policy import PlaceRefused, Places
 from relay.federation.outbound.ranker import RELAYS_MAX, Ranker
-from relay.federation.places import PlaceRefused, Places
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.protocol.twin import Twin

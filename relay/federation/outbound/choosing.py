@@ -14,16 +14,16 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from relay.federation.awaited import AwaitedAnswers
+from relay.federation.address_policy import Places
+from relay.federation.expected_responses import AwaitedAnswers
 from relay.federation.identity import RelayIdentity
 from relay.federation.link_signature import NONCE_BYTES, sign_link
-from relay.federation.outbound.link_speaker import LinkRefused, LinkSpeaker, Way
-from relay.federation.outbound.post_speaker import PostSpeaker
+from relay.federation.outbound.link_transport import LinkRefused, LinkSpeaker, LinkTarget
+from relay.federation.outbound.post_transport import PostSpeaker
 from relay.federation.outbound.posting import REJECTED
-from relay.federation.outbound.speaker import PostResult, QueuedEnvelope, Rejected, Speaker
+from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, Speaker
 from relay.federation.outbound.well_known import FIELD, WellKnown
 from relay.federation.peers import KeyUnknown
-from relay.federation.places import Places
 from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
 from relay.federation.signature import sign_post
@@ -170,8 +170,8 @@ class Speakers:
             now_s=self._now_s,
         )
 
-    async def _way(self, name: str) -> Way:
-        return Way("ws" + self._places.url(name).removeprefix("http"), await self._addresses(name))
+    async def _way(self, name: str) -> LinkTarget:
+        return LinkTarget("ws" + self._places.url(name).removeprefix("http"), await self._addresses(name))
 
     async def _addresses(self, name: str) -> list[str]:
         parts = urlsplit(self._places.url(name))

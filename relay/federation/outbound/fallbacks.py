@@ -8,7 +8,7 @@ from dataclasses import replace
 from relay.delivery.error_replies import TellSender
 from relay.federation.outbound.candidates import Candidates, Tried
 from relay.federation.outbound.outbox import Outboxes, OutboxFailed
-from relay.federation.outbound.speaker import QueuedEnvelope, Rejected, TryAgain
+from relay.federation.outbound.transport import QueuedEnvelope, Rejected, TryAgain
 from relay.log_lines import log_routed
 from relay.mailboxes.base import MailboxFailed
 from relay.routing_rules import EXPIRED, OFFLINE, UNKNOWN_TWIN, uses_this_relay

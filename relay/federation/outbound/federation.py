@@ -6,12 +6,12 @@ from functools import partial
 from typing import NamedTuple
 
 from relay.delivery.delivery import PACE_S_MAX
+from relay.federation.address_policy import PlaceRefused
 from relay.federation.outbound.candidates import Candidates, Tried
+from relay.federation.outbound.destination_quota import NamesOfSenders
 from relay.federation.outbound.known_relays import KnownRelays
-from relay.federation.outbound.moved_mail import MovedMail
-from relay.federation.outbound.names_of_senders import NamesOfSenders
+from relay.federation.outbound.mailbox_migration import MovedMail
 from relay.federation.outbound.outbox import HELD_BYTES_MAX, LIFETIME_S_MAX, Outboxes, OutboxFailed, OutboxFull
-from relay.federation.places import PlaceRefused
 from relay.federation.settings import FederationSettings
 from relay.routing_rules import RETRY_STORE_MS, Refusal
 from rmb_peer.protocol.envelope import Envelope

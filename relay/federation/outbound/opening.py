@@ -7,19 +7,19 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from relay.delivery.error_replies import TellSender
-from relay.federation.awaited import AwaitedAnswers
+from relay.federation.address_policy import Places
+from relay.federation.expected_responses import AwaitedAnswers
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound.candidates import Candidates
 from relay.federation.outbound.choosing import Speakers
 from relay.federation.outbound.fallbacks import DeliverHere, Fallbacks
 from relay.federation.outbound.federation import Federation
 from relay.federation.outbound.known_relays import KnownRelays
-from relay.federation.outbound.moved_mail import MailHere, MovedMail
+from relay.federation.outbound.mailbox_migration import MailHere, MovedMail
 from relay.federation.outbound.outbox import Outboxes
-from relay.federation.outbound.post_speaker import open_session
+from relay.federation.outbound.post_transport import open_session
 from relay.federation.outbound.ranker import Ranker
 from relay.federation.outbound.sender_pool import SenderPool
-from relay.federation.places import Places
 from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
 from rmb_peer.registry.lookup import RefreshingLookup

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 from redis.asyncio import Redis
 
-from relay.federation.outbound.speaker import QueuedEnvelope
+from relay.federation.outbound.transport import QueuedEnvelope
 from relay.federation.settings import FederationSettings
 from relay.mailboxes.base import APPEND_S_MAX
 from relay.store.batcher import Batcher
@@ -38,10 +38,13 @@ from relay.store.lease import RELEASE
 from relay.store.lua import read_lua
 from relay.store.script_calls import script_calls
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.script import KeyedScript
+
+keep_former_names(__name__)
 
 START, NEWEST = "0-0", "+"
 """Before every entry, and behind them."""
@@ -108,7 +111,7 @@ class OutboxFull(OutboxFailed):
 
 
 @dataclass(frozen=True, slots=True)
-class Orders:
+class OperatorFlags:
     """What the operator wants of one relay.
 
     Attributes:
@@ -141,7 +144,7 @@ class OutboxView:
     mine: bool = False
     owner: str = ""
     health: bytes | None = None
-    orders: Orders = Orders()
+    orders: OperatorFlags = OperatorFlags()
 
 
 @dataclass(frozen=True, slots=True)
@@ -469,7 +472,7 @@ class Outboxes:
             mine=owner == self._process.encode(),
             owner=owner.decode(errors="replace"),
             health=health,
-            orders=Orders(paused == b"1", retry == b"1", drain == b"1"),
+            orders=OperatorFlags(paused == b"1", retry == b"1", drain == b"1"),
         )
         return [view] * len(names)
 

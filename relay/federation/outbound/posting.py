@@ -7,7 +7,7 @@ relay restarts.
 Only the words of a relay are passed on. The record of a twin, which anybody can write, may lead to any server.
 """
 
-from relay.federation.outbound.speaker import Accepted, PostResult, Rejected, TryAgain
+from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain
 from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
 from rmb_peer.runtime.http_response import Answer, one_line, read_date
 

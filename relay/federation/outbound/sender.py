@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from relay.federation.outbound.fallbacks import Fallbacks
 from relay.federation.outbound.health import RETRY_AFTER_S_MAX, BreakerState, Pause, RelayHealth
 from relay.federation.outbound.known_relays import KnownRelays
-from relay.federation.outbound.outbox import START, Orders, Outboxes, OutboxFailed
-from relay.federation.outbound.post_speaker import twin_of
-from relay.federation.outbound.speaker import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
+from relay.federation.outbound.outbox import START, OperatorFlags, Outboxes, OutboxFailed
+from relay.federation.outbound.post_transport import twin_of
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
 from relay.federation.settings import FederationSettings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
@@ -86,7 +86,7 @@ class RelaySender:
         self._leased = leased
         self._random = random
         self._now_s = now_s
-        self._orders = Orders()
+        self._orders = OperatorFlags()
         self._obeyed_s = -math.inf
         self._cursor = START
         self._all_read = False
@@ -106,7 +106,7 @@ class RelaySender:
         """Something was put into the outbox."""
         self._wake.set()
 
-    def order(self, orders: Orders, asked_s: float) -> None:
+    def order(self, orders: OperatorFlags, asked_s: float) -> None:
         """What the operator wants.
 
         Args:
@@ -114,7 +114,7 @@ class RelaySender:
             asked_s: when the store was asked, by the event loop's clock. An order may have been obeyed since.
         """
         if asked_s < self._obeyed_s:
-            orders = Orders(paused=orders.paused)
+            orders = OperatorFlags(paused=orders.paused)
         if orders != self._orders:
             self._orders = orders
             self._wake.set()
@@ -167,7 +167,7 @@ class RelaySender:
         await self._outboxes.obeyed(self.name)
         self._obeyed_s = asyncio.get_running_loop().time()
         if self._orders == orders:
-            self._orders = Orders(paused=orders.paused)
+            self._orders = OperatorFlags(paused=orders.paused)
 
     # --- sending ------------------------------------------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ from relay.federation.outbound.fallbacks import Fallbacks
 from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.outbox import Outboxes, OutboxFailed, OutboxView
 from relay.federation.outbound.sender import RelaySender
-from relay.federation.outbound.speaker import Speaker
+from relay.federation.outbound.transport import Speaker
 from relay.federation.settings import FederationSettings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks

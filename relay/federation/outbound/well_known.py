@@ -1,6 +1,6 @@
 """Fetches what a relay publishes in its `/.well-known/rmb`, such as its key, with bounds on time and size.
 
-`places.py` decides which URL a relay has, and whether we may connect to it, as for posts.
+`address_policy.py` decides which URL a relay has, and whether we may connect to it, as for posts.
 """
 
 import asyncio
@@ -11,9 +11,9 @@ from typing import Any
 import aiohttp
 import orjson
 
-from relay.federation.outbound.post_speaker import read_answer
+from relay.federation.address_policy import PlaceRefused, Places
+from relay.federation.outbound.post_transport import read_answer
 from relay.federation.peers import FAILED_S, KeyUnknown
-from relay.federation.places import PlaceRefused, Places
 from rmb_peer.runtime.http_response import Answer
 
 PATH = ".well-known/rmb"

@@ -12,7 +12,7 @@ import pytest
 from relay.cli import main
 from relay.commands.federation import fields_of
 from relay.federation.outbound.health import RelayHealth
-from relay.federation.outbound.outbox import Orders, OutboxView
+from relay.federation.outbound.outbox import OperatorFlags, OutboxView
 from tests.support.services import valkey
 
 B = "b.test"
@@ -80,7 +80,7 @@ async def test_mistakes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
         (OutboxView(count=1, oldest_at_s=990.0, mine=True, owner="p"), {"oldest_s": 10.0, "process": "p"}),
         (OutboxView(health=RelayHealth(3, 990.0).text()), {"state": "half-open", "retry_in_s": 0.0}),
         (OutboxView(health=RelayHealth(3, 1010.0).text()), {"state": "open", "retry_in_s": 10.0}),
-        (OutboxView(orders=Orders(paused=True), health=RelayHealth(3, 1010.0).text()), {"state": "paused"}),
+        (OutboxView(orders=OperatorFlags(paused=True), health=RelayHealth(3, 1010.0).text()), {"state": "paused"}),
     ],
 )
 def test_fields(view: OutboxView, expected: dict[str, object]) -> None:

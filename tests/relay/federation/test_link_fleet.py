@@ -14,8 +14,8 @@ import pytest
 from aiohttp import web
 from redis.asyncio import Redis
 
-from relay.federation.outbound.link_speaker import LinkSpeaker, Way
-from relay.federation.outbound.speaker import Accepted, QueuedEnvelope, TryAgain
+from relay.federation.outbound.link_transport import LinkSpeaker, LinkTarget
+from relay.federation.outbound.transport import Accepted, QueuedEnvelope, TryAgain
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.envelope import parse_envelope
 from tests.support.calling_relay import CallingRelay, calling_relay
@@ -34,8 +34,8 @@ def batch(size: int, twin: int = 9) -> list[QueuedEnvelope]:
 def speaker(calling: CallingRelay, node: Node) -> LinkSpeaker:
     """One that speaks to a real relay."""
 
-    async def way() -> Way:
-        return Way(f"ws://{node.name}/", ["127.0.0.1"])
+    async def way() -> LinkTarget:
+        return LinkTarget(f"ws://{node.name}/", ["127.0.0.1"])
 
     return LinkSpeaker(node.name, way, lambda: calling.proof(to=node.name))
 
@@ -135,8 +135,8 @@ async def test_the_far_relay_is_killed_in_the_middle(tmp_path: Path) -> None:
 async def speaking_to(far: RelayProcess, calling: CallingRelay) -> AsyncIterator[LinkSpeaker]:
     name = far.address.replace("127.0.0.1", "localhost")
 
-    async def way() -> Way:
-        return Way(f"{far.url}/", ["127.0.0.1"])
+    async def way() -> LinkTarget:
+        return LinkTarget(f"{far.url}/", ["127.0.0.1"])
 
     link = LinkSpeaker(name, way, lambda: calling.proof(to=name))
     try:

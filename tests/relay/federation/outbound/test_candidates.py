@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from relay.federation.address_policy import PlaceRefused, Places
 from relay.federation.outbound.candidates import CANDIDATES_MAX, Candidates, Tried
 from relay.federation.outbound.ranker import Ranker
-from relay.federation.places import PlaceRefused, Places
 from rmb_peer.protocol.twin import Twin
 from tests.support.federation import seeded
 

@@ -7,13 +7,13 @@ from typing import Any
 import orjson
 import pytest
 
-from relay.federation.awaited import AwaitedAnswers
+from relay.federation.address_policy import Places
+from relay.federation.expected_responses import AwaitedAnswers
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound.choosing import POSTS_S, UNKNOWN_S, Card, LinkOrPosts, Speakers, offers_link
-from relay.federation.outbound.link_speaker import LinkRefused
-from relay.federation.outbound.post_speaker import open_session
-from relay.federation.outbound.speaker import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
-from relay.federation.places import Places
+from relay.federation.outbound.link_transport import LinkRefused
+from relay.federation.outbound.post_transport import open_session
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
 from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
 from tests.support.far_relay import far_relay

@@ -1,7 +1,7 @@
 """Failures that were noted under a clock that was ahead do not count for ever."""
 
+from relay.federation.outbound.destination_quota import NamesOfSenders
 from relay.federation.outbound.health import Pause, RelayHealth
-from relay.federation.outbound.names_of_senders import NamesOfSenders
 from relay.federation.outbound.ranker import Ranker
 
 AHEAD_S = 1e6

@@ -14,7 +14,7 @@ from relay.federation.outbound.outbox import (
     PAGE_BYTES_MAX,
     PAGE_ENTRIES_MAX,
     START,
-    Orders,
+    OperatorFlags,
     Outboxes,
     OutboxFailed,
     OutboxFull,
@@ -232,11 +232,11 @@ async def test_health_and_orders(bench: Bench) -> None:
     await outboxes.order(B, paused=True, retry=True, drain=True)
     await outboxes.remove(B, [(await outboxes.read(B, START)).entries[0].id])
     [view] = await outboxes.look([B])
-    assert (view.health, view.orders) == (b"ill", Orders(paused=True, retry=True, drain=True))
+    assert (view.health, view.orders) == (b"ill", OperatorFlags(paused=True, retry=True, drain=True))
     await outboxes.obeyed(B)
-    assert (await outboxes.look([B]))[0].orders == Orders(paused=True)
+    assert (await outboxes.look([B]))[0].orders == OperatorFlags(paused=True)
     await outboxes.order(B, paused=False)
-    assert (await outboxes.look([B]))[0].orders == Orders()
+    assert (await outboxes.look([B]))[0].orders == OperatorFlags()
     assert await outboxes.look([]) == []
 
 

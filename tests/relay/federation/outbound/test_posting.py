@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relay.federation.outbound.posting import REJECTED, outcome_of, wait_s
-from relay.federation.outbound.speaker import Accepted, PostResult, Rejected, TryAgain
+from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain
 from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, Answer
 
 

@@ -9,10 +9,10 @@ import pytest
 import pytest_asyncio
 from aiohttp import web
 
-from relay.federation.outbound.post_speaker import open_session
+from relay.federation.address_policy import Places
+from relay.federation.outbound.post_transport import open_session
 from relay.federation.outbound.well_known import ANSWER_BYTES_MAX, WellKnown
 from relay.federation.peers import KeyUnknown
-from relay.federation.places import Places
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 KEY = bytes(range(32))

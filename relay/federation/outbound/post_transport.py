@@ -12,10 +12,10 @@ from typing import Any
 import aiohttp
 from aiohttp import hdrs
 
-from relay.federation.awaited import AwaitedAnswers
+from relay.federation.address_policy import PlaceRefused, Places
+from relay.federation.expected_responses import AwaitedAnswers
 from relay.federation.outbound.posting import REJECTED, outcome_of
-from relay.federation.outbound.speaker import PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
-from relay.federation.places import PlaceRefused, Places
+from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
 from relay.federation.resolver import CheckedResolver
 from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData

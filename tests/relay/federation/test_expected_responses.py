@@ -6,7 +6,7 @@ from typing import Any
 
 import aiohttp
 
-from relay.federation.awaited import AwaitedAnswers
+from relay.federation.expected_responses import AwaitedAnswers
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, relay_error
 from tests.support.federation import Node, nodes

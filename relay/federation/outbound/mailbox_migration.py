@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from functools import partial
 
 from relay.delivery.delivery import Delivery
+from relay.federation.address_policy import PlaceRefused
 from relay.federation.outbound.candidates import Candidates
 from relay.federation.outbound.outbox import LIFETIME_S_MAX, MovedEnvelope, Outboxes, OutboxFailed, OutboxFull
-from relay.federation.places import PlaceRefused
 from relay.mailboxes.base import START, Mailboxes, MailboxFailed, StoredEnvelope
 from relay.mailboxes.scripts import id_text
 from relay.mailboxes.upkeep import Upkeep

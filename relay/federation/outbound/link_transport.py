@@ -22,10 +22,10 @@ from typing import TypeGuard
 from websockets.exceptions import ConnectionClosed, InvalidStatus, NegotiationError, WebSocketException
 from websockets.frames import CloseCode
 
-from relay.federation.outbound.post_speaker import twin_of
+from relay.federation.address_policy import PlaceRefused
+from relay.federation.outbound.post_transport import twin_of
 from relay.federation.outbound.posting import REJECTED, wait_s
-from relay.federation.outbound.speaker import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
-from relay.federation.places import PlaceRefused
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
 from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
 from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import Rhythm
@@ -81,7 +81,7 @@ class LinkRefused(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class LinkTarget:
     """Where a link is dialled.
 
     Attributes:
@@ -93,7 +93,7 @@ class Way:
     addresses: Sequence[str]
 
 
-FindWay = Callable[[], Awaitable[Way]]
+FindWay = Callable[[], Awaitable[LinkTarget]]
 """Raises `PlaceRefused`, or `OSError`."""
 
 

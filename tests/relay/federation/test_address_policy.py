@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.federation.places import PlaceRefused, Places, is_at_home
+from relay.federation.address_policy import PlaceRefused, Places, is_at_home
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
 

@@ -9,9 +9,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from relay.federation.outbound.post_speaker import FAILURES_MAX, PostSpeaker, open_session
-from relay.federation.outbound.speaker import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
-from relay.federation.places import PlaceRefused, Places
+from relay.federation.address_policy import PlaceRefused, Places
+from relay.federation.outbound.post_transport import FAILURES_MAX, PostSpeaker, open_session
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
 from relay.federation.resolver import CheckedResolver
 from tests.support.federation import queued
 from tests.support.rmb_rs_relay import RmbRsRelay, Whim, rmb_rs_relay

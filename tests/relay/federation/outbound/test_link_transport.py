@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from relay.federation.outbound.link_speaker import LinkRefused, LinkSpeaker, Way
-from relay.federation.outbound.speaker import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
-from relay.federation.places import PlaceRefused
+from relay.federation.address_policy import PlaceRefused
+from relay.federation.outbound.link_transport import LinkRefused, LinkSpeaker, LinkTarget
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
 from rmb_peer.protocol.heartbeat import Rhythm
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, OutcomeCode, Window
 from rmb_peer.protocol.link.outcomes import LinkOutcome as Ended
@@ -237,7 +237,7 @@ async def test_a_server_that_selects_what_it_does_not_speak() -> None:
 async def test_a_place_that_must_not_be_spoken_to() -> None:
     """It is refused for ever, as by posts."""
 
-    async def way() -> Way:
+    async def way() -> LinkTarget:
         raise PlaceRefused("far.test is at an address that is not public")
 
     speaker = LinkSpeaker(NAME, way, lambda: {})
@@ -255,8 +255,8 @@ async def test_nobody_is_there() -> None:
         unused.bind(("127.0.0.1", 0))
         port = unused.getsockname()[1]
 
-        async def way() -> Way:
-            return Way(f"ws://localhost:{port}/", ["127.0.0.1", "127.0.0.1"])
+        async def way() -> LinkTarget:
+            return LinkTarget(f"ws://localhost:{port}/", ["127.0.0.1", "127.0.0.1"])
 
         speaker = LinkSpeaker(NAME, way, dict)
         outcomes = await speaker.deliver(batch(2))
@@ -269,8 +269,8 @@ async def test_the_first_address_does_not_answer() -> None:
     async with far_relay() as far:
         port = far.url.rsplit(":", 1)[1].rstrip("/")
 
-        async def way() -> Way:
-            return Way(f"ws://localhost:{port}/", ["127.0.0.2", "127.0.0.1"])  # bound to the second one only
+        async def way() -> LinkTarget:
+            return LinkTarget(f"ws://localhost:{port}/", ["127.0.0.2", "127.0.0.1"])  # bound to the second one only
 
         speaker = LinkSpeaker(NAME, way, dict)
         assert await speaker.deliver(batch(1)) == [Accepted()]
