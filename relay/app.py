@@ -45,7 +45,7 @@ from relay.limits.senders import Senders, Via
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import WINDOW_S, RateLimiter
 from relay.mailboxes.base import Limit, Mailboxes, MailboxFailed
-from relay.mailboxes.expiring import ExpiringMailboxes, Expiry, Sieve
+from relay.mailboxes.expiring import ExpiringMailboxes, Expiry, ExpiryFilter
 from relay.mailboxes.forged import is_forged
 from relay.mailboxes.janitor import Janitor
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
@@ -483,7 +483,7 @@ class RelayApp:
         """What has waited for too long is left out and dropped, whether anybody reads it or not."""
         age_s = self._config.retention.age_s
         self._dropping = Dropping(self.error_replies, self.metrics, age_s)
-        sieve = partial(Sieve, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
+        sieve = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
         client = self._connect(stack, url, timeout_s=None)
         self._janitor = Janitor(
             Upkeep(client),

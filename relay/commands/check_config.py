@@ -78,7 +78,7 @@ def check_files(config: RelayConfig) -> None:
     if config.inbound.key_file is not None:
         identity_in_file(config.inbound.key_file)
     if config.registry.startswith(REGISTRY_PX):
-        from relay.registry.agreed.member import member_settings
+        from relay.registry.replicated.member import member_settings
 
         member_settings(config.registry)
     elif not config.substrate and config.registry not in (REGISTRY_HOSTED, REGISTRY_NONE):

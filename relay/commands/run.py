@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from relay.commands import COMMANDS
-from relay.processes.control import Control, Place
+from relay.processes.control import Control, WorkerInfo
 from relay.settings import flags
 from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser
@@ -29,7 +29,7 @@ def main(words: list[str]) -> int:
     Returns:
         0 after an orderly stop, 1 if it cannot start.
     """
-    place = Place.from_environment()
+    place = WorkerInfo.from_environment()
     config = parse_arguments(words)
     setup_logging(config.debug, config.log_format)
     try:
@@ -78,7 +78,7 @@ async def _run(config: RelayConfig, words: Sequence[str]) -> None:
             await stop.wait()
 
 
-async def _run_as_one_of_many(config: RelayConfig, words: Sequence[str], place: Place) -> None:
+async def _run_as_one_of_many(config: RelayConfig, words: Sequence[str], place: WorkerInfo) -> None:
     from relay.app import RelayApp
 
     stop, started = asyncio.Event(), asyncio.Event()

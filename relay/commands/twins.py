@@ -88,7 +88,7 @@ async def _run(flags: argparse.Namespace) -> int:
         if flags.command == "detach":
             return await _detach(flags, store)
         if await answer_of(store.exists(keys.AGREED_POSITION)):
-            from relay.registry.agreed.registry import NO_DELETING, AgreedRegistry
+            from relay.registry.replicated.registry import NO_DELETING, AgreedRegistry
 
             if flags.command == "delete":
                 raise RegistryRefused(NO_DELETING)

@@ -23,8 +23,8 @@ from relay.connections.ends import (
     how_it_ended,
 )
 from relay.connections.ends import TEXT as TEXT_END
-from relay.connections.judge import TEXT
-from relay.connections.parts import LinkProtocol, Peer
+from relay.connections.fallback_parser import TEXT
+from relay.connections.interfaces import LinkProtocol, Peer
 from relay.connections.splitter import BINARY, PING, PONG
 from relay.connections.websocket import ClientSocket, Heard
 from relay.mailboxes.base import EntryId

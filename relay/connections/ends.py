@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from aiohttp import WSCloseCode
 
-from relay.connections.judge import CLOSE
+from relay.connections.fallback_parser import CLOSE
 from relay.connections.websocket import BROKEN
 from relay.connections.websocket import SUPERSEDED as SUPERSEDED_CODE
 from relay.monitoring.metrics import Eviction

@@ -16,7 +16,7 @@ from collections.abc import Coroutine, Sequence
 
 from relay.connections.connection import Connection
 from relay.connections.ends import LOST, NO_ENVELOPE, End
-from relay.connections.parts import LinkProtocol
+from relay.connections.interfaces import LinkProtocol
 from relay.connections.session import ClientSession, Common
 from relay.mailboxes.base import EntryId
 from relay.routing.rmb1_intake import Rmb1Intake

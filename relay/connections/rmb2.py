@@ -16,7 +16,7 @@ from collections.abc import Coroutine, Sequence
 from relay.connections.connection import Connection
 from relay.connections.ends import LOST, End
 from relay.connections.frames import WINDOW, Frames, frame_bytes_max
-from relay.connections.parts import LinkProtocol
+from relay.connections.interfaces import LinkProtocol
 from relay.connections.session import ClientSession, Common
 from relay.delivery.handover import Handover, OnLink
 from relay.routing.policy import ClientPolicy

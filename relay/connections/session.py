@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from relay.connections.ends import End
-from relay.connections.parts import Peer
+from relay.connections.interfaces import Peer
 from relay.connections.session_log import SessionLog
 from relay.delivery.feed import Feed
 from relay.delivery.handover import Handover

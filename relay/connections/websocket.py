@@ -9,7 +9,7 @@ aiohttp's own WebSocket needs its request for as long as it lives, which takes m
 - reads the client's last frames during the closing handshake, also after an oversized message: closing a socket with
   unread bytes would reset it, and the client would never see the reason.
 
-`splitter.py` and `frame_writer.py` read and write plain frames; `websockets` reads all others (`judge.py`).
+`splitter.py` and `frame_writer.py` read and write plain frames; `websockets` reads all others (`fallback_parser.py`).
 """
 
 import asyncio
@@ -22,8 +22,8 @@ from aiohttp import WSCloseCode, hdrs, web
 from multidict import CIMultiDictProxy
 from websockets.utils import accept_key
 
+from relay.connections.fallback_parser import CLOSE, Broken, Judge, close_payload
 from relay.connections.frame_writer import FrameWriter
-from relay.connections.judge import CLOSE, Broken, Judge, close_payload
 from relay.connections.splitter import BINARY, PING, PONG, RAW, Splitter
 from relay.connections.upgrade import drained, read_on, takes_no_more
 from rmb_peer.transport.tcp import limit_unsent, silent_s

@@ -16,6 +16,9 @@ from typing import Literal, NamedTuple, Protocol
 from relay.mailboxes.retention import RETAIN_AGE_S, RETAIN_COUNT
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 EntryId = tuple[int, int]
 """Milliseconds and a counter, as Redis numbers stream entries; tuples compare in order of age."""
@@ -135,7 +138,7 @@ class Page:
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class StorageUsage:
     """How much is stored."""
 
     count: int = 0

@@ -13,6 +13,9 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.signatures import SIGNATURE_BYTES
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 OnGone = Callable[[Envelope, Why], None]
 """Told of an envelope that was dropped."""
@@ -56,7 +59,7 @@ class Expiry:
         return ends_at_s, envelope if ends_at_s <= now_s else None, why
 
 
-class Sieve:
+class ExpiryFilter:
     """Drops expired entries from pages of mailboxes."""
 
     def __init__(
@@ -123,7 +126,7 @@ class Sieve:
 class ExpiringMailboxes(Mailboxes):
     """Mailboxes whose pages leave out what has expired. Reading fails when that cannot be removed."""
 
-    def __init__(self, mailboxes: Mailboxes, sieve: Sieve) -> None:
+    def __init__(self, mailboxes: Mailboxes, sieve: ExpiryFilter) -> None:
         """Wrap mailboxes, which are not owned."""
         self._mailboxes = mailboxes
         self._sieve = sieve

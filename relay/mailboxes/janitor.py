@@ -19,8 +19,8 @@ from typing import Any
 from redis.exceptions import ResponseError
 
 from relay.log_lines import printable
-from relay.mailboxes.base import LOOK_THROUGH_S, Limit, MailboxFailed, Stored
-from relay.mailboxes.expiring import Sieve
+from relay.mailboxes.base import LOOK_THROUGH_S, Limit, MailboxFailed, StorageUsage
+from relay.mailboxes.expiring import ExpiryFilter
 from relay.mailboxes.upkeep import Upkeep
 from relay.store.client import STORE_ERRORS
 from relay.store.lease import Lease
@@ -60,9 +60,9 @@ class Janitor:
     def __init__(
         self,
         upkeep: Upkeep,
-        sieve: Sieve,
+        sieve: ExpiryFilter,
         lease: Lease,
-        on_sums: Callable[[Stored], None],
+        on_sums: Callable[[StorageUsage], None],
         now_s: Callable[[], float],
         *,
         on_twin: Callable[[int], None] = lambda twin: None,
@@ -117,9 +117,9 @@ class Janitor:
     async def round(self) -> None:
         """Go through everything once."""
         believed = await self._upkeep.sums()
-        counted = Stored()
+        counted = StorageUsage()
         async for twins, stored in self._upkeep.twins():
-            counted = Stored(counted.count + stored.count, counted.bytes + stored.bytes)
+            counted = StorageUsage(counted.count + stored.count, counted.bytes + stored.bytes)
             for twin, owners in twins.items():
                 self._on_twin(twin)
                 for owner in await self._upkeep.check(twin, sorted(owners, key=str), int(self._now_s())):

@@ -9,7 +9,7 @@ from typing import Any
 
 from redis.exceptions import ResponseError
 
-from relay.mailboxes.base import PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, Stored, StoredEnvelope
+from relay.mailboxes.base import PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, StorageUsage, StoredEnvelope
 from relay.mailboxes.layout import Layout
 from relay.mailboxes.scripts import CHECK, FIELD, SET_SUMS, SETTLE, WALK, read_id
 from relay.store.client import Store, is_cluster
@@ -62,17 +62,17 @@ class Upkeep:
         """Whether scripts keep the sums up to date; on a cluster only `correct_sums` does."""
         return not self._layout.cluster
 
-    async def sums(self) -> Stored:
+    async def sums(self) -> StorageUsage:
         """How much is stored in all, as the scripts count it."""
         count, size = await self._client.hmget(STORED, "n", "b")
-        return Stored(int(count or 0), int(size or 0))
+        return StorageUsage(int(count or 0), int(size or 0))
 
-    async def correct_sums(self, believed: Stored, counted: Stored) -> bool:
+    async def correct_sums(self, believed: StorageUsage, counted: StorageUsage) -> bool:
         """Replace the sums, unless anybody has changed them since they were `believed`; whether that was done."""
         arguments = [believed.count, believed.bytes, counted.count, counted.bytes]
         return bool(await self._set_sums(keys=[STORED], args=arguments))
 
-    async def twins(self) -> AsyncIterator[tuple[dict[int, set[Address]], Stored]]:
+    async def twins(self) -> AsyncIterator[tuple[dict[int, set[Address]], StorageUsage]]:
         """Everything there is, some keys at a time.
 
         Yields:
@@ -94,7 +94,7 @@ class Upkeep:
                     found.setdefault(twin, set()).update(owner for owner in owners if owner is not None)
                     total = fields.get(b"t", b"0 0 0").split(b" ")
                     count, size = count + int(total[0]), size + int(total[1])
-            yield found, Stored(count, size)
+            yield found, StorageUsage(count, size)
 
     async def _keys_by_step(self) -> AsyncIterator[list[bytes]]:
         if not self._layout.cluster:

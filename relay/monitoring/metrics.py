@@ -10,7 +10,7 @@ from typing import Literal
 
 import prometheus_client  # noqa: F401 - else the first scrape would import it, and hold up all sessions meanwhile
 
-from relay.mailboxes.base import Stored, Why
+from relay.mailboxes.base import StorageUsage, Why
 from relay.monitoring.histogram import Histogram
 from rmb_peer.monitoring.prometheus import Family, Sample, family, head, text_of
 from rmb_peer.protocol.link.outcomes import OutcomeCode
@@ -83,7 +83,7 @@ class Metrics:
     poison: int = 0
     replies_dropped: int = 0
     dropped: Counter[Why] = field(default_factory=Counter)
-    stored: Stored = field(default_factory=Stored)
+    stored: StorageUsage = field(default_factory=StorageUsage)
     store_may_evict: bool = False
     repeats: int = 0
     told: Counter[str] = field(default_factory=Counter)
@@ -167,7 +167,7 @@ class Metrics:
         yield _counter(f"{name}twin_stored_total", "Twins created on chain.", self.chain_stored)
         yield _counter(f"{name}twin_updated_total", "Twins changed on chain.", self.chain_updated)
 
-    def set_stored(self, stored: Stored) -> None:
+    def set_stored(self, stored: StorageUsage) -> None:
         """Take over how much is stored in all."""
         self.stored = stored
 

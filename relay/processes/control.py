@@ -24,7 +24,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from relay.settings.config import RelayConfig
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 LINE_BYTES_MAX = 16 * 1024 * 1024
 """Longest line; the metrics of a relay with very many neighbours take some hundred KB."""
@@ -42,7 +45,7 @@ _LOG = get_logger("relay.control")
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class WorkerInfo:
     """Which of several processes this is.
 
     Attributes:
@@ -60,7 +63,7 @@ class Place:
     probe_seed: bytes | None = field(default=None, repr=False)
 
     @classmethod
-    def from_environment(cls) -> "Place | None":
+    def from_environment(cls) -> "WorkerInfo | None":
         """The place that the supervisor gave us; `None` without one. Our own children do not inherit it.
 
         The seed comes by the socket, before any line: other programs can read an environment.
@@ -103,7 +106,7 @@ class Control:
         self._waiting: list[asyncio.Future[bytes]] = []
 
     @classmethod
-    async def open(cls, place: Place, own_metrics: Callable[[], bytes], stop: Callable[[], None]) -> "Control":
+    async def open(cls, place: WorkerInfo, own_metrics: Callable[[], bytes], stop: Callable[[], None]) -> "Control":
         """Take over the socket.
 
         Args:

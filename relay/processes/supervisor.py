@@ -20,7 +20,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 
 from relay.app import STORE_TIMEOUT_S, StartFailed
-from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, Place, read_line, write_line
+from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, WorkerInfo, read_line, write_line
 from relay.processes.metrics_sum import MetricsSum
 from relay.settings.config import RelayConfig
 from relay.settings.listening import reserve
@@ -217,7 +217,7 @@ class Supervisor:
         ours, theirs = socket.socketpair()
         ours.sendall(self._probe_seed)
         ours.setblocking(False)
-        place = Place(child.number, self._port, theirs.fileno(), self._admin_port)
+        place = WorkerInfo(child.number, self._port, theirs.fileno(), self._admin_port)
         try:
             process = await asyncio.create_subprocess_exec(
                 *(*PYTHON, "-m", "relay", *self._argv),

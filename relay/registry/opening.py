@@ -111,8 +111,8 @@ async def _open_store(
                 "time: start with --registry px:CONFIG.json. To leave them: `rmb-relay twins detach --help`"
             )
         return RegistryStore(redis, twins_max=config.twins_max)
-    from relay.registry.agreed.member import RelayMember, member_settings
-    from relay.registry.agreed.registry import AgreedRegistry
+    from relay.registry.replicated.member import RelayMember, member_settings
+    from relay.registry.replicated.registry import AgreedRegistry
 
     settings = member_settings(config.registry)
     registry = AgreedRegistry(redis, settings.socket, twins_max=config.twins_max)

@@ -5,7 +5,7 @@ from typing import Any
 
 from relay.limits.twin_rates import Allowance
 from relay.routing.exchange import Exchange
-from relay.routing.turns import SHORT_TURN
+from relay.routing.fair_scheduler import SHORT_TURN
 from rmb_peer.registry.lookup_queue import LookupQueue
 
 PAUSE_S_MIN = 0.005

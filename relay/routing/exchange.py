@@ -11,7 +11,7 @@ from relay.limits.senders import Senders
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import RateLimiter
 from relay.monitoring.metrics import Metrics
-from relay.routing.turns import Turns
+from relay.routing.fair_scheduler import Turns
 from relay.signin.admission import AdmissionRule
 from rmb_peer.registry.lookup import TwinLookup
 

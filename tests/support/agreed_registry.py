@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from relay.registry.agreed import follower, registry
-from relay.registry.agreed.member import RelayMember, member_settings
+from relay.registry.replicated import follower, registry
+from relay.registry.replicated.member import RelayMember, member_settings
 from tests.support.px_members import PATIENCE_S
 
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from relay.connections.connection import Connection
 from relay.connections.ends import End
 from relay.connections.frames import WINDOW, Frames
-from relay.connections.parts import Peer
+from relay.connections.interfaces import Peer
 from relay.connections.rmb2 import Rmb2
 from relay.connections.websocket import ClientSocket
 from relay.delivery.handover import OnLink

@@ -12,8 +12,8 @@ from websockets.protocol import State
 from websockets.server import ServerProtocol
 from websockets.utils import apply_mask
 
+from relay.connections.fallback_parser import Judge
 from relay.connections.frame_writer import frame_of
-from relay.connections.judge import Judge
 from relay.connections.splitter import BINARY, PING, PONG, RAW, Splitter
 
 MAX = 300

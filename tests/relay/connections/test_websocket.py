@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 
-from relay.connections.judge import CLOSE, TEXT
+from relay.connections.fallback_parser import CLOSE, TEXT
 from relay.connections.splitter import BINARY, PING, PONG
 from relay.connections.websocket import BROKEN, LOST, UNREAD_BYTES_MAX, ClientSocket, Heard
 from tests.support.relay import upgrade_request

@@ -14,9 +14,9 @@ from relay.delivery.sessions import Session, Sessions
 from relay.mailboxes.base import ENTRIES_MAX, EntryId, MailboxFailed, Page, Receipt
 from relay.monitoring.metrics import Metrics
 from relay.routing.exchange import Exchange
+from relay.routing.fair_scheduler import SHORT_TURN
 from relay.routing.policy import ClientPolicy
 from relay.routing.rmb2_intake import Rmb2Intake
-from relay.routing.turns import SHORT_TURN
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.link import Link

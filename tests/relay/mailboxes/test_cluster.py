@@ -12,7 +12,7 @@ from websockets.asyncio.client import connect
 from relay.app import RelayApp
 from relay.federation.inbound.repeats import Repeats, Seen, post_of
 from relay.federation.outbound.outbox import Outboxes, OutboxFull
-from relay.mailboxes.base import START, MailboxFull, Stored
+from relay.mailboxes.base import START, MailboxFull, StorageUsage
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
 from relay.mailboxes.retention import Retention
 from relay.mailboxes.upkeep import Upkeep
@@ -186,10 +186,10 @@ async def test_full_mailboxes_and_counts(beds: Beds) -> None:
         with pytest.raises(MailboxFull):
             await boxes.append(Address(3000, "s"), b"x", 300)
         upkeep = Upkeep(client)
-        found, total = set[Address](), Stored()
+        found, total = set[Address](), StorageUsage()
         async for twins, stored in upkeep.twins():
             found.update(owner for each in twins.values() for owner in each)
-            total = Stored(total.count + stored.count, total.bytes + stored.bytes)
+            total = StorageUsage(total.count + stored.count, total.bytes + stored.bytes)
         assert found.issuperset(owners)
         assert total.count >= 2 * len(owners)
         believed = await upkeep.sums()

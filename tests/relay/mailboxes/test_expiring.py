@@ -9,7 +9,7 @@ from relay.delivery.dropped import Dropping
 from relay.delivery.error_replies import ErrorReplies
 from relay.delivery.sessions import Sessions
 from relay.mailboxes.base import START, Mailboxes, MailboxFailed, StoredEnvelope, Why
-from relay.mailboxes.expiring import ExpiringMailboxes, Expiry, Sieve
+from relay.mailboxes.expiring import ExpiringMailboxes, Expiry, ExpiryFilter
 from relay.monitoring.metrics import Metrics
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
@@ -31,7 +31,7 @@ class Bench:
         self.now_s = float(T0)
         self.inner = MemoryMailboxes(lambda: self.now_s)
         self.gone: list[tuple[str, Why]] = []
-        self.sieve = Sieve(
+        self.sieve = ExpiryFilter(
             self.inner, Expiry(retain_age_s), lambda e, why: self.gone.append((e.uid, why)), lambda: self.now_s
         )
         self.mailboxes: Mailboxes = ExpiringMailboxes(self.inner, self.sieve)

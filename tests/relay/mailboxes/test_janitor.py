@@ -9,8 +9,8 @@ import pytest
 import pytest_asyncio
 from redis.asyncio import Redis
 
-from relay.mailboxes.base import MailboxFull, Stored
-from relay.mailboxes.expiring import Expiry, Sieve
+from relay.mailboxes.base import MailboxFull, StorageUsage
+from relay.mailboxes.expiring import Expiry, ExpiryFilter
 from relay.mailboxes.janitor import AGAIN_ENTRY_S, AGAIN_S, ENTRY_S, HURRIED_MAX, Janitor
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
 from relay.mailboxes.retention import Retention
@@ -53,7 +53,7 @@ class Bench:
         self.gone: list[str] = []
         self.paused_s: list[float] = []
         self.metrics = Metrics()
-        sieve = Sieve(boxes, Expiry(10**6), lambda e, why: self.gone.append(e.uid), self.clock)
+        sieve = ExpiryFilter(boxes, Expiry(10**6), lambda e, why: self.gone.append(e.uid), self.clock)
         self.janitor = Janitor(
             Upkeep(client), sieve, Lease(client, name), self.metrics.set_stored, self.clock, sleep=self.sleep
         )
@@ -243,7 +243,7 @@ async def test_the_rounds_are_made_by_one_process(store: Store) -> None:
         try:
             await b.put(A, "2", 10)
             await b.put(B, "3", 600)
-            await until(lambda: other.metrics.stored != Stored())
+            await until(lambda: other.metrics.stored != StorageUsage())
             b.now_s[0] += 10
             await until(lambda: b.gone == ["1", "2"])
             assert other.gone == []

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from redis.asyncio import Redis
 
-from relay.mailboxes.base import START, MailboxFailed, MailboxFull, Receipt, Stored
+from relay.mailboxes.base import START, MailboxFailed, MailboxFull, Receipt, StorageUsage
 from relay.mailboxes.retention import Retention
 from relay.mailboxes.upkeep import Upkeep
 from relay.store.keys import mailbox_key
@@ -194,13 +194,13 @@ async def test_all_keys_are_found(store: Store) -> None:
     await client.xadd(mailbox_key(B), {"_": b"theirs"})
     await client.mset({"stream:8": "no stream", "relay.stored:{8}": "no hash", "stream:x": "", "other": ""})
     found: dict[int, set[Address]] = {}
-    total = Stored()
+    total = StorageUsage()
     async for twins, stored in Upkeep(client).twins():
-        total = Stored(total.count + stored.count, total.bytes + stored.bytes)
+        total = StorageUsage(total.count + stored.count, total.bytes + stored.bytes)
         for twin, owners in twins.items():
             found.setdefault(twin, set()).update(owners)
     assert found == {7: {A, S}, 8: {Address(8)}, 9: {B}}
-    assert total == Stored(2, 3)
+    assert total == StorageUsage(2, 3)
     assert await Upkeep(client).check(8, [Address(8)], 1000) == []
 
 
@@ -209,10 +209,10 @@ async def test_sums_are_corrected_only_if_nobody_changed_them(store: Store) -> N
     _, client = store
     upkeep = Upkeep(client)
     await client.hset("relay.stored", mapping={"n": 5, "b": 50})
-    assert not await upkeep.correct_sums(Stored(4, 50), Stored(1, 1))
-    assert await upkeep.sums() == Stored(5, 50)
-    assert await upkeep.correct_sums(Stored(5, 50), Stored(1, 2))
-    assert await upkeep.sums() == Stored(1, 2)
+    assert not await upkeep.correct_sums(StorageUsage(4, 50), StorageUsage(1, 1))
+    assert await upkeep.sums() == StorageUsage(5, 50)
+    assert await upkeep.correct_sums(StorageUsage(5, 50), StorageUsage(1, 2))
+    assert await upkeep.sums() == StorageUsage(1, 2)
 
 
 async def test_a_killed_store_comes_back_with_right_counters(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from relay.processes.control import SEED_BYTES, VARIABLE, Control, Place, read_line, write_line
+from relay.processes.control import SEED_BYTES, VARIABLE, Control, WorkerInfo, read_line, write_line
 from relay.settings.config import RelayConfig
 from relay.settings.operating import Operating
 
@@ -29,7 +29,7 @@ async def line() -> AsyncIterator[Line]:
     ours.setblocking(False)
     reader, writer = await asyncio.open_connection(sock=ours)
     stopped = asyncio.Event()
-    control = await Control.open(Place(0, 80, theirs.detach()), lambda: b"own\n", stopped.set)
+    control = await Control.open(WorkerInfo(0, 80, theirs.detach()), lambda: b"own\n", stopped.set)
     line = Line(control, reader, writer)
     line.stopped = stopped
     running = asyncio.create_task(control.run())
@@ -43,22 +43,22 @@ def test_a_place_is_found_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """It comes by the environment, and is taken out, so that no child of ours has it."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        place = Place(3, 8080, theirs.fileno(), 8081)
+        place = WorkerInfo(3, 8080, theirs.fileno(), 8081)
         seed = bytes(range(SEED_BYTES))
         ours.sendall(seed + b"line")
         monkeypatch.setenv(VARIABLE, place.variable()[VARIABLE])
-        assert Place.from_environment() == replace(place, probe_seed=seed)
+        assert WorkerInfo.from_environment() == replace(place, probe_seed=seed)
         assert VARIABLE not in os.environ
-        assert Place.from_environment() is None
+        assert WorkerInfo.from_environment() is None
         assert theirs.recv(9) == b"line"
 
 
 def test_a_place_decides_on_ports() -> None:
     """Whatever the configuration says, also when it is read again, they are those that all processes share."""
     config = RelayConfig(listen_port=0, operating=Operating(admin_host="127.0.0.1", admin_port=0))
-    put = Place(3, 8080, 7, 8081).configure(config)
+    put = WorkerInfo(3, 8080, 7, 8081).configure(config)
     assert (put.listen_port, put.operating.admin_port, put.shared_port) == (8080, 8081, True)
-    assert Place(3, 8080, 7).configure(config).operating == config.operating
+    assert WorkerInfo(3, 8080, 7).configure(config).operating == config.operating
 
 
 async def test_samples_are_told(line: Line) -> None:

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from relay.registry.agreed import registry
+from relay.registry.replicated import registry
 from relay.settings.config import RelayConfig
 from rmb_peer.px.settings import read_settings
 from tests.relay.registry import test_access as hosted

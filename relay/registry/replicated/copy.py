@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from relay.registry.agreed import entries
+from relay.registry.replicated import entries
 from relay.registry.store import RegistryStore, StoreScript, answer_of
 from relay.store import keys
 from relay.store.client import Store
@@ -39,7 +39,7 @@ DATA_KEYS = sorted(
 """All that entries build, the accounts first."""
 
 _PIECE_BYTES_MAX = 32 << 20
-_HERE = "relay.registry.agreed"
+_HERE = "relay.registry.replicated"
 
 
 class Position(NamedTuple):

@@ -10,8 +10,8 @@ import orjson
 import pytest
 from redis.asyncio import Redis
 
-from relay.registry.agreed import entries, log, registry
-from relay.registry.agreed.copy import BadCheckpoint, Copy, position_of
+from relay.registry.replicated import entries, log, registry
+from relay.registry.replicated.copy import BadCheckpoint, Copy, position_of
 from relay.registry.store import Claimed, RegistryFull, RegistryStore
 from relay.store import keys
 from rmb_peer.protocol.errors import BadRequest

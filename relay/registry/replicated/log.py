@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from struct import Struct
 
-from relay.registry.agreed.entries import FORMAT
+from relay.registry.replicated.entries import FORMAT
 from rmb_peer.px.node import NodeError
 
 TAIL_BYTES_MIN = 4 << 20

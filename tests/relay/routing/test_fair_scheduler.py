@@ -2,7 +2,7 @@
 
 import asyncio
 
-from relay.routing.turns import CROWD, LONG_TURN, SHORT_TURN, UNSTORED_MAX, Turns
+from relay.routing.fair_scheduler import CROWD, LONG_TURN, SHORT_TURN, UNSTORED_MAX, Turns
 from rmb_peer.runtime.tasks import end_tasks
 
 
@@ -27,7 +27,7 @@ async def test_a_crowd_goes_round_and_others_come_in_between():
 
 
 async def test_a_crowd_waits_for_the_store(monkeypatch):
-    monkeypatch.setattr("relay.routing.turns.LOOKS_MAX", 100_000)
+    monkeypatch.setattr("relay.routing.fair_scheduler.LOOKS_MAX", 100_000)
     turns, unstored = Turns(), UNSTORED_MAX
     crowd = [asyncio.create_task(turns.take(lambda: unstored)) for _ in range(CROWD)]
     for _ in range(100):

@@ -9,8 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import IO
 
-from relay.registry.agreed.follower import CannotFollow, Follower
-from relay.registry.agreed.log import RegistryLog
+from relay.registry.replicated.follower import CannotFollow, Follower
+from relay.registry.replicated.log import RegistryLog
 from relay.settings.config import REGISTRY_PX
 from relay.store.client import Store
 from rmb_peer.protocol.errors import BadRequest
