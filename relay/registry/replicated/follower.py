@@ -6,9 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from relay.registry.replicated.copy import BadCheckpoint, Copy, Position, checksum_of, position_of
-from relay.registry.replicated.earlier import bring_in_earlier
 from relay.registry.replicated.log import RegistryLog
+from relay.registry.replicated.migration import bring_in_earlier
+from relay.registry.replicated.replica import BadCheckpoint, Copy, Position, checksum_of, position_of
 from relay.registry.store import answer_of, until_happened
 from relay.store import keys
 from rmb_peer.px.node import Node

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any, Never, TypeVar
 
 from relay.registry.replicated import entries
-from relay.registry.replicated.copy import position_of
 from relay.registry.replicated.follower import RETRY_S
+from relay.registry.replicated.replica import position_of
 from relay.registry.store import WATCH_POLL_S, Changes, Claimed, RegistryStore, StoreScript, answer_of
 from relay.settings.config import TWINS_MAX
 from relay.store import keys

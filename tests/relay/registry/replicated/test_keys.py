@@ -4,7 +4,7 @@ import inspect
 
 import pytest
 
-from relay.registry.replicated.copy import DATA_KEYS
+from relay.registry.replicated.replica import DATA_KEYS
 from relay.store import keys
 from tests.registry import test_changing_keys as hosted
 from tests.support import hosted_registry

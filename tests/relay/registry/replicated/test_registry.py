@@ -11,7 +11,7 @@ import pytest
 from redis.asyncio import Redis
 
 from relay.registry.replicated import entries, log, registry
-from relay.registry.replicated.copy import BadCheckpoint, Copy, position_of
+from relay.registry.replicated.replica import BadCheckpoint, Copy, position_of
 from relay.registry.store import Claimed, RegistryFull, RegistryStore
 from relay.store import keys
 from rmb_peer.protocol.errors import BadRequest

@@ -12,7 +12,7 @@ from typing import Any
 import orjson
 
 from relay.registry.replicated import entries
-from relay.registry.replicated.copy import DATA_KEYS, EARLIER, PIECE, pages
+from relay.registry.replicated.replica import DATA_KEYS, EARLIER, PIECE, pages
 from relay.registry.store import RegistryStore, answer_of
 from relay.store import keys
 from rmb_peer.protocol.address import TWIN_ID_MAX
