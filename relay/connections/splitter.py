@@ -1,8 +1,8 @@
 """Finds the plain frames in the bytes of a WebSocket client (RFC 6455, 5.2). Pure.
 
 Plain are whole binary messages, pings and pongs: all that an open connection has to say. Fragments, texts, Close, and
-bytes that break the rules are passed on as they came, as `RAW`: `fallback_parser.py` has them read by `websockets`. From a frame
-that is too large or not allowed everything is passed on, and nothing of the announced size is held.
+bytes that break the rules are passed on as they came, as `RAW`: `fallback_parser.py` has them read by `websockets`.
+From a frame that is too large or not allowed everything is passed on, and nothing of the announced size is held.
 """
 
 from struct import Struct

@@ -8,7 +8,8 @@ An envelope on its way out (`outbound/`)
 
 1. A client sends an envelope. `relay/routing` finds that the destination uses other relays, and gives the envelope to
    `Federation.put` (`federation.py`).
-2. `candidates.py` chooses the relay: one of the record that we may connect to (`address_policy.py`), preferably one that works,
+2. `candidates.py` chooses the relay: one of the record that we may connect to (`address_policy.py`), preferably
+   one that works,
    and among these the one that failed least of late (`ranker.py`). The destination keeps that relay while it works, so
    that its envelopes stay in order.
 3. The envelope goes into the outbox of that relay, a stream in the store (`outbox.py`). Only then does the client hear

@@ -22,8 +22,9 @@ PROG = "rmb-peer bridge"
 EXIT_TROUBLE = 3
 
 _EPILOG = f"""\
-The file is that of the gateway, with a table [bridge]: see docs/guides/nats-bridge.md. The bridge runs beside the gateway, with
-the same identity and relays. SIGHUP, or a change of the file, makes it take other publications and subscriptions.
+The file is that of the gateway, with a table [bridge]: see docs/guides/nats-bridge.md. The bridge runs beside
+the gateway, with the same identity and relays.
+SIGHUP, or a change of the file, makes it take other publications and subscriptions.
 
 commands (`rmb-peer bridge COMMAND --help` has more examples):
 {{commands}}

@@ -1,4 +1,4 @@
-"""Topics for the programs of a gateway (docs/guides/topics.md): puts the parts together. DESIGN.md says how they work."""
+"""Topics for the programs of a gateway (docs/guides/topics.md): puts the parts together; see DESIGN.md."""
 
 import asyncio
 import logging

@@ -20,7 +20,7 @@ SUBSCRIPTIONS = "msgbus.system.subscribe"
 """List. Programs say here which topic they want in which list of their own."""
 
 ORDERED = "msgbus.system.ordered"
-"""List. Programs push messages here that every gateway of a group is to get in one sequence (docs/guides/ordered-lists.md)."""
+"""List. Messages that every gateway of a group delivers in the same order (docs/guides/ordered-lists.md)."""
 
 ORDER_PREFIX = "msgbus.system.order."
 """List per group: its messages in that sequence."""

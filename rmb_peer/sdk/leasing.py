@@ -1,7 +1,8 @@
 """Takes entries from Redis lists under leases, and ends each together with its answer (docs/guides/leases.md).
 
-A `LeaseHeartbeat` says that this process lives. A `Slot` has one entry in hand at a time: it takes it with a move into its lease
-list, lets it be handled, and ends it with one atomic script, which does nothing when the lease was lost meanwhile: then
+A `LeaseHeartbeat` says that this process lives. A `Slot` has one entry in hand at a time: it takes it with a move into
+its lease list,
+lets it be handled, and ends it with one atomic script, which does nothing when the lease was lost meanwhile: then
 somebody else answers. Redis may go away and come back at any point; what is in hand is kept.
 """
 

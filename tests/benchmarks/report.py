@@ -1,6 +1,6 @@
 """What a run has found, as markdown:
 
-    python -m tests.benchmarks.report FILE.json              puts it between the markers of docs/reference/performance.md
+    python -m tests.benchmarks.report FILE.json              updates the tables in docs/reference/performance.md
     python -m tests.benchmarks.report FILE.json --print      prints it
     python -m tests.benchmarks.report FILE.json --place px   for a run of some parts: the place marked `--place px`
 

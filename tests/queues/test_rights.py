@@ -1,4 +1,4 @@
-"""The users that docs/operations/redis.md names may do all that is needed: a store logs every command that it denies."""
+"""The users that docs/operations/redis.md names have enough rights: Redis logs every command that it denies."""
 
 import asyncio
 import base64
