@@ -1,8 +1,9 @@
-"""Builds the relay, runs it, stops it in order; names concrete classes, as only `registry/opening.py` does besides.
+"""Composition root of the relay: builds the components, runs them and shuts them down gracefully.
 
-Everything is entered onto one exit stack, so the order of stopping is the order of starting, backwards: no new
-connections; sessions confirm what was read, and are closed; requests end; then the registry, the mailboxes, the store.
-One `TaskGroup` owns the tasks that live as long as the relay; each connection owns its own.
+Only this module and `registry/opening.py` choose concrete classes. All components are on one exit stack, so shutdown
+reverses startup: stop accepting connections; acknowledge received envelopes and close the sessions; finish HTTP
+requests; close the registry, the mailboxes and Redis. One `TaskGroup` owns the long-lived tasks; each connection owns
+its own tasks.
 """
 
 import asyncio
@@ -86,25 +87,30 @@ from rmb_peer.store.data_format import DataUnfit, check_format
 from rmb_peer.store.errors import reason_of
 
 PROTOCOLS = ("rmb.1", SUBPROTOCOL)
-"""What clients may speak: one envelope per binary message, or the acknowledged link."""
+"""Supported WebSocket subprotocols: one envelope per binary message (rmb.1), or the acknowledged link."""
 
 STORE_TIMEOUT_S = 20.0
-"""A store that takes longer for one answer is treated as gone. Estimate: a busy disk holds up an append-only file for
-seconds, and half of what a link waits for an answer (spec rmb 5.7) is left for telling the sender."""
+"""Timeout for one Redis response.
+
+Estimate: a busy disk stalls an append-only file for seconds, and half of a link's response timeout (spec rmb 5.7)
+remains for notifying the sender.
+"""
 
 
 REQUESTS_S_MAX = 2.0
-"""How long stopping waits for requests that are being answered. Estimate."""
+"""Time that shutdown waits for HTTP requests in progress. Estimate."""
 
 KEEPALIVE_S = 75.0
-"""How long a connection may be without a request, as common web servers have it; other relays allow 600 (spec rmb 6.1),
-which helps those who open connections and say nothing."""
+"""Idle timeout of an HTTP connection, as in common web servers.
+
+Other relays allow 600 s (spec rmb 6.1), which makes it easier to exhaust them with idle connections.
+"""
 
 _LOG = get_logger("relay")
 
 
 class StartFailed(LocalError):
-    """The relay cannot start; the text says what to change."""
+    """A startup failure of the relay; the message explains what to change."""
 
 
 class RelayApp:
@@ -179,7 +185,7 @@ class RelayApp:
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:
-        """Stop, in order."""
+        """Shut down gracefully."""
         await self._stack.aclose()  # without the exception: the task group would wrap it
 
     async def _start(self, stack: AsyncExitStack) -> None:
@@ -329,7 +335,7 @@ class RelayApp:
             event(_LOG, logging.WARNING, "`rmb-relay invite` will not know this relay", reason=reason_of(error))
 
     async def _give_notice(self, readiness: Readiness) -> None:
-        """Let load balancers look away, while everything goes on."""
+        """Report not ready and keep serving for the notice period, so that load balancers stop sending traffic."""
         readiness.stopping()
         await self._sleep(self.reloads.config.operating.drain_notice_s)
 
@@ -339,7 +345,7 @@ class RelayApp:
     async def _serve_admin(
         self, stack: AsyncExitStack, app: web.Application, readiness: Readiness, own_name: str, invitations: Invitations
     ) -> None:
-        """Offer metrics and health. A port of their own outlives the drain, so that it can be watched."""
+        """Serve metrics and health checks. A separate admin port stays open during the drain, for monitoring."""
         for name in ("drain_s", "drain_notice_s"):
             self.reloads.on_change(f"operating.{name}", lambda _: None)  # looked up when they are needed
         operating = self._config.operating
@@ -358,8 +364,11 @@ class RelayApp:
     def _add_status_page(
         self, app: web.Application, own_name: str, readiness: Readiness, invitations: Invitations
     ) -> None:
-        """Offer the page to the operator. Where strangers come in by a name, a web server on this machine may pass them
-        on so that they look like somebody at the machine: there only the token opens it."""
+        """Add the operator's status page to `app`.
+
+        On the public port of a relay with a domain, only the token grants access: a local reverse proxy can make remote
+        clients appear local.
+        """
         config = self._config
         try:
             token = read_token(config.operating.status_token_file)
@@ -402,7 +411,7 @@ class RelayApp:
         stack.push_async_callback(end_tasks, watching)
 
     def scrape_with(self, scrape: Callable[[], Awaitable[bytes]]) -> None:
-        """Answer scrapes with this, instead of the metrics of this process alone."""
+        """Serve metrics scrapes from `scrape` instead of from this process's metrics alone."""
         self._scrape = scrape
 
     async def _all_metrics(self) -> bytes:
@@ -426,7 +435,7 @@ class RelayApp:
         return valkey.url
 
     async def _look_at_store(self, url: str) -> None:
-        """Wait until the store is ready, and find out whether it is a cluster."""
+        """Wait until Redis is ready, check its version and data format, and detect whether it is a cluster."""
         try:
             server = await server_of(self._config.redis_cluster or (url,), STORE_TIMEOUT_S)
         except ValueError as error:

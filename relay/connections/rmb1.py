@@ -48,7 +48,7 @@ REPLIES_HELD_MAX = 16_384
 
 PONG_HELD_S_MAX = 30.0
 """A ping is answered after this time in any case: clients give a connection up after 40 s (spec rmb 5.7). Only a
-registry that is away makes an envelope wait for so long."""
+registry that is down makes an envelope wait for so long."""
 
 REFUSED_AS_NO_ENVELOPE = "no_envelope"
 _ANSWERS = ("response", "error")

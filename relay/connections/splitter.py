@@ -61,7 +61,7 @@ class Splitter:
         return len(self._head) + (0 if self._payload is None else len(self._payload))
 
     def pass_all_on(self) -> None:
-        """From now on nothing is plain: the connection is ending, and what comes is for whoever ends it."""
+        """From now on nothing is plain: the connection is ending, and further data goes to the closing code."""
         self._over = True
         self._payload = None
         self._head = b""

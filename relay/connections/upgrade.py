@@ -65,7 +65,7 @@ class Upgraded(StreamResponse):
         """For those who take part in the request, and want to hear when the connection ends."""
         task = protocol._task_handler
         if task is None:
-            go_on()  # the connection is lost, and whoever serves it will notice
+            go_on()  # the connection is lost, and its handler will notice
         else:
             task.add_done_callback(partial(self._done, go_on))
 

@@ -6,7 +6,7 @@ are answered, so there is no error about an error. Where the requester is found 
 spec rmb 6.8 has it. Where it travels to another relay it names one, or that relay could not know whom it is for; relays
 accept errors without a signature (`federation/inbound`).
 
-What is under way is bounded. An error that does not fit is dropped and counted: it must not hold up what it is about.
+What is in flight is bounded. An error that does not fit is dropped and counted: it must not hold up what it is about.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ TEXT_CHARS_MAX = 2000
 """Texts may hold what another relay said. Estimate: several times the longest text of ours."""
 
 CLOSE_S_MAX = 2.0
-"""How long closing waits for errors that are under way. Estimate."""
+"""How long closing waits for errors that are in flight. Estimate."""
 
 _LOG = get_logger("relay")
 

@@ -328,7 +328,7 @@ class Handover:
             self._nothing_storing.set()
 
     def _on_tick(self) -> None:
-        """An envelope that has seen two ticks has been here for between half and all of the patience."""
+        """An envelope that has seen two ticks has been here for between half and all of the timeout."""
         self._timer = None
         if self._delivery.stops_serving:
             return  # see `close`

@@ -1,7 +1,7 @@
 """Accepts connections: counts them, encrypts them, and cuts those that say nothing, before a request is looked at.
 
 An `AcceptedConnection` stands between each connection and the HTTP server. It knows an address and a clock, and whether
-a request is under way, which the server tells it.
+a request is in flight, which the server tells it.
 
 | What a stranger does | What happens |
 |---|---|
@@ -54,7 +54,7 @@ class Listener:
     Attributes:
         connections: how many connections there are.
         refusing: how many of them are being told that they are too many.
-        silent: those without a request under way, the one that has been so for longest first.
+        silent: those without a request in flight, the one that has been so for longest first.
     """
 
     def __init__(
@@ -130,7 +130,7 @@ class Listener:
                 accepted.close()
 
     def is_silent(self, connection: "AcceptedConnection") -> None:
-        """This connection has no request under way, from now on."""
+        """This connection has no request in flight, from now on."""
         self.silent[connection] = None
         if len(self.silent) > self.settings.silent_max:
             oldest = next(iter(self.silent))
@@ -302,7 +302,7 @@ class AcceptedConnection(asyncio.Protocol):
     # --- ending -------------------------------------------------------------------------------------------------------
 
     def cut(self, text: str, status: int, retry_after_s: int | None = None) -> None:
-        """End a connection that has no request under way; a client that has not asked anything yet is told why."""
+        """End a connection that has no request in flight; a client that has not asked anything yet is told why."""
         transport = self._transport
         if transport is None:  # still in the TLS handshake, which fails now
             with suppress(OSError):

@@ -241,7 +241,7 @@ class Server:
 
     def _upgraded(self, request: web.Request, connection: Connection) -> Upgraded:
         """The connection begins at once: a session takes its place before its client can know that it has one."""
-        if self._stopping:  # it began while the handshake was under way
+        if self._stopping:  # it began while the handshake was in flight
             connection.turn_away()
         else:
             connection.enter()

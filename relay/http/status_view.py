@@ -51,7 +51,7 @@ def view_of(
         ready: status and body of `/readyz`.
         totals: the metrics.
         remotes: other relays for which something waits, or waited.
-        guests: who was invited; `None` if nobody needs to be, or the store is away.
+        guests: who was invited; `None` if nobody needs to be, or the store is down.
         now_s: Unix seconds.
     """
     status, facts = ready

@@ -221,5 +221,5 @@ class Mailboxes(Protocol):
         ...
 
     async def close(self) -> None:
-        """Finish what is under way, as far as the store answers, and end. Closing twice is harmless."""
+        """Finish what is in flight, as far as the store answers, and end. Closing twice is harmless."""
         ...

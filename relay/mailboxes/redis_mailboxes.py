@@ -65,7 +65,7 @@ PING_S_MAX = 2.0
 """A store that takes longer to answer a ping is unhealthy."""
 
 CLOSE_S_MAX = 3.0
-"""How long closing waits for what is under way."""
+"""How long closing waits for what is in flight."""
 
 REMOVALS_MAX = 100
 """Mailboxes in one call that removes. The script reads what it removes for its size: for each mailbox at most
@@ -236,7 +236,7 @@ class RedisMailboxes(Mailboxes):
             raise failed(error) from error
 
     async def idle(self) -> None:
-        """Wait until no append and no deletion is under way."""
+        """Wait until no append and no deletion is in flight."""
         await self._appends.idle()
         await asyncio.sleep(0)  # the last envelope may have been delivered meanwhile: its deletion is submitted now
         await self._deletes.idle()

@@ -128,7 +128,7 @@ class Upkeep:
         return due
 
     async def walk(self, owner: Address, begin_until_s: int | None) -> Step:
-        """The next page of a mailbox, which is counted anew on the way.
+        """The next page of a mailbox, which is recounted on the way.
 
         Args:
             owner: whose mailbox.

@@ -1,4 +1,4 @@
--- Counts a mailbox anew, page by page, while everybody goes on using it.
+-- Recounts a mailbox page by page while it remains in use.
 -- KEYS: sums, mailbox, counters
 -- ARGV: name of the field, the second until which nobody needs to begin another walk ("" to go on with one), entries
 --   and bytes at most

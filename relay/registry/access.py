@@ -1,6 +1,6 @@
 """Who may claim, write and read at the registry of a relay that is closed to strangers.
 
-A member is whoever could sign in. Members show that as `rmb_peer/registry/credentials.py` says.
+A member is any twin that may authenticate. Members show that as `rmb_peer/registry/credentials.py` says.
 """
 
 from collections.abc import Callable, Collection

@@ -78,7 +78,7 @@ PROVISIONAL_PER_MINUTE = 600.0
 """Provisional ids for all addresses together. No id is used twice; at this rate they last for 13 years."""
 
 WRITES_PER_MINUTE = 300.0
-"""Records that one address may send. All gateways are told of each change; an office whose gateways all start anew
+"""Records that one address may send. All gateways are told of each change; an office whose gateways all restart
 writes each record once."""
 
 READS_PER_MINUTE = 6000.0

@@ -147,7 +147,7 @@ def _chain_nodes(config: RelayConfig) -> tuple[str, ...]:
 
 
 def _keep(store: Store, urls: Sequence[str]) -> KeptTwins:
-    """Keep the records of a registry elsewhere, for a start while that is away."""
+    """Keep the records of a registry elsewhere, for a start while that is down."""
     return KeptTwins(store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=STALE_S, failures=STORE_ERRORS)
 
 

@@ -1,6 +1,6 @@
 """Decides about each envelope of one sender, in the order of spec rmb 6.3 and 6.4, and carries that out.
 
-Every envelope takes this one way, whoever sends it and over which protocol. What differs comes in as parts: the rules
+Every envelope follows this path, regardless of its sender and protocol. What differs comes in as parts: the rules
 for the sender (`policy`), and how it hears what happened (`Answers`: `rmb1_intake`, `rmb2_intake`). Nothing here waits,
 except for look-ups: envelopes wait for those in order, destination by destination.
 """
@@ -88,7 +88,7 @@ class Routing:
 
         Args:
             envelope: what came, as far as it was read.
-            data: its bytes; they are forwarded as they came, never serialised anew (spec rmb 2.2).
+            data: its bytes; they are forwarded as they came, never re-serialised (spec rmb 2.2).
             ticket: its number.
             now_s: Unix seconds.
         """

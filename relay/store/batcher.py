@@ -38,7 +38,7 @@ class Batcher(Generic[Item, Result]):
             closed: makes the error of items that were not carried out before the end.
             batch_items_max: items in one batch.
             batch_bytes_max: a batch ends with the item that reaches this.
-            held_items_max: `room` waits while more items than this are held, in the queue or under way.
+            held_items_max: `room` waits while more items than this are held, in the queue or in flight.
             held_bytes_max: the same for their bytes.
         """
         self._execute = execute
@@ -60,7 +60,7 @@ class Batcher(Generic[Item, Result]):
 
     @property
     def held_bytes(self) -> int:
-        """Bytes in the queue and under way."""
+        """Bytes in the queue and in flight."""
         return self._held_bytes
 
     def submit(self, item: Item) -> "asyncio.Future[Result]":
@@ -96,7 +96,7 @@ class Batcher(Generic[Item, Result]):
             await self._roomy.wait()
 
     async def idle(self) -> None:
-        """Wait until nothing is queued or under way."""
+        """Wait until nothing is queued or in flight."""
         await self._idle.wait()
 
     async def run(self) -> None:

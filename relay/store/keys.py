@@ -233,7 +233,7 @@ REGISTRY_LAST_CHANGE = _REGISTRY + "last-change"
 """The number of the last change."""
 
 REGISTRY_FEED = _REGISTRY + "feed"
-"""Random name of this numbering; another one means that the store began anew."""
+"""Random name of this numbering; another one means that Redis was reset."""
 
 AGREED_POSITION = _REGISTRY + "px"
 """Hash, where these keys are a copy of an agreed registry: `number` of the last entry applied, `whole`, and the

@@ -37,7 +37,7 @@ class ScriptCalls(Protocol):
         ...
 
     async def close(self) -> None:
-        """Release what was opened for the calls; calls that are under way fail."""
+        """Release what was opened for the calls; calls that are in flight fail."""
         ...
 
 

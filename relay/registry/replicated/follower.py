@@ -45,7 +45,7 @@ class Follower:
         self.number = 0
 
     async def run(self) -> None:
-        """Work until cancelled; a store that is away is waited for.
+        """Work until cancelled; a store that is down is waited for.
 
         Raises:
             CannotFollow: the copy is left as it is.

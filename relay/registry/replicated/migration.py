@@ -27,7 +27,7 @@ _LOG = get_logger("relay.registry")
 async def bring_in_earlier(
     redis: Any, submit: Callable[[bytes], Awaitable[int]], apply_all: Callable[[], Awaitable[None]]
 ) -> None:
-    """Hand in what a current copy lacks, and forget what was put aside. It may be interrupted and begun again.
+    """Submit what a current copy lacks, and forget what was put aside. It may be interrupted and begun again.
 
     Args:
         redis: the store.

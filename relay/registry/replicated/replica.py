@@ -80,7 +80,7 @@ class Copy(RegistryStore):
     """Writes the copy, for one caller at a time.
 
     Every write names the position that it expects, and raises `RegistryUnavailable` at another one. So no entry is
-    applied twice or left out, whoever is killed, and however many members share the store.
+    applied twice or left out, whichever process dies, and however many members share the store.
     """
 
     def __init__(self, redis: Store, cluster: str) -> None:
