@@ -15,7 +15,7 @@ order (DESIGN.md has the interleavings). Nothing here waits.
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from relay.delivery.feed import Feed
 from relay.delivery.sender_epochs import UNKNOWN
@@ -27,9 +27,6 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-
-if TYPE_CHECKING:
-    from relay.delivery.delivery import Delivery
 
 WAITING_MAX = 256
 """Envelopes that wait for the client's window (spec rmb 6.10); beyond, envelopes go to the mailbox."""
@@ -91,6 +88,23 @@ OnLink = DirectEnvelope | EntryId | None
 """What a link knows an envelope by: an envelope, an entry, or nothing for a pong."""
 
 
+class MailboxWriter(Protocol):
+    """The mailbox operations that a `Handover` needs; implemented by `Delivery`."""
+
+    @property
+    def stops_serving(self) -> bool:
+        """Whether the relay is shutting down and no remaining process serves its mailboxes."""
+
+    def under_way(self, owner: Address) -> int:
+        """Return the number of in-flight appends to the owner's mailbox."""
+
+    def back_up(self, owner: Address, envelope: DirectEnvelope, lifetime_s: int, handover: "Handover") -> None:
+        """Append an envelope that was held only in memory to the owner's mailbox."""
+
+    def delete(self, owner: Address, ids: list[EntryId]) -> "asyncio.Future[None]":
+        """Delete entries from the owner's mailbox."""
+
+
 class Handover:
     """Everything for one client.
 
@@ -104,7 +118,7 @@ class Handover:
         owner: Address,
         link: Link[OnLink],
         feed: Feed,
-        delivery: "Delivery",
+        delivery: MailboxWriter,
         metrics: Metrics,
         wake: Callable[[], None],
         *,
