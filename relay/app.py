@@ -12,7 +12,7 @@ import secrets
 import socket
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, Self
 
@@ -40,11 +40,12 @@ from relay.federation.outbound.outbox import Outboxes, OutboxShare
 from relay.http.admin import add_admin_routes
 from relay.http.server import Server, prepare
 from relay.http.status_source import relay_source
+from relay.http_setup import KEEPALIVE_S, PROTOCOLS, REQUESTS_S_MAX, open_listener, start_runner, well_known_document
 from relay.limit_reload import admission_of, rates_of, reload_limits
 from relay.limits.occupancy import Occupancy
 from relay.limits.senders import Senders, Via
 from relay.limits.twin_rates import TwinRates
-from relay.limits.windows import WINDOW_S, RateLimiter
+from relay.limits.windows import RateLimiter
 from relay.mailboxes.base import Limit, Mailboxes, MailboxFailed
 from relay.mailboxes.expiring import ExpiringMailboxes, Expiry, ExpiryFilter
 from relay.mailboxes.forged import is_forged
@@ -55,62 +56,37 @@ from relay.monitoring.eviction import EvictionWatch
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.readiness import Readiness
-from relay.registry.opening import hosts_registry, offered_registry, open_lookup
+from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms
+from relay.registry.opening import hosts_registry, open_lookup
 from relay.registry.provisional import ProvisionalSignIn
 from relay.routing.exchange import Exchange
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
-from relay.settings.listening import address_of, listen, local_address_of, raise_open_files
+from relay.settings.listening import address_of, local_address_of, raise_open_files
 from relay.settings.watched_files import WatchedFiles
 from relay.signin.admission import Admission, AdmissionFileBad, AdmissionRule
 from relay.signin.invitations import Invitations
 from relay.signin.membership import Membership
 from relay.signin.suspended import Suspensions
-from relay.store.client import STORE_ERRORS, Store, connect, connect_for_news, server_of
-from relay.store.keys import EARLIER, FORMAT
+from relay.start_failed import StartFailed
+from relay.store.client import STORE_ERRORS, connect_for_news
 from relay.store.lease import Lease
-from rmb_peer import __version__
-from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.monitoring.status_page.access import Access, read_token
 from rmb_peer.monitoring.status_page.serving import StatusPage
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.errors import BadRequest, LocalError
-from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
-from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
 from rmb_peer.runtime.tasks import end_tasks
-from rmb_peer.store.data_format import DataUnfit, check_format
 from rmb_peer.store.errors import reason_of
 
-PROTOCOLS = ("rmb.1", SUBPROTOCOL)
-"""Supported WebSocket subprotocols: one envelope per binary message (rmb.1), or the acknowledged link."""
+__all__ = ["KEEPALIVE_S", "PROTOCOLS", "REQUESTS_S_MAX", "STORE_TIMEOUT_S", "RelayApp", "StartFailed"]
 
-STORE_TIMEOUT_S = 20.0
-"""Timeout for one Redis response.
-
-Estimate: a busy disk stalls an append-only file for seconds, and half of a link's response timeout (spec rmb 5.7)
-remains for notifying the sender.
-"""
-
-
-REQUESTS_S_MAX = 2.0
-"""Time that shutdown waits for HTTP requests in progress. Estimate."""
-
-KEEPALIVE_S = 75.0
-"""Idle timeout of an HTTP connection, as in common web servers.
-
-Other relays allow 600 s (spec rmb 6.1), which makes it easier to exhaust them with idle connections.
-"""
 
 _LOG = get_logger("relay")
-
-
-class StartFailed(LocalError):
-    """A startup failure of the relay; the message explains what to change."""
 
 
 class RelayApp:
@@ -160,7 +136,7 @@ class RelayApp:
         self.metrics = Metrics()
         self.process = secrets.token_hex(8)
         self._scrape: Callable[[], Awaitable[bytes]] | None = None
-        self._cluster = False
+        self._redis = RedisSetup(config)
         self.mailboxes: RedisMailboxes
         self.error_replies: ErrorReplies
         self._dropping: Dropping | None = None
@@ -194,16 +170,16 @@ class RelayApp:
         admission = AdmissionRule(self._read_admission(), covers_all=covers_all, gives_ids=gives_ids)
         certificates = self._read_certificates()
         raise_open_files()
-        listener = self._listen(config.listen_host, config.listen_port)
+        listener = open_listener(self._config, config.listen_host, config.listen_port)
         stack.callback(listener.close)
         self.url = f"ws://{local_address_of(listener)}"
         port = listener.getsockname()[1]
         domains = frozenset(normalize_relay(name) for name in config.domains) or default_domains(port)
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
-        store_url = next(iter(config.redis_cluster), config.redis_url) or await self._start_store(stack, tasks)
-        await self._look_at_store(store_url)
+        store_url = next(iter(config.redis_cluster), config.redis_url) or await self._redis.start_embedded(stack, tasks)
+        await self._redis.check(store_url)
         self.mailboxes = stored = await self._open_mailboxes(stack, tasks, store_url)
-        client = self._connect(stack, store_url)
+        client = self._redis.connect(stack, store_url)
         invitations = Invitations(client, self._now_s)
         membership = Membership(admission, invitations, client)
         await membership.sync()
@@ -217,7 +193,7 @@ class RelayApp:
             app=app,
             domains=domains,
             metrics=self.metrics,
-            connect=lambda: self._connect(stack, store_url),
+            connect=lambda: self._redis.connect(stack, store_url),
             membership=membership,
             on_hosted=provisional.append,
         )
@@ -240,7 +216,7 @@ class RelayApp:
         )
         self.error_replies = ErrorReplies(delivery, lookup, domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
-        mailboxes, janitor = self._keep_house(stack, store_url, stored, lookup, await self._earlier_ms(client))
+        mailboxes, janitor = self._keep_house(stack, store_url, stored, lookup, await read_earlier_ms(client))
         stack.push_async_callback(end_tasks, [tasks.create_task(EvictionWatch(client, self.metrics.evicting).run())])
         self.identity = identity = await open_identity(config.inbound.key_file, client)
         own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
@@ -294,7 +270,7 @@ class RelayApp:
             rhythm=config.rhythm.within(config.retention.count // 8, config.retention.bytes // 8),
             message_bytes_max=config.message_bytes_max,
             direct_s_max=config.direct_s_max,
-            well_known=self._well_known(domains, identity, own_name),
+            well_known=well_known_document(config, domains, identity, own_name),
             admits=ProbeLookup(provisional[0] if provisional else lookup, self._probe_identity),
             session_log=session_log,
             membership=membership,
@@ -356,10 +332,10 @@ class RelayApp:
             return
         admin.on_response_prepare.append(prepare)
         add_admin_routes(admin, self._all_metrics, self.mailboxes, readiness)
-        listener = self._listen(operating.admin_host, operating.admin_port)
+        listener = open_listener(self._config, operating.admin_host, operating.admin_port)
         stack.callback(listener.close)
         self.admin_address = address_of(listener)
-        await web.SockSite(await self._runner(stack, admin), listener).start()
+        await web.SockSite(await start_runner(stack, admin), listener).start()
 
     def _add_status_page(
         self, app: web.Application, own_name: str, readiness: Readiness, invitations: Invitations
@@ -417,44 +393,8 @@ class RelayApp:
     async def _all_metrics(self) -> bytes:
         return self.metrics.text() if self._scrape is None else await self._scrape()
 
-    def _listen(self, host: str, port: int) -> socket.socket:
-        try:
-            return listen(host, port, shared=self._config.shared_port)
-        except OSError as error:
-            reason = str(error.strerror).partition(" (while")[0]  # create_server repeats the address there
-            raise StartFailed(f"cannot listen on {address_text(host, port)}: {reason}") from None
-
-    async def _start_store(self, stack: AsyncExitStack, tasks: asyncio.TaskGroup) -> str:
-        try:
-            folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
-            valkey = await EmbeddedValkey.start(folder, memory_bytes_max=bytes_max)
-        except (EmbeddedServerFailed, OSError) as error:
-            raise StartFailed(f"cannot start the embedded store: {error}") from None
-        stack.push_async_callback(valkey.stop)
-        tasks.create_task(valkey.keep_running())
-        return valkey.url
-
-    async def _look_at_store(self, url: str) -> None:
-        """Wait until Redis is ready, check its version and data format, and detect whether it is a cluster."""
-        try:
-            server = await server_of(self._config.redis_cluster or (url,), STORE_TIMEOUT_S)
-        except ValueError as error:
-            raise StartFailed(f"{self._store_flag} is no URL of a store: {error}") from None
-        except STORE_ERRORS as error:
-            raise StartFailed(f"cannot use the store given by {self._store_flag}: {reason_of(error)}") from None
-        if server.too_old is not None:
-            raise StartFailed(f"cannot use the store given by {self._store_flag}: {server.too_old}")
-        self._cluster = bool(self._config.redis_cluster) or server.is_cluster
-        async with AsyncExitStack() as stack:
-            try:
-                await check_format(self._connect(stack, url), FORMAT, "the store")
-            except DataUnfit as error:
-                raise StartFailed(str(error)) from None
-            except STORE_ERRORS as error:
-                raise StartFailed(f"cannot use the store given by {self._store_flag}: {reason_of(error)}") from None
-
     async def _open_mailboxes(self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, url: str) -> RedisMailboxes:
-        client = self._connect(stack, url, once=True)
+        client = self._redis.connect(stack, url, once=True)
         mailboxes = RedisMailboxes(
             client,
             process=self.process,
@@ -469,22 +409,10 @@ class RelayApp:
         try:
             await mailboxes.ping()
         except MailboxFailed as error:
-            raise StartFailed(f"cannot use the store given by {self._store_flag}: {error.__cause__ or error}") from None
+            raise StartFailed(f"cannot use the store given by {self._redis.flag}: {error.__cause__ or error}") from None
         stack.push_async_callback(mailboxes.close)
         tasks.create_task(mailboxes.run())
         return mailboxes
-
-    async def _earlier_ms(self, store: Any) -> int:
-        """The value of `EARLIER`; now, if the store has none. If it cannot be written, the next start does that."""
-        now_ms = time.time_ns() // 1_000_000
-        with suppress(*STORE_ERRORS):
-            seconds, microseconds = await store.time()  # the clock of the stream ids that it is compared with
-            now_ms = seconds * 1000 + microseconds // 1000
-        with suppress(*STORE_ERRORS):
-            if (stored := await store.get(EARLIER)) is not None and stored.isdigit():
-                return int(stored)
-            await store.set(EARLIER, now_ms, nx=True)
-        return now_ms
 
     def _keep_house(
         self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup, earlier_ms: int
@@ -493,7 +421,7 @@ class RelayApp:
         age_s = self._config.retention.age_s
         self._dropping = Dropping(self.error_replies, self.metrics, age_s)
         sieve = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
-        client = self._connect(stack, url, timeout_s=None)
+        client = self._redis.connect(stack, url, timeout_s=None)
         self._janitor = Janitor(
             Upkeep(client),
             sieve(partial(is_forged, lookup)),
@@ -532,7 +460,7 @@ class RelayApp:
         settings = self._config.federation
         if not settings.enabled:
             return None
-        client = self._connect(stack, store_url, once=True)
+        client = self._redis.connect(stack, store_url, once=True)
         outboxes = Outboxes(
             client,
             process=self.process,
@@ -541,7 +469,7 @@ class RelayApp:
             share=OutboxShare.of(settings, self._config.retention.sender_share),
             put_s_max=self._config.store_patience_s,
             news=(lambda: connect_for_news(client, self._config.redis_cluster or (store_url,)))
-            if self._cluster
+            if self._redis.cluster
             else None,
         )
         stack.push_async_callback(outboxes.close)
@@ -573,7 +501,7 @@ class RelayApp:
     async def _open_presence(
         self, stack: AsyncExitStack, tasks: asyncio.TaskGroup, url: str, sessions: Sessions, epochs: SenderEpochs
     ) -> RedisPresence:
-        store = self._connect(stack, url)
+        store = self._redis.connect(stack, url)
         presence = RedisPresence(
             store,
             lambda: connect_for_news(store, self._config.redis_cluster or (url,)),
@@ -585,48 +513,13 @@ class RelayApp:
         try:
             await presence.start()
         except STORE_ERRORS as error:
-            raise StartFailed(f"cannot use the store given by {self._store_flag}: {error}") from None
+            raise StartFailed(f"cannot use the store given by {self._redis.flag}: {error}") from None
         stack.push_async_callback(presence.close)
         tasks.create_task(presence.run())
         return presence
 
-    @property
-    def _store_flag(self) -> str:
-        """What an operator changes when the store cannot be used."""
-        return "--redis-cluster" if self._config.redis_cluster else "--redis"
-
-    def _connect(
-        self, stack: AsyncExitStack, url: str, *, once: bool = False, timeout_s: float | None = STORE_TIMEOUT_S
-    ) -> Store:
-        urls = self._config.redis_cluster or (url,)
-        try:
-            client = connect(urls, cluster=self._cluster, timeout_s=timeout_s, once=once)
-        except ValueError as error:
-            raise StartFailed(f"{self._store_flag} is no URL of a store: {error}") from None
-        stack.push_async_callback(client.aclose)
-        return client
-
     def _count_poison(self, count: int) -> None:
         self.metrics.poison += count
-
-    def _well_known(self, domains: frozenset[str], identity: RelayIdentity, own_name: str) -> dict[str, Any]:
-        limit = self._config.rate_limit
-        rate = None if limit is None else {"count": limit.frames, "bytes": limit.bytes, "window_s": WINDOW_S}
-        return {
-            "protocols": list(PROTOCOLS),
-            "domains": sorted(domains),
-            "limits": {
-                "message_bytes_max": self._config.message_bytes_max,
-                "rate": rate,
-                "sessions_max": self._config.sessions_max,
-                **self._config.limits.well_known(),
-            },
-            "retention": self._config.retention.well_known(),
-            "registry": offered_registry(self._config),
-            "relay_key": identity.public_key.hex(),
-            "federation": self._config.inbound.well_known(own_name),
-            "software": f"rmb-relay {__version__}",
-        }
 
     async def _serve(
         self,
@@ -639,25 +532,13 @@ class RelayApp:
     ) -> None:
         limits = self._config.limits
         RequestMiddleware(limits, self.metrics, occupancy).add_to(app)
-        runner = await self._runner(stack, app)
+        runner = await start_runner(stack, app)
         stack.push_async_callback(self._drain, server)
         assert runner.server is not None
         entrance = Listener(runner.server, limits, self.metrics, occupancy=occupancy, certificates=certificates)
         await entrance.open(listener)
         stack.callback(listener.close)  # or those who come while we stop would wait in its queue
         stack.push_async_callback(entrance.close)
-
-    async def _runner(self, stack: AsyncExitStack, app: web.Application) -> web.AppRunner:
-        runner = web.AppRunner(
-            app,
-            access_log=None,
-            handle_signals=False,
-            keepalive_timeout=KEEPALIVE_S,
-            shutdown_timeout=REQUESTS_S_MAX,
-        )
-        await runner.setup()
-        stack.push_async_callback(runner.cleanup)
-        return runner
 
 
 def _places(config: RelayConfig, domains: frozenset[str]) -> Places:

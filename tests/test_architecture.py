@@ -57,7 +57,7 @@ LAYERS = {
         commands
         processes
         app
-        limit_reload
+        limit_reload redis_setup http_setup
         registry
         settings
         http
@@ -70,7 +70,7 @@ LAYERS = {
         monitoring limits
         mailboxes signin
         store
-        routing_rules log_lines
+        routing_rules log_lines start_failed
     """,
 }
 """The rooms of each program, the highest first. A room imports only lower ones, and no neighbour."""

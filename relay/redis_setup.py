@@ -1,0 +1,90 @@
+"""Redis setup at relay startup: the embedded server, compatibility checks and client creation."""
+
+import asyncio
+import time
+from contextlib import AsyncExitStack, suppress
+from typing import Any
+
+from relay.settings.config import RelayConfig
+from relay.start_failed import StartFailed
+from relay.store.client import STORE_ERRORS, Store, connect, server_of
+from relay.store.keys import EARLIER, FORMAT
+from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
+from rmb_peer.store.data_format import DataUnfit, check_format
+from rmb_peer.store.errors import reason_of
+
+STORE_TIMEOUT_S = 20.0
+"""Timeout for one Redis response.
+
+Estimate: a busy disk stalls an append-only file for seconds, and half of a link's response timeout (spec rmb 5.7)
+remains for notifying the sender.
+"""
+
+
+class RedisSetup:
+    """Factory for the relay's Redis clients. Failures are raised as `StartFailed`."""
+
+    def __init__(self, config: RelayConfig) -> None:
+        """Assume a single server until `check` has run."""
+        self._config = config
+        self.cluster = False
+
+    @property
+    def flag(self) -> str:
+        """The command-line flag that selects the Redis server, for error messages."""
+        return "--redis-cluster" if self._config.redis_cluster else "--redis"
+
+    async def start_embedded(self, stack: AsyncExitStack, tasks: asyncio.TaskGroup) -> str:
+        """Start the embedded Valkey server and return its URL."""
+        try:
+            folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
+            valkey = await EmbeddedValkey.start(folder, memory_bytes_max=bytes_max)
+        except (EmbeddedServerFailed, OSError) as error:
+            raise StartFailed(f"cannot start the embedded store: {error}") from None
+        stack.push_async_callback(valkey.stop)
+        tasks.create_task(valkey.keep_running())
+        return valkey.url
+
+    async def check(self, url: str) -> None:
+        """Wait until Redis is ready, check its version and data format, and detect whether it is a cluster."""
+        try:
+            server = await server_of(self._config.redis_cluster or (url,), STORE_TIMEOUT_S)
+        except ValueError as error:
+            raise StartFailed(f"{self.flag} is no URL of a store: {error}") from None
+        except STORE_ERRORS as error:
+            raise StartFailed(f"cannot use the store given by {self.flag}: {reason_of(error)}") from None
+        if server.too_old is not None:
+            raise StartFailed(f"cannot use the store given by {self.flag}: {server.too_old}")
+        self.cluster = bool(self._config.redis_cluster) or server.is_cluster
+        async with AsyncExitStack() as stack:
+            try:
+                await check_format(self.connect(stack, url), FORMAT, "the store")
+            except DataUnfit as error:
+                raise StartFailed(str(error)) from None
+            except STORE_ERRORS as error:
+                raise StartFailed(f"cannot use the store given by {self.flag}: {reason_of(error)}") from None
+
+    def connect(
+        self, stack: AsyncExitStack, url: str, *, once: bool = False, timeout_s: float | None = STORE_TIMEOUT_S
+    ) -> Store:
+        """Create a Redis client that is closed with `stack`."""
+        urls = self._config.redis_cluster or (url,)
+        try:
+            client = connect(urls, cluster=self.cluster, timeout_s=timeout_s, once=once)
+        except ValueError as error:
+            raise StartFailed(f"{self.flag} is no URL of a store: {error}") from None
+        stack.push_async_callback(client.aclose)
+        return client
+
+
+async def read_earlier_ms(store: Any) -> int:
+    """Return `EARLIER`, setting it to the current time if absent. The next start retries a failed write."""
+    now_ms = time.time_ns() // 1_000_000
+    with suppress(*STORE_ERRORS):
+        seconds, microseconds = await store.time()  # the clock of the stream ids that it is compared with
+        now_ms = seconds * 1000 + microseconds // 1000
+    with suppress(*STORE_ERRORS):
+        if (stored := await store.get(EARLIER)) is not None and stored.isdigit():
+            return int(stored)
+        await store.set(EARLIER, now_ms, nx=True)
+    return now_ms
