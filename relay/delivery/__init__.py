@@ -1,4 +1,4 @@
-"""Envelopes on their way to a session, in this process or another."""
+"""Delivery of envelopes to sessions connected to this or another relay process."""
 
 from rmb_peer.runtime.former_names import keep_former_names
 

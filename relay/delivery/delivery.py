@@ -1,4 +1,4 @@
-"""Puts envelopes into mailboxes, and hands them to sessions that are connected."""
+"""Mailbox appends and their delivery to connected sessions."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,13 +15,13 @@ from relay.store.batcher import settle
 from rmb_peer.protocol.address import Address
 
 PACED_DEPTH = ENTRIES_MAX // 2
-"""Entries that wait for a connected client before its senders are slowed down. Estimate."""
+"""Mailbox depth of a connected client above which its senders are throttled. Estimate."""
 
 PACE_S_MAX = 0.02
-"""Pause per envelope when the mailbox is nearly full: 50 a second, which nearly every client takes. Estimate."""
+"""Delay per envelope when the mailbox is nearly full: 50 per second, which nearly any client handles. Estimate."""
 
 SMALL_BYTES = 4096
-"""Envelopes that cannot fill a store within the seconds until it is seen to be crowded."""
+"""Envelope size too small to fill Redis in the seconds needed to detect high usage."""
 
 
 class Delivery:
@@ -76,11 +76,11 @@ class Delivery:
         self._unstored = 0
 
     def connected(self, owner: Address) -> bool:
-        """Whether this session is connected to this process."""
+        """Return whether the session is connected to this process."""
         return self._sessions.get(owner) is not None
 
     async def connected_anywhere(self, owner: Address) -> bool:
-        """Whether this session is connected to any process of this relay."""
+        """Return whether the session is connected to any process of this relay."""
         return self.connected(owner) or await connected_elsewhere(self._presence, owner)
 
     @property
@@ -94,19 +94,19 @@ class Delivery:
         return self._mailboxes.has_room()
 
     async def room(self) -> None:
-        """Wait while the store is behind; see `Mailboxes.room`."""
+        """Wait while too many mailbox writes are pending (backpressure)."""
         await self._mailboxes.room()
 
     def under_way(self, owner: Address) -> int:
-        """Appends to this mailbox whose result is not known yet."""
+        """Return the number of in-flight appends to the owner's mailbox."""
         return self._under_way.get(owner, 0) if self._under_way else 0
 
     def unstored(self) -> int:
-        """Appends to any mailbox whose result is not known yet."""
+        """Return the number of in-flight appends to all mailboxes."""
         return self._unstored
 
     def appends_for(self, twin: int) -> bool:
-        """Whether an append to any mailbox of this twin has no result yet."""
+        """Return whether an append to any mailbox of the twin is in flight."""
         return any(owner.twin == twin for owner in self._under_way)
 
     def deliver(
@@ -121,10 +121,10 @@ class Delivery:
         return future
 
     def deliver_then(self, owner: Address, data: bytes, lifetime_s: int, then: Then, via: Via | None = None) -> float:
-        """`deliver`, for those who have many; see `Mailboxes.put`. `then` hears after the feed.
+        """Append like `deliver`, but pass the result to the callback `then`, after notifying the feed.
 
         Returns:
-            how long its sender should pause.
+            the seconds for which the sender should be throttled.
         """
         session = self._sessions.get(owner)
         if session is not None and session.handover is not None:
@@ -133,7 +133,7 @@ class Delivery:
         return self._pace_s(session)
 
     def back_up(self, owner: Address, envelope: DirectEnvelope, lifetime_s: int, handover: Handover) -> None:
-        """Append what a session has been handed without the store."""
+        """Append an envelope that was delivered directly from memory to the owner's mailbox."""
         self._metrics.backed_up += 1
         then = partial(self._on_backed_up, owner, envelope, handover)
         self._append(owner, envelope.data, lifetime_s, self._sessions.get(owner), then, envelope.via)

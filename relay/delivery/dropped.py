@@ -1,4 +1,4 @@
-"""Counts envelopes that are dropped after they were stored, and tells their requesters."""
+"""Accounting and error replies for envelopes that are dropped after being stored."""
 
 from relay.delivery.error_replies import ErrorReplies
 from relay.mailboxes.base import Why
@@ -9,16 +9,9 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 
 
 class Dropping:
-    """What hears of everything that is dropped."""
+    """Handler that counts dropped envelopes and notifies their requesters."""
 
     def __init__(self, error_replies: ErrorReplies, metrics: Metrics, retain_age_s: int) -> None:
-        """Set up.
-
-        Args:
-            error_replies: tells requesters.
-            metrics: counts.
-            retain_age_s: longest time that anything waits.
-        """
         self._error_replies = error_replies
         self._metrics = metrics
         self._texts: dict[Why, str] = {
@@ -28,12 +21,12 @@ class Dropping:
         }
 
     def gone(self, envelope: Envelope, why: Why) -> None:
-        """An envelope was dropped."""
+        """Count a dropped envelope and notify its requester."""
         self._metrics.dropped[why] += 1
         self._error_replies.tell_soon(envelope, self._texts[why])
 
     def made_room(self, data: bytes) -> None:
-        """An entry was dropped for a newer one; see `mailboxes.OnDropped`."""
+        """Handle an entry that was evicted for a newer one; see `mailboxes.OnDropped`."""
         try:
             envelope = parse_envelope(data)
         except InvalidPayloadData:

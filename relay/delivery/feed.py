@@ -33,7 +33,7 @@ QUEUE_BYTES_MAX = 1024 * 1024
 
 
 class Feed:
-    """The entries for one session. One task takes; appends are offered from anywhere in the event loop."""
+    """Queue of mailbox entries to send to one session. It has one consumer task; any callback may offer entries."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Feed:
         self._queued_bytes = 0
         self._live = False
         self._known: EntryId = START
-        """The newest entry that was queued or taken."""
+        """ID of the newest entry that was queued or dequeued."""
         self._paged: EntryId = START
         """The newest entry that came by a page and may still be offered, late. `START` when none can be."""
         self._before: EntryId = START
@@ -75,9 +75,9 @@ class Feed:
         """Entries offered while a page travels; `None` when none travels, or when they became too many."""
         self._aside_bytes = 0
         self._taken: set[EntryId] = set()
-        """Taken, and not yet deleted from the mailbox."""
+        """IDs of entries that were dequeued but not yet deleted from the mailbox."""
         self._skip: frozenset[EntryId] | None = None
-        """After a rewind: what was taken before it."""
+        """IDs of entries that were dequeued before the last rewind."""
         self._rewound = False
         self._stirred = SingleWaiterEvent()
 
@@ -98,17 +98,17 @@ class Feed:
 
     @property
     def foreign(self) -> int:
-        """How many entries of other processes are known of."""
+        """The known number of entries that other processes appended."""
         return self._foreign
 
     def poke(self, foreign: int) -> None:
-        """So many entries have been appended by other processes since the session came."""
+        """Record that other processes have appended `foreign` entries since the session connected."""
         if foreign > self._foreign:
             self._foreign = foreign
             self.look()
 
     def look(self) -> None:
-        """Read on after the newest entry that is known: there may be more."""
+        """Resume reading the mailbox after the newest known entry."""
         self._again = True
         self._live = False
         self._stirred.set()
@@ -145,7 +145,7 @@ class Feed:
         self._stirred.set()
 
     def has(self, entry_id: EntryId, foreign: int = 0) -> None:
-        """An entry has just been appended whose content the session has been given already. Call in the same order."""
+        """Record a newly appended entry whose content the session already has. Call in append order."""
         self._taken.add(entry_id)
         if foreign > self._foreign:
             self._foreign = foreign
@@ -160,7 +160,7 @@ class Feed:
             self.rewind()
 
     def rewind(self) -> None:
-        """Read the mailbox from the start again, leaving out what was taken: something may be where we did not look."""
+        """Reread the mailbox from the start to find missed entries, skipping those already dequeued."""
         self._queue.clear()
         self._queued_bytes = 0
         self._live = False
@@ -188,7 +188,7 @@ class Feed:
         return entries
 
     def forget(self, ids: Iterable[EntryId]) -> None:
-        """These entries were taken and are now deleted from the mailbox."""
+        """Stop tracking dequeued entries that have been deleted from the mailbox."""
         self._taken.difference_update(ids)
 
     async def _read_page(self) -> None:

@@ -1,7 +1,7 @@
-"""Which processes live on one store: each says so once a second, and is believed for five.
+"""Liveness of the relay processes that share one Redis: a heartbeat every second, valid for five.
 
-The store's clock decides, so the processes' clocks need not agree. A process that was silent for too long (paused, or
-cut off from the store) is taken out by the others, and hears of it with its next beat.
+Redis's clock decides, so the processes' clocks need not agree. A process that was silent for too long (paused, or
+disconnected from Redis) is removed by the others and learns this from its next heartbeat.
 """
 
 from collections.abc import Awaitable
@@ -49,20 +49,19 @@ class Beat:
 
 
 class Members:
-    """The place of one process among the others."""
+    """This process's membership in the set of live relay processes."""
 
     def __init__(self, store: Store, process: str, *, life_s: float = LIFE_S) -> None:
-        """Set up; nothing is said before `beat`."""
         self._store: Any = store
         self._process = process
         self._life_ms = int(life_s * 1000)
         self._joins = self._until_ms = 0
 
     async def beat(self, *, joining: bool = False) -> Beat:
-        """Say that we live.
+        """Send a heartbeat and return the current membership state.
 
         Raises:
-            RedisError, OSError: the store does not answer.
+            RedisError, OSError: Redis is unavailable.
         """
         arguments = (self._process, self._life_ms, int(joining), PROCESSES_CHANNEL, self._joins)
         lived, joins, living, found_ms, until_ms = await cast(
@@ -74,17 +73,17 @@ class Members:
         return Beat(bool(lived), self._joins, others, rolled_back)
 
     async def joins(self) -> int:
-        """How often a process has begun, ever.
+        """Return the total number of process joins.
 
         Raises:
-            RedisError, OSError: the store does not answer.
+            RedisError, OSError: Redis is unavailable.
         """
         return int(await self._store.get(JOINS) or 0)
 
     async def leave(self) -> None:
-        """Say that we end; harmless when we are not in.
+        """Deregister this process. Idempotent.
 
         Raises:
-            RedisError, OSError: the store does not answer.
+            RedisError, OSError: Redis is unavailable.
         """
         await self._store.zrem(PROCESSES, self._process)

@@ -18,11 +18,11 @@ from rmb_peer.registry.lookup import TwinLookup
 
 
 class Presence(Protocol):
-    """Where sessions are."""
+    """Directory of which relay process each session is connected to."""
 
     @property
     def others(self) -> int:
-        """How many other processes live."""
+        """The number of other live relay processes."""
         ...
 
     def enter(self, session: Session) -> "asyncio.Future[None]":
@@ -34,46 +34,44 @@ class Presence(Protocol):
         ...
 
     def leave(self, session: Session) -> None:
-        """A session is no longer connected here. Doing so twice is harmless."""
+        """Deregister a session from this process. Idempotent."""
         ...
 
     def peek(self, owner: Address) -> bool | None:
-        """Whether a session is connected to another process, as far as is known; `None` when `ask` can tell."""
+        """Return whether the session is known to be connected to another process; `None` if `ask` is needed first."""
         ...
 
     async def ask(self, twin: int) -> None:
-        """Find out where the sessions of a twin are; then `peek` knows for a moment."""
+        """Look up where the twin's sessions are connected, and briefly cache the result for `peek`."""
         ...
 
 
 class Alone:
-    """The presence of a relay with one process and nobody else."""
+    """No-op `Presence` for a relay with a single process."""
 
     others = 0
 
     def enter(self, session: Session) -> "asyncio.Future[None]":
-        """See `Presence.enter`."""
         session.since = 0
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         future.set_result(None)
         return future
 
     def leave(self, session: Session) -> None:
-        """See `Presence.leave`; nobody was told that it is here."""
+        """Do nothing: no session was registered."""
 
     def peek(self, owner: Address) -> bool | None:
-        """See `Presence.peek`."""
         return False
 
     async def ask(self, twin: int) -> None:
-        """See `Presence.ask`."""
+        """Do nothing: there is no other process to query."""
 
 
 ALONE = Alone()
 
 
 async def connected_elsewhere(presence: Presence, owner: Address) -> bool:
-    """Whether a session is connected to another process, asking if need be."""
+    """Return whether the session is connected to another process, querying Redis if necessary."""
     known = presence.peek(owner)
     if known is None:
         await presence.ask(owner.twin)
@@ -82,19 +80,17 @@ async def connected_elsewhere(presence: Presence, owner: Address) -> bool:
 
 
 class LookupWithPresence:
-    """Who is twin N, and where are its sessions: one question for both, while there are other processes."""
+    """Twin lookup that also loads the presence of the twin's sessions when other processes exist."""
 
     def __init__(self, lookup: TwinLookup, presence: Presence) -> None:
-        """Join the two."""
         self._lookup = lookup
         self._presence = presence
 
     def peek(self, twin_id: int) -> Twin | NotCached | None:
-        """See `TwinLookup.peek`; about the twin only."""
+        """Return the cached twin record without checking presence."""
         return self._lookup.peek(twin_id)
 
     async def get(self, twin_id: int) -> Twin | None:
-        """See `TwinLookup.get`."""
         if self._presence.others:
             await self._presence.ask(twin_id)
         return await self._lookup.get(twin_id)

@@ -66,7 +66,7 @@ class Sessions:
         self._generation = 0
 
     def limit_per_twin(self, most: int | None) -> None:
-        """From now on a twin may have this many; those that are there stay."""
+        """Set the session limit per twin. Existing sessions stay connected."""
         self._per_twin.most = most
 
     def __len__(self) -> int:
@@ -76,7 +76,7 @@ class Sessions:
         return iter(tuple(self._sessions.values()))
 
     def get(self, owner: Address) -> Session | None:
-        """The live session with exactly this identity."""
+        """Return the connected session with exactly this address, or `None`."""
         return self._sessions.get(owner)
 
     def register(
@@ -102,7 +102,7 @@ class Sessions:
         return session
 
     def unregister(self, session: Session) -> bool:
-        """Remove this registration, if it still stands; whether it did. Doing so twice is harmless."""
+        """Remove the registration if it is still current, and return whether it was removed. Idempotent."""
         key = session.owner.twin, session.owner.session
         if self._sessions.get(key) is not session:
             return False
