@@ -5,13 +5,13 @@ imports nothing that it does not use. A name with a hyphen is a module with an u
 """
 
 COMMANDS = {
-    "status": "show how a running relay is doing",
-    "federation": "show what waits for other relays, and order what becomes of it",
-    "invite": "make a text by which somebody joins this relay",
-    "backup": "write everything that a relay keeps into a file, while it runs",
-    "restore": "fill an empty store from such a file",
+    "status": "show the status of a running relay",
+    "federation": "show and manage the messages queued for other relays",
+    "invite": "create an invitation to this relay",
+    "backup": "back up a running relay to a file",
+    "restore": "restore a backup into an empty Redis",
     "twins": "list, add, suspend and delete the twins of this relay's registry",
-    "check-config": "say what the flags and the configuration file amount to, and whether they are right",
+    "check-config": "validate the configuration and print the effective settings",
 }
 """Name and one line of help."""
 

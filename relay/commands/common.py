@@ -5,6 +5,8 @@ import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Collection, Sequence
 
+from rmb_peer.runtime.arguments import SuggestingParser
+
 EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -17,7 +19,7 @@ _SHOWN_MAX = 200
 
 def make_parser(name: str, description: str, epilog: str) -> ArgumentParser:
     """The parser of `rmb-relay NAME`; its help keeps the lines of its examples."""
-    return ArgumentParser(
+    return SuggestingParser(
         prog=f"rmb-relay {name}",
         description=description,
         epilog=epilog,

@@ -17,6 +17,7 @@ from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.federation.outbound.health import read_health
 from relay.federation.outbound.outbox import Outboxes, OutboxFailed, OutboxView
 from relay.federation.settings import FederationSettings
+from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.settings import flag_type
 
@@ -64,7 +65,7 @@ def main(argv: Sequence[str]) -> int:
 
 def build_parser() -> argparse.ArgumentParser:
     """The commands and their flags."""
-    parser = argparse.ArgumentParser(
+    parser = SuggestingParser(
         prog="rmb-relay federation",
         description="What waits for other relays, and what shall be done about it.",
         epilog=_EXAMPLES,

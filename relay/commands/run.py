@@ -12,6 +12,7 @@ from relay.settings import flags
 from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
 from rmb_peer.runtime.malloc_tuning import reuse_memory
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory
@@ -30,6 +31,7 @@ def main(words: list[str]) -> int:
         0 after an orderly stop, 1 if it cannot start.
     """
     place = WorkerInfo.from_environment()
+    SuggestingParser(prog="rmb-relay", usage=flags.USAGE).suggest_command(words, COMMANDS)
     config = parse_arguments(words)
     setup_logging(config.debug, config.log_format)
     try:

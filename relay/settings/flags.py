@@ -34,6 +34,8 @@ from rmb_peer.store.url import normal_url
 CATCHUP_MAX = 100_000
 """Largest `--catchup-threshold`: a week of blocks, whose headers take 30 MB."""
 
+USAGE = "%(prog)s COMMAND [ARGUMENTS]\n       %(prog)s [OPTIONS]"
+
 _EXAMPLES = """\
 examples:
   rmb-relay
@@ -125,17 +127,22 @@ def build_parser(more_help: str = "") -> SettingsParser:
     """The flags of the relay (spec rmb 8.2, and ours).
 
     Args:
-        more_help: what `--help` says after the examples.
+        more_help: text that `--help` prints before the flags.
     """
     parser = SettingsParser(
         prog="rmb-relay",
-        description="Carries messages between rmb gateways, and keeps them for gateways that are away.",
-        epilog=f"{_EXAMPLES}\n\n{more_help}".rstrip(),
+        usage=USAGE,
+        description=f"Routes messages between gateways, and stores them for offline gateways.\n\n{more_help}".rstrip(),
+        epilog=_EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add_config_flag(parser)
-    add = parser.add_argument
-    add(
+    network = parser.add_argument_group("network")
+    store = parser.add_argument_group("Redis")
+    registry = parser.add_argument_group("registry")
+    capacity = parser.add_argument_group("capacity")
+    logs = parser.add_argument_group("logging")
+    network.add_argument(
         "-m",
         "--domain",
         action=Several,
@@ -144,7 +151,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         metavar="NAME",
         help="names under which twins list this relay, host or host:port; repeatable (default: names of this machine)",
     )
-    add(
+    network.add_argument(
         "-l",
         "--listen",
         type=_address,
@@ -152,41 +159,41 @@ def build_parser(more_help: str = "") -> SettingsParser:
         metavar="ADDRESS",
         help="host:port; port 0 picks a free one, which is in the log line 'listening' (default: %(default)s)",
     )
-    add(
+    store.add_argument(
         "-r",
         "--redis",
         type=_store_url,
         metavar="URL",
         help="store for mailboxes: redis://, rediss:// or unix:// (default: one of its own, in the data folder)",
     )
-    add(
+    store.add_argument(
         "--data",
         type=path_type,
         default=Path("rmb-relay-data"),
         metavar="FOLDER",
         help="where the relay's own store keeps its data (default: ./%(default)s)",
     )
-    add(
+    store.add_argument(
         "--redis-bytes-max",
         type=flag_type(whole_number),
         metavar="N",
         help="memory that this store may fill (default: three quarters of the machine's; 0: no limit)",
     )
-    add(
+    registry.add_argument(
         "--registry",
         type=_registry,
         metavar="WHERE",
         help=f"who knows the twins: '{REGISTRY_HOSTED}' (this relay), '{REGISTRY_NONE}' (nobody can sign in), "
         f"px:CONFIG.json (several relays together), or the URL of a registry (default: {REGISTRY_HOSTED})",
     )
-    add(
+    registry.add_argument(
         "--twins-max",
         type=_positive,
         default=TWINS_MAX,
         metavar="N",
         help="most twins in a registry of this relay's own (default: %(default)s)",
     )
-    add(
+    capacity.add_argument(
         "--limit",
         nargs=2,
         type=_positive,
@@ -194,14 +201,14 @@ def build_parser(more_help: str = "") -> SettingsParser:
         help="most messages, and most bytes, that a twin may send per minute, as other relays count them (default: no "
         "limit; see --rate-messages)",
     )
-    add(
+    capacity.add_argument(
         "--message-bytes-max",
         type=_message_bytes,
         default=MESSAGE_BYTES_MAX,
         metavar="BYTES",
         help="largest message (default: %(default)s, what other gateways can read)",
     )
-    add(
+    capacity.add_argument(
         "-w",
         "--workers",
         type=_positive,
@@ -210,7 +217,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         help="workers * users per worker is how many sessions may be connected at once; it means nothing else here "
         "(default: %(default)s)",
     )
-    add(
+    capacity.add_argument(
         "-u",
         "--user-per-worker",
         type=_positive,
@@ -218,7 +225,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         metavar="N",
         help="see --workers (default: %(default)s)",
     )
-    add(
+    registry.add_argument(
         "-s",
         "--substrate",
         action=Several,
@@ -227,7 +234,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         metavar="URL",
         help="look twins up on tfchain: one or more of its nodes, wss://host, preferred first; instead of --registry",
     )
-    add(
+    registry.add_argument(
         "--catchup-threshold",
         type=_catchup,
         default=CATCHUP_BLOCKS_MAX,
@@ -240,7 +247,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
     add_inbound_flags(parser)
     add_operating_flags(parser)
     add_process_flags(parser)
-    add(
+    logs.add_argument(
         "--log-format",
         type=keyword,
         choices=("auto", "json", "text"),
@@ -248,8 +255,10 @@ def build_parser(more_help: str = "") -> SettingsParser:
         help="auto is text on a terminal, else one JSON object per line (default: %(default)s)",
     )
     add_limit_flags(parser)
-    add("-d", "--debug", action="count", default=0, help="a line per step of each message; twice shows more")
-    add("-V", "--version", action="version", version=f"rmb-relay {__version__}")
+    logs.add_argument(
+        "-d", "--debug", action="count", default=0, help="a line per step of each message; twice shows more"
+    )
+    parser.add_argument("-V", "--version", action="version", version=f"rmb-relay {__version__}")
     return parser
 
 

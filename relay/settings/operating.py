@@ -39,7 +39,7 @@ class Operating:
 
 def add_operating_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags of this part."""
-    add = parser.add_argument
+    add = parser.add_argument_group("shutdown and monitoring").add_argument
     add(
         "--drain-s",
         type=_SECONDS,

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.arguments import SuggestingParser
 from rmb_peer.runtime.setting_values import plain, several, switch, whole_number
 from rmb_peer.runtime.settings import Settings, merge_layers, path_type, read_flags, read_toml
 
@@ -23,7 +24,7 @@ class WrongSetting(LocalError):
     """A flag or a key is wrong; the text names it and says what it should be."""
 
 
-class SettingsParser(argparse.ArgumentParser):
+class SettingsParser(SuggestingParser):
     """A parser whose complaints can be caught.
 
     Attributes:

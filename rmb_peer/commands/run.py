@@ -12,10 +12,6 @@ from rmb_peer.runtime.setting_values import keyword, variable
 from rmb_peer.runtime.settings import path_type, read_flags
 
 _EXAMPLES = """
-commands:
-{commands}
-  (each has its own --help)
-
 examples:
   rmb-peer --mnemonic-file me.key                        relay on this machine, Redis on this machine
   rmb-peer --mnemonic-file me.key --redis embedded       no Redis installed: one is started here
@@ -45,44 +41,57 @@ def build_parser() -> argparse.ArgumentParser:
     commands = "\n".join(f"  {name:{width}}{line}" for name, line in COMMANDS.items())
     parser = DiscreetParser(
         prog="rmb-peer",
-        description="Message gateway: carries JSON from Redis lists, signed and encrypted, to other gateways.",
-        epilog=_EXAMPLES.format(commands=commands),
+        usage="%(prog)s COMMAND [ARGUMENTS]\n       %(prog)s [run] [OPTIONS]",
+        description="Message gateway: sends JSON from Redis lists to other gateways, signed and encrypted.\n\n"
+        f"commands (each has its own --help):\n{commands}",
+        epilog=_EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument(
+    parser.commands = COMMANDS
+    identity = parser.add_argument_group("identity")
+    store = parser.add_argument_group("Redis")
+    network = parser.add_argument_group("relays and registry")
+    access = parser.add_argument_group("access control")
+    limits = parser.add_argument_group("queue limits and quotas")
+    formats = parser.add_argument_group("encryption and compatibility")
+    topics = parser.add_argument_group("topics (publish/subscribe)")
+    order = parser.add_argument_group("ordered lists")
+    scaling = parser.add_argument_group("scaling")
+    monitoring = parser.add_argument_group("monitoring and logging")
+    identity.add_argument(
         "-m", "--mnemonic", "--mnemonics", "--seed", metavar="SECRET", help="mnemonic of 12 to 24 words, or 0x seed"
     )
-    parser.add_argument("--mnemonic-file", type=path_type, metavar="FILE", help="file with the mnemonic or seed")
-    parser.add_argument("-k", "--key-type", type=keyword, help="sr25519 (default) or ed25519")
-    parser.add_argument(
+    identity.add_argument("--mnemonic-file", type=path_type, metavar="FILE", help="file with the mnemonic or seed")
+    identity.add_argument("-k", "--key-type", type=keyword, help="sr25519 (default) or ed25519")
+    store.add_argument(
         "-r",
         "--redis",
         metavar="URL",
         help="store of the local programs (default redis://localhost:6379); embedded[:PORT|:socket]",
     )
-    parser.add_argument(
+    store.add_argument(
         "--data", type=path_type, metavar="DIR", help="folder of the embedded store (default ./rmb-data)"
     )
-    parser.add_argument(
+    store.add_argument(
         "--redis-bytes-max",
         type=int,
         metavar="N",
         help="memory of the embedded store (default three quarters of the machine's; 0: no limit)",
     )
-    parser.add_argument(
+    network.add_argument(
         "--relay", action="append", metavar="URL", help="1 to 4 relays, preferred first (default ws://localhost:8080)"
     )
-    parser.add_argument(
+    network.add_argument(
         "--relay-ticket-file",
         type=path_type,
         metavar="FILE",
         help="ticket for a relay that asks for one; with several relays, lines of HOST[:PORT] TICKET (or in "
         "RMB_RELAY_TICKET)",
     )
-    parser.add_argument(
+    network.add_argument(
         "--registry", metavar="URL", help="who is twin N: https://…, file:PATH (default: the one the relay offers)"
     )
-    parser.add_argument(
+    network.add_argument(
         "-s",
         "--substrate",
         action="append",
@@ -90,114 +99,114 @@ def build_parser() -> argparse.ArgumentParser:
         help="nodes of tfchain, wss://…, preferred first: look twins up on the chain instead of a registry",
     )
     parser.add_argument("-u", "--uploads", metavar="DIR", help=argparse.SUPPRESS)
-    parser.add_argument("--no-update", action="store_true", help="do not write our record to the registry")
-    parser.add_argument(
+    network.add_argument("--no-update", action="store_true", help="do not write our record to the registry")
+    network.add_argument(
         "--overwrite-relays",
         action="store_true",
         help="on tfchain: replace the relays of our record even if it lists others besides",
     )
-    parser.add_argument("--message-bytes-max", type=int, metavar="N", help="largest message (default 16 MiB)")
-    parser.add_argument(
+    limits.add_argument("--message-bytes-max", type=int, metavar="N", help="largest message (default 16 MiB)")
+    access.add_argument(
         "--allow",
         action="append",
         metavar="TWINS:COMMANDS",
         help="who may ask what, such as 7:vm.* or 8,9:* or *:status; repeat (default: everybody everything)",
     )
-    parser.add_argument(
+    access.add_argument(
         "--deny", action="append", metavar="TWINS:COMMANDS", help="who may not, whatever --allow says; repeat"
     )
-    parser.add_argument(
+    access.add_argument(
         "--group", action="append", metavar="NAME=TWINS", help="a name for twins in these rules, such as friends=7,8"
     )
-    parser.add_argument(
+    limits.add_argument(
         "--waiting-bytes-max",
         type=int,
         metavar="N",
         help="requests that wait for services (default 1 GiB, at most a quarter of the memory; 0: no limit)",
     )
-    parser.add_argument(
+    limits.add_argument(
         "--sender-share",
         type=int,
         metavar="PERCENT",
         help="of that, and of each service's list, for one twin (default 25; 100: everything)",
     )
-    parser.add_argument(
+    limits.add_argument(
         "--keep-overdue",
         action="store_true",
         help="leave requests to services when their time is over (default: a list goes with the last of them)",
     )
-    parser.add_argument(
+    access.add_argument(
         "--known-commands-only",
         action="store_true",
         help="refuse requests for commands that no service announced and no --allow names (default: they wait)",
     )
-    parser.add_argument("--sealed-only", action="store_true", help="neither send nor take payloads in clear")
-    parser.add_argument(
+    formats.add_argument("--sealed-only", action="store_true", help="neither send nor take payloads in clear")
+    formats.add_argument(
         "--least-format",
         type=int,
         metavar="N",
         help="2: neither send nor take the old sealed format, which other makes and older gateways speak (default 1)",
     )
-    parser.add_argument("--most-format", type=int, metavar="N", help="1: speak only the old sealed format (default 2)")
-    parser.add_argument(
+    formats.add_argument("--most-format", type=int, metavar="N", help="1: speak only the old sealed format (default 2)")
+    formats.add_argument(
         "--legacy-twins",
         action="append",
         metavar="TWINS",
         help="twins that have used format 2, but now or also run another RMB implementation: accept their unencrypted "
         "messages and any session id, and let them return to format 1",
     )
-    parser.add_argument(
+    formats.add_argument(
         "--any-schema",
         action="store_true",
         help="take requests whose `shm` is no content type such as application/json",
     )
-    parser.add_argument(
+    monitoring.add_argument(
         "--http",
         metavar="HOST:PORT",
         help="serve a status page, /metrics, /healthz and /readyz there (default: nowhere)",
     )
-    parser.add_argument(
+    monitoring.add_argument(
         "--status-token-file",
         type=path_type,
         metavar="FILE",
         help="token that the status page requires from every client (default: local clients only)",
     )
-    parser.add_argument(
+    topics.add_argument(
         "--topic-peers",
         action="append",
         metavar="TWINS",
         help="twins that take part in topics, such as 7,8: whom to ask when a program names none",
     )
-    parser.add_argument(
+    topics.add_argument(
         "--topic-members", action="append", metavar="TOPIC=TWINS", help="only these take part, such as news=7,8; repeat"
     )
-    parser.add_argument(
+    topics.add_argument(
         "--topic-ticket-file", type=path_type, metavar="FILE", help="tickets of closed topics: `rmb-peer topic ticket`"
     )
-    parser.add_argument(
+    topics.add_argument(
         "--direct-listen",
         metavar="[IP]:PORT",
         help="UDP port on which topics go past the relays; your router is asked to forward it (default: none)",
     )
-    parser.add_argument("--iroh-relay", action="append", metavar="URL", help="for direct links between two behind NAT")
-    parser.add_argument(
+    topics.add_argument("--iroh-relay", action="append", metavar="URL", help="for direct links between two behind NAT")
+    order.add_argument(
         "--order", metavar="CONFIG.json", help="px member for ordered lists: its configuration file, or its socket"
     )
-    parser.add_argument(
+    order.add_argument(
         "--order-groups", action="append", metavar="GROUPS", help="whose ordered lists are filled (default: default)"
     )
-    parser.add_argument(
+    monitoring.add_argument(
         "--journal-bytes", type=int, metavar="N", help="journal for `rmb-peer where` (default 32 MiB; 0: none)"
     )
-    parser.add_argument("--journal-age", type=int, metavar="SECONDS", help="how long it is kept (default a day)")
-    parser.add_argument(
+    monitoring.add_argument("--journal-age", type=int, metavar="SECONDS", help="how long it is kept (default a day)")
+    limits.add_argument(
         "--dead-bytes",
         type=int,
         metavar="N",
         help="dead letters that are kept (default 256 MiB, plus those from before an upgrade; 0: no limit)",
     )
-    parser.add_argument("--dead-age", type=int, metavar="SECONDS", help="how long they are kept (default 0: no limit)")
-    parser.add_argument(
+    limits.add_argument("--dead-age", type=int, metavar="SECONDS", help="how long they are kept (default 0: no limit)")
+    scaling.add_argument(
         "--workers",
         type=int,
         metavar="N",
@@ -205,8 +214,8 @@ def build_parser() -> argparse.ArgumentParser:
         "(default 0: it does that itself)",
     )
     parser.add_argument("--config", type=path_type, metavar="FILE", help="TOML file with the same settings")
-    parser.add_argument("-d", "--debug", action="count", help="more log lines; twice for all")
-    parser.add_argument(
+    monitoring.add_argument("-d", "--debug", action="count", help="more log lines; twice for all")
+    monitoring.add_argument(
         "--log-format", type=keyword, choices=("auto", "json", "text"), help="auto: text on a terminal, else JSON"
     )
     parser.add_argument("-V", "--version", action="version", version=f"rmb-peer {__version__}")

@@ -1,15 +1,49 @@
-"""A command line whose errors do not repeat secrets."""
+"""Argument parsers that suggest subcommands and keep secrets out of error messages."""
 
-from argparse import ArgumentParser, Namespace
-from collections.abc import Sequence
+from argparse import Action, ArgumentParser, Namespace
+from collections.abc import Collection, Sequence
 from typing import Any
 
 
-class DiscreetParser(ArgumentParser):
-    """Tells words that no flag takes by their number: without quotes, a mnemonic is eleven of them."""
+class SuggestingParser(ArgumentParser):
+    """A parser that suggests the closest subcommand for a mistyped one.
+
+    Attributes:
+        commands: names of the subcommands that the program dispatches before it calls this parser.
+    """
+
+    commands: Collection[str] = ()
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """Parse the arguments; exit with a suggestion if the first one resembles a name in `commands`."""
+        self.suggest_command(args or (), self.commands)
+        return super().parse_known_args(args, namespace)
+
+    def suggest_command(self, arguments: Sequence[str], commands: Collection[str]) -> None:
+        """Exit with a usage error and a suggestion if the first argument is a misspelling of one of `commands`."""
+        if arguments and not arguments[0].startswith("-"):
+            self._suggest(arguments[0], commands)
+
+    def _check_value(self, action: Action, value: Any) -> None:
+        # argparse has no public hook for an invalid choice.
+        if action.choices and not action.option_strings and isinstance(value, str):
+            self._suggest(value, list(action.choices))
+        super()._check_value(action, value)
+
+    def _suggest(self, word: str, commands: Collection[str]) -> None:
+        if word in commands:
+            return
+        from difflib import get_close_matches
+
+        if close := get_close_matches(word, commands, n=1):  # the word is not printed: it may be part of a secret
+            self.error(f"unknown command; did you mean '{close[0]}'?")
+
+
+class DiscreetParser(SuggestingParser):
+    """A parser that reports only the number of unrecognized words, which may be part of an unquoted mnemonic."""
 
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """As in `ArgumentParser`."""
+        """Parse the arguments; exit with a usage error if any are unrecognized."""
         found: Namespace
         found, rest = self.parse_known_args(args, namespace)
         if rest:
