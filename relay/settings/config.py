@@ -70,7 +70,7 @@ class RelayConfig:
         processes: how many processes are this relay.
         shared_port: whether other processes listen on the same port.
         rhythm: pings; the times of other implementations (spec rmb 5.7).
-        retention: how long, and how much, is kept for those who are away.
+        retention: age and size limits of the mailboxes of offline twins.
         operating: stopping, and looking in from outside.
         log_format: see `rmb_peer.runtime.logs`.
         debug: 0 information, 1 debug, 2 trace.

@@ -39,7 +39,7 @@ USAGE = "%(prog)s COMMAND [ARGUMENTS]\n       %(prog)s [OPTIONS]"
 _EXAMPLES = """\
 examples:
   rmb-relay
-      on port 8080, for gateways on this machine, with a store and a registry of its own in ./rmb-relay-data
+      on port 8080, for gateways on this machine, with an embedded Redis and a hosted registry in ./rmb-relay-data
 
   rmb-relay --domain relay.example.org --listen 127.0.0.1:8080 --data /var/lib/rmb-relay
       behind a web server that adds TLS and passes everything on, WebSockets included
@@ -48,7 +48,7 @@ examples:
       for the twins of the ThreeFold development network
 
   rmb-relay -m relay.example.org --processes 4
-      four processes on one port and one store, which are one relay
+      four processes on one port and one Redis, acting as one relay
 
   rmb-relay -m relay.example.org -r redis://10.0.0.5:6379 --limit 600 67108864
       mailboxes in a Redis of yours; at most 600 messages and 64 MiB per minute from each twin
@@ -57,9 +57,9 @@ examples:
       what waits for other relays; see rmb-relay federation --help
 
   rmb-relay -m relay.example.org --listen [::]:443 --tls-cert fullchain.pem --tls-key privkey.pem
-      without a web server in front; renewed certificates are taken into use by themselves
+      without a web server in front; renewed certificates are loaded automatically
 
-SIGTERM and Ctrl-C stop the relay in order: clients are told to go elsewhere, and what waits for them is kept; a second
+SIGTERM and Ctrl-C shut down gracefully: clients are told to reconnect elsewhere and queued messages are kept; a second
 one stops it at once. SIGHUP reads the configuration file again."""
 
 
@@ -164,26 +164,26 @@ def build_parser(more_help: str = "") -> SettingsParser:
         "--redis",
         type=_store_url,
         metavar="URL",
-        help="store for mailboxes: redis://, rediss:// or unix:// (default: one of its own, in the data folder)",
+        help="Redis for mailboxes: redis://, rediss:// or unix:// (default: embedded Redis, in the data directory)",
     )
     store.add_argument(
         "--data",
         type=path_type,
         default=Path("rmb-relay-data"),
         metavar="FOLDER",
-        help="where the relay's own store keeps its data (default: ./%(default)s)",
+        help="data directory of the embedded Redis (default: ./%(default)s)",
     )
     store.add_argument(
         "--redis-bytes-max",
         type=flag_type(whole_number),
         metavar="N",
-        help="memory that this store may fill (default: three quarters of the machine's; 0: no limit)",
+        help="memory limit of the embedded Redis (default: three quarters of the machine's; 0: no limit)",
     )
     registry.add_argument(
         "--registry",
         type=_registry,
         metavar="WHERE",
-        help=f"who knows the twins: '{REGISTRY_HOSTED}' (this relay), '{REGISTRY_NONE}' (nobody can sign in), "
+        help=f"twin registry: '{REGISTRY_HOSTED}' (this relay), '{REGISTRY_NONE}' (no twin can connect), "
         f"px:CONFIG.json (several relays together), or the URL of a registry (default: {REGISTRY_HOSTED})",
     )
     registry.add_argument(
@@ -191,7 +191,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         type=_positive,
         default=TWINS_MAX,
         metavar="N",
-        help="most twins in a registry of this relay's own (default: %(default)s)",
+        help="maximum number of twins in a registry that this relay hosts (default: %(default)s)",
     )
     capacity.add_argument(
         "--limit",

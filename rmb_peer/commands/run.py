@@ -22,7 +22,7 @@ examples:
 The secret comes from --mnemonic, --mnemonic-file, the environment (RMB_MNEMONIC), or a prompt. Other users of the
 machine can read arguments of a running program: prefer a file.
 
-exit codes: 0 stopped as asked, 1 failure, 2 wrong usage
+exit codes: 0 graceful shutdown, 1 failure, 2 wrong usage
 """
 
 _VARIABLES = {
@@ -67,16 +67,16 @@ def build_parser() -> argparse.ArgumentParser:
         "-r",
         "--redis",
         metavar="URL",
-        help="store of the local programs (default redis://localhost:6379); embedded[:PORT|:socket]",
+        help="Redis server that local programs use (default redis://localhost:6379); embedded[:PORT|:socket]",
     )
     store.add_argument(
-        "--data", type=path_type, metavar="DIR", help="folder of the embedded store (default ./rmb-data)"
+        "--data", type=path_type, metavar="DIR", help="data directory of the embedded Redis (default ./rmb-data)"
     )
     store.add_argument(
         "--redis-bytes-max",
         type=int,
         metavar="N",
-        help="memory of the embedded store (default three quarters of the machine's; 0: no limit)",
+        help="memory limit of the embedded Redis (default three quarters of the machine's; 0: no limit)",
     )
     network.add_argument(
         "--relay", action="append", metavar="URL", help="1 to 4 relays, preferred first (default ws://localhost:8080)"
@@ -89,7 +89,9 @@ def build_parser() -> argparse.ArgumentParser:
         "RMB_RELAY_TICKET)",
     )
     network.add_argument(
-        "--registry", metavar="URL", help="who is twin N: https://…, file:PATH (default: the one the relay offers)"
+        "--registry",
+        metavar="URL",
+        help="registry in which to look up twins: https://…, file:PATH (default: the one the relay offers)",
     )
     network.add_argument(
         "-s",
@@ -99,7 +101,7 @@ def build_parser() -> argparse.ArgumentParser:
         help="nodes of tfchain, wss://…, preferred first: look twins up on the chain instead of a registry",
     )
     parser.add_argument("-u", "--uploads", metavar="DIR", help=argparse.SUPPRESS)
-    network.add_argument("--no-update", action="store_true", help="do not write our record to the registry")
+    network.add_argument("--no-update", action="store_true", help="do not write this twin's record to the registry")
     network.add_argument(
         "--overwrite-relays",
         action="store_true",
@@ -110,44 +112,47 @@ def build_parser() -> argparse.ArgumentParser:
         "--allow",
         action="append",
         metavar="TWINS:COMMANDS",
-        help="who may ask what, such as 7:vm.* or 8,9:* or *:status; repeat (default: everybody everything)",
+        help="twins and the commands they may call, such as 7:vm.* or 8,9:* or *:status; repeatable (default: all)",
     )
     access.add_argument(
-        "--deny", action="append", metavar="TWINS:COMMANDS", help="who may not, whatever --allow says; repeat"
+        "--deny", action="append", metavar="TWINS:COMMANDS", help="deny these calls; overrides --allow; repeatable"
     )
     access.add_argument(
-        "--group", action="append", metavar="NAME=TWINS", help="a name for twins in these rules, such as friends=7,8"
+        "--group",
+        action="append",
+        metavar="NAME=TWINS",
+        help="named group of twins for --allow and --deny, such as friends=7,8",
     )
     limits.add_argument(
         "--waiting-bytes-max",
         type=int,
         metavar="N",
-        help="requests that wait for services (default 1 GiB, at most a quarter of the memory; 0: no limit)",
+        help="total size of queued requests (default 1 GiB, at most a quarter of the memory; 0: no limit)",
     )
     limits.add_argument(
         "--sender-share",
         type=int,
         metavar="PERCENT",
-        help="of that, and of each service's list, for one twin (default 25; 100: everything)",
+        help="per-sender quota, as a percentage of --waiting-bytes-max and of each service's list (default 25)",
     )
     limits.add_argument(
         "--keep-overdue",
         action="store_true",
-        help="leave requests to services when their time is over (default: a list goes with the last of them)",
+        help="keep expired requests (default: a service's list is deleted when its newest request expires)",
     )
     access.add_argument(
         "--known-commands-only",
         action="store_true",
-        help="refuse requests for commands that no service announced and no --allow names (default: they wait)",
+        help="reject requests for commands that no service announced and no --allow names (default: queue them)",
     )
-    formats.add_argument("--sealed-only", action="store_true", help="neither send nor take payloads in clear")
+    formats.add_argument("--sealed-only", action="store_true", help="neither send nor accept unencrypted payloads")
     formats.add_argument(
         "--least-format",
         type=int,
         metavar="N",
-        help="2: neither send nor take the old sealed format, which other makes and older gateways speak (default 1)",
+        help="2: disable the old sealed format, used by other implementations and older gateways (default 1)",
     )
-    formats.add_argument("--most-format", type=int, metavar="N", help="1: speak only the old sealed format (default 2)")
+    formats.add_argument("--most-format", type=int, metavar="N", help="1: use only the old sealed format (default 2)")
     formats.add_argument(
         "--legacy-twins",
         action="append",
@@ -158,12 +163,12 @@ def build_parser() -> argparse.ArgumentParser:
     formats.add_argument(
         "--any-schema",
         action="store_true",
-        help="take requests whose `shm` is no content type such as application/json",
+        help="accept requests whose `shm` is not a valid content type such as application/json",
     )
     monitoring.add_argument(
         "--http",
         metavar="HOST:PORT",
-        help="serve a status page, /metrics, /healthz and /readyz there (default: nowhere)",
+        help="serve a status page, /metrics, /healthz and /readyz at this address (default: off)",
     )
     monitoring.add_argument(
         "--status-token-file",
@@ -175,10 +180,10 @@ def build_parser() -> argparse.ArgumentParser:
         "--topic-peers",
         action="append",
         metavar="TWINS",
-        help="twins that take part in topics, such as 7,8: whom to ask when a program names none",
+        help="twins that take part in topics, such as 7,8: contacted when a program names no peers",
     )
     topics.add_argument(
-        "--topic-members", action="append", metavar="TOPIC=TWINS", help="only these take part, such as news=7,8; repeat"
+        "--topic-members", action="append", metavar="TOPIC=TWINS", help="restrict a topic, such as news=7,8; repeatable"
     )
     topics.add_argument(
         "--topic-ticket-file", type=path_type, metavar="FILE", help="tickets of closed topics: `rmb-peer topic ticket`"
@@ -186,26 +191,34 @@ def build_parser() -> argparse.ArgumentParser:
     topics.add_argument(
         "--direct-listen",
         metavar="[IP]:PORT",
-        help="UDP port on which topics go past the relays; your router is asked to forward it (default: none)",
+        help="UDP port for direct topic links that bypass the relays; your router is asked to forward it (default: none)",
     )
-    topics.add_argument("--iroh-relay", action="append", metavar="URL", help="for direct links between two behind NAT")
+    topics.add_argument(
+        "--iroh-relay", action="append", metavar="URL", help="relay for direct links between peers behind NAT"
+    )
     order.add_argument(
         "--order", metavar="CONFIG.json", help="px member for ordered lists: its configuration file, or its socket"
     )
     order.add_argument(
-        "--order-groups", action="append", metavar="GROUPS", help="whose ordered lists are filled (default: default)"
+        "--order-groups",
+        action="append",
+        metavar="GROUPS",
+        help="groups whose ordered messages this gateway receives (default: default)",
     )
     monitoring.add_argument(
-        "--journal-bytes", type=int, metavar="N", help="journal for `rmb-peer where` (default 32 MiB; 0: none)"
+        "--journal-bytes",
+        type=int,
+        metavar="N",
+        help="size limit of the journal for `rmb-peer where` (default 32 MiB; 0: none)",
     )
-    monitoring.add_argument("--journal-age", type=int, metavar="SECONDS", help="how long it is kept (default a day)")
+    monitoring.add_argument("--journal-age", type=int, metavar="SECONDS", help="journal retention (default a day)")
     limits.add_argument(
         "--dead-bytes",
         type=int,
         metavar="N",
-        help="dead letters that are kept (default 256 MiB, plus those from before an upgrade; 0: no limit)",
+        help="size limit of the dead letters (default 256 MiB, plus those from before an upgrade; 0: no limit)",
     )
-    limits.add_argument("--dead-age", type=int, metavar="SECONDS", help="how long they are kept (default 0: no limit)")
+    limits.add_argument("--dead-age", type=int, metavar="SECONDS", help="dead letter retention (default 0: no limit)")
     scaling.add_argument(
         "--workers",
         type=int,

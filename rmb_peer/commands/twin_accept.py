@@ -28,7 +28,7 @@ def add_accept(parser: argparse.ArgumentParser) -> None:
     who.add_argument(
         "--all",
         action="store_true",
-        help="forget who all twins were, when their registry was set up anew; then restart the gateway",
+        help="delete all pinned keys after the registry was recreated; then restart the gateway",
     )
     add_redis_flag(parser)
     parser.add_argument("--data", metavar="FOLDER", type=Path, help="for a bridge or client without Redis: its folder")

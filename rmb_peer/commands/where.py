@@ -44,7 +44,7 @@ exit codes (of the newest message):
   {EXIT_ANSWERED}  answered
   {EXIT_ENDED_BADLY}  ended without an answer: refused, expired, an error
   2  wrong usage
-  {EXIT_UNDER_WAY}  still under way
+  {EXIT_UNDER_WAY}  still in flight
   {EXIT_UNKNOWN}  nothing is known of it here
   {EXIT_NO_STORE}  Redis cannot be used
 """

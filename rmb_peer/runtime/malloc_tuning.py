@@ -6,7 +6,7 @@ _ARENA_MAX, _MMAP_THRESHOLD, _TRIM_THRESHOLD = -8, -3, -1  # of mallopt(3)
 ARENAS = 1
 LARGE_BYTES = 8 * 1024 * 1024
 KEPT_BYTES = 24 * 1024 * 1024
-"""Free memory that is kept for the next piece: getting it from the system anew costs more than filling it."""
+"""Free memory that is kept for reuse: requesting it from the system again costs more than filling it."""
 
 
 def give_memory_back() -> None:

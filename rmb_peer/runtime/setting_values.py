@@ -1,7 +1,7 @@
 """Reads single values of settings as people write them in flags, variables and files.
 
 What has one clear meaning is taken: quotes that `docker run --env-file` keeps, blanks around a value, numbers as text,
-letter case where it cannot matter, `~`, several values in one text. Anything else is a `ValueError`; whoever reads the
+letter case where it cannot matter, `~`, several values in one text. Anything else is a `ValueError`; code reading the
 setting adds its name and place.
 """
 

@@ -16,7 +16,7 @@ STOPPING = (signal.SIGTERM, signal.SIGINT)
 def stop_or_give_up(stop: asyncio.Event, started: asyncio.Event) -> Callable[[], None]:
     """For `watch_signals`: sets `stop`, and cancels the current task if `started` is not set yet.
 
-    A start can take long, as when a store reads its data, and nothing is under way that needs an orderly end.
+    A start can take long, as when Redis loads its data, and no work in progress needs a graceful shutdown.
     """
     starting = asyncio.current_task()
     assert starting is not None

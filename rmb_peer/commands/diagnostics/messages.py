@@ -45,7 +45,7 @@ async def find_record(
         text = f"it sends others to {printable(listed)}, and not to {', '.join(sorted(missing))}"
         findings.append(wrong("our record", text, update))
     if twin.public_key != identity.public_key and twin.account == identity.account:  # a working key needs none
-        findings.append(doubtful("our record", "it does not show our key, so others write to us in clear", update))
+        findings.append(doubtful("our record", "it does not show our key, so peers send to us unencrypted", update))
     return twin, findings
 
 
@@ -85,7 +85,7 @@ async def ask_twins(
             for twin in twins:
                 yield await _ask(caller, twin)
     except RmbSdkError as error:
-        yield wrong("other twins", printable(str(error)), "first mend what was found above")
+        yield wrong("other twins", printable(str(error)), "fix the problems above first")
 
 
 async def _ask(caller: Caller, twin: int) -> Finding:

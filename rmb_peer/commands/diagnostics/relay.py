@@ -73,7 +73,7 @@ async def _tls(host: str, port: int) -> Finding:
             line = await connect_tcp([host], port)
             _, writer = await asyncio.open_connection(sock=line, ssl=ssl.create_default_context(), server_hostname=host)
     except (OSError, TimeoutError) as error:
-        advice = "its operator has to mend it; for an authority of your own set SSL_CERT_FILE=ca.pem"
+        advice = "its operator has to fix it; for an authority of your own set SSL_CERT_FILE=ca.pem"
         return wrong("TLS", why_unreachable(error), advice)
     certificate = writer.get_extra_info("peercert") or {}
     writer.close()

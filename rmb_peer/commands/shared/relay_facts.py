@@ -23,7 +23,7 @@ class NoEcho(LocalError):
 
 
 def facts_of(reply: "Reply") -> dict[str, Any]:
-    """What a relay says about itself; nothing for other makes."""
+    """A relay's self-description; empty for other implementations."""
     return reply.body if reply.status == 200 and isinstance(reply.body, dict) else {}
 
 
