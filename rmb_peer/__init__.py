@@ -1,4 +1,4 @@
-"""rmb-peer: a message gateway. Programs push plain JSON onto Redis lists; this carries it, signed and encrypted."""
+"""rmb-peer: a message gateway that takes JSON from Redis lists and sends it to peers, signed and encrypted."""
 
 import sys
 from types import SimpleNamespace
@@ -8,7 +8,10 @@ __all__ = ["__version__"]
 
 
 def _find_former(name, path=None, target=None):  # type: ignore[no-untyped-def] # to import its types would take time
-    """Find a module that has moved. Python asks this last, so it costs nothing until a former name is used."""
+    """Return the import spec of a moved module, or None.
+
+    Python tries this finder last, so other imports pay nothing.
+    """
     if not name.startswith(("rmb_peer.", "relay.")):
         return None
     from rmb_peer.runtime.former_names import find_former

@@ -1,4 +1,4 @@
-"""The command `rmb-peer`: calls the subcommand. Without one it calls `run`."""
+"""Entry point of `rmb-peer`: dispatches to a subcommand, `run` by default."""
 
 import sys
 from importlib import import_module

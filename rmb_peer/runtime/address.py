@@ -1,4 +1,4 @@
-"""Addresses to listen on, as flags and files write them."""
+"""Parsing and formatting of `host:port` listen addresses."""
 
 import re
 
@@ -7,10 +7,10 @@ _PORT_MAX = 65_535
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """Host and port of `host:port` or `[IPv6]:port`; `:port` has the empty host, and `*` is every address, `::`.
+    """Parse `host:port` or `[IPv6]:port` into host and port. `:port` gives an empty host; `*` gives `::`.
 
     Raises:
-        ValueError: it is neither; the text says what is expected.
+        ValueError: the address has neither form.
     """
     match = _ADDRESS.fullmatch(text)
     if match is None or int(match[2]) > _PORT_MAX:
@@ -19,5 +19,5 @@ def parse_address(text: str) -> tuple[str, int]:
 
 
 def address_text(host: str, port: int) -> str:
-    """The reverse of `parse_address`."""
+    """Format an address as `host:port`, or `[host]:port` for IPv6."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,4 +1,4 @@
-"""How a command ends when its user or its reader has had enough, or its output finds no room."""
+"""Exit handling for commands: Ctrl-C, a closed output pipe and a full disk."""
 
 import errno
 import os
@@ -15,11 +15,11 @@ _STDOUT = 1
 
 
 def run_command(run: Callable[[], int]) -> int:
-    """Run a command; Ctrl-C and a closed pipe, as behind `| head`, need no words. Returns the exit code."""
+    """Run a command and return its exit code. Exit silently on Ctrl-C or a broken pipe; report a full disk."""
     try:
         code = run()
         if sys.stdout is not None:  # closed by the parent process
-            sys.stdout.flush()  # here, where a reader that has gone is no surprise
+            sys.stdout.flush()  # raise BrokenPipeError here, where it is handled
         return code
     except KeyboardInterrupt:
         return INTERRUPTED

@@ -1,15 +1,15 @@
-"""Says why a server could not be reached."""
+"""Error messages for failed connections."""
 
 import ssl
 import time
 from datetime import UTC, datetime
 
 _OF_ANOTHER_TIME = {9: "is not valid yet", 10: "has expired"}
-"""What OpenSSL finds wrong with a certificate (X509_V_ERR_CERT_NOT_YET_VALID, …_HAS_EXPIRED)."""
+"""Descriptions of the OpenSSL codes X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 
 
 def why_unreachable(error: BaseException) -> str:
-    """The text of an error, and what is likely when a certificate is of another time: a wrong clock here."""
+    """Describe a connection error; mention the local clock if a certificate is expired or not yet valid."""
     cause: BaseException | None = error
     while cause is not None and not hasattr(cause, "verify_code"):  # aiohttp wraps it in a kind of its own without one
         cause = cause.__cause__

@@ -9,7 +9,7 @@ Value = TypeVar("Value")
 
 
 class Lru(Generic[Key, Value]):
-    """Up to `entries_max` values by key."""
+    """An LRU cache of at most `entries_max` entries."""
 
     def __init__(self, entries_max: int) -> None:
         assert entries_max > 0
@@ -23,7 +23,7 @@ class Lru(Generic[Key, Value]):
         return iter(self._entries)
 
     def get(self, key: Key) -> Value | None:
-        """The value of `key`, which counts as used now."""
+        """Return the value of `key`, or None, and mark the entry as most recently used."""
         value = self._entries.get(key)
         if value is not None:
             self._entries.move_to_end(key)
@@ -37,14 +37,14 @@ class Lru(Generic[Key, Value]):
             self._entries.popitem(last=False)
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Remove all entries."""
         self._entries.clear()
 
     def drop(self, key: Key) -> None:
-        """Forget `key`, if it is there."""
+        """Remove `key` if present."""
         self._entries.pop(key, None)
 
     def drop_where(self, is_over: Callable[[Value], bool]) -> None:
-        """Forget the values of which this is true."""
+        """Remove every entry for whose value `is_over` returns true."""
         for key in [key for key, value in self._entries.items() if is_over(value)]:
             del self._entries[key]
