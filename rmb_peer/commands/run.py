@@ -191,7 +191,7 @@ def build_parser() -> argparse.ArgumentParser:
     topics.add_argument(
         "--direct-listen",
         metavar="[IP]:PORT",
-        help="UDP port for direct topic links that bypass the relays; your router is asked to forward it (default: none)",
+        help="UDP port for topic links that bypass relays; your router is asked to forward it (default: none)",
     )
     topics.add_argument(
         "--iroh-relay", action="append", metavar="URL", help="relay for direct links between peers behind NAT"
