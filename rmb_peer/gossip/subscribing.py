@@ -92,6 +92,8 @@ class Subscriptions:
     def give(self, topic: Topic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
         """Give a publication to all subscribers of its topic."""
         value = message_of(topic.name, author, publication) if topic.subscribers else b""
+        if replayed and author == self._me:  # stored together with the lists' positions, so its number alone decides
+            publication = publication._replace(run=0)
         for subscriber in topic.subscribers.values():
             old = replayed and subscriber.began_after(publication.sent_at_s, self._wall_clock())
             self._lists.give(subscriber, author, publication, value, old=old)

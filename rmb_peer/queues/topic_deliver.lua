@@ -10,7 +10,7 @@
 --   then the write counter
 -- Two fields per author: "epoch number", and under "runs " the same, then run, time, and " run:number" of earlier runs.
 local entries_max, now = tonumber(ARGV[1]), tonumber(ARGV[2])
-local RETENTION_MS, EARLIER_BYTES_MAX = 600000, 256
+local RETENTION_MS, EARLIER_BYTES_MAX = 600000, 1024
 
 local function read_position(given, author)
   local fields = redis.call("HMGET", given, author, "runs " .. author)

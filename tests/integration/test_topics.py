@@ -314,6 +314,21 @@ async def test_own_subscriber_is_told_of_a_rollback_during_a_restart(net: Networ
     assert (await a.pop(name))["err"]["code"] == 410
 
 
+@pytest.mark.slow
+async def test_own_outbox_is_not_delivered_again_after_many_restarts(net: Network) -> None:
+    """The list no longer remembers the run of a stored publication, and the clock of that run was ahead."""
+    a = net.sites[0]
+    await subscribe(a, "replay", "replay")
+    await publish(a, "replay", "1")
+    entry = await a.pop("replay")
+    await a.gateway.kill()
+    given, author = keys.TOPIC_READ_PREFIX + "replay", f"{a.twin} replay"
+    await a.redis.hset(given, f"runs {author}", b"%s %d 1" % (await a.redis.hget(given, author), entry["run"] + 1))
+    await a.gateway.start()
+    await publish(a, "replay", "2")
+    assert await heard(a, 1, "replay") == [(a.twin, 2, "2")]
+
+
 async def test_an_overlong_line_is_skipped(net: Network, tmp_path: Path) -> None:
     """It is reported, and later lines are published."""
     a = net.sites[0]
