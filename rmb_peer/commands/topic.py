@@ -142,6 +142,8 @@ def _warn(what: object) -> None:
 def _show(message: "TopicMessage", arguments: argparse.Namespace) -> None:
     if message.restarted:
         _warn(f"the numbering of twin {message.twin} restarts; its last messages before that may be missing")
+    elif message.interrupted:
+        _warn(f"earlier messages of twin {message.twin} may be missing, beyond those that are counted")
     if arguments.raw:
         if message.missed:
             _warn(f"{len(message.missed)} messages of twin {message.twin} are missing here")
@@ -151,6 +153,7 @@ def _show(message: "TopicMessage", arguments: argparse.Namespace) -> None:
     if arguments.json:
         fields = f'"src":{message.twin},"num":{message.number},"now":{message.sent_at_s},"missed":{len(message.missed)}'
         fields += f',"run":{message.run},"restarted":{str(message.restarted).lower()}'
+        fields += ',"interrupted":true' if message.interrupted else ""
         print(f'{{{fields},"payload":{json_field(message.payload)}}}', flush=True)
         return
     if message.missed:

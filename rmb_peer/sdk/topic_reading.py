@@ -28,6 +28,8 @@ class TopicMessage:
         run: the run of the twin's gateway that numbered it; 0 if unknown.
         restarted: the twin's numbering restarts here, because its store went back or was lost. Its last messages
             before that may be missing.
+        interrupted: more earlier messages of this twin may be missing than `missed` names, because the subscription was
+            interrupted, or because the twin's gateway restarted during a gap.
     """
 
     twin: int
@@ -38,6 +40,7 @@ class TopicMessage:
     missed: range = range(0)
     run: int = 0
     restarted: bool = False
+    interrupted: bool = False
 
     def json(self) -> Any:
         """The payload as a JSON value; an empty one is `None`.
@@ -81,6 +84,8 @@ class _Author(NamedTuple):
     unreported: int
     restarted: bool
     run: int
+    interruptions: int
+    """The reader's count of interruptions at the author's last message; -1 if the next must report one anyway."""
 
 
 class TopicReader:
@@ -90,11 +95,15 @@ class TopicReader:
         """Begin without authors."""
         self._authors: Lru[str, _Author] = Lru(AUTHORS_MAX)
         self._runs: Lru[tuple[str, int], int] = Lru(AUTHORS_MAX)
+        self._interruptions = 0
 
     def read(self, entry: TopicEntry) -> TopicMessage | TopicGap | None:
         """What the entry means; `None` for a receipt or a repeat."""
         if entry.error is not None:
-            return TopicGap(reason=entry.error[1]) if entry.error[0] == Interrupted.code else None
+            if entry.error[0] != Interrupted.code:
+                return None
+            self._interruptions += 1
+            return TopicGap(reason=entry.error[1])
         source, number = entry.source, entry.number
         seen = self._runs.get((source, entry.run)) or 0
         if number <= seen:
@@ -112,9 +121,15 @@ class TopicReader:
         may_be_reused = last is not None and entry.run != last.run and bool(entry.missed) and first <= last.number
         if last is not None and not restarted and not may_be_reused:
             first, unreported, restarted = last.number + 1, last.unreported, last.restarted
+        interruptions = self._interruptions if last is None else last.interruptions
+        has_gap = first < number or entry.data is None or (restarted and not entry.restarted)
+        if last is not None and entry.run != last.run and has_gap:
+            interruptions = -1  # the author may have used numbers twice, unseen by the gateway
         if entry.data is None:
-            self._authors.put(source, _Author(number, unreported, restarted, entry.run))
+            self._authors.put(source, _Author(number, unreported, restarted, entry.run, interruptions))
             return TopicGap(int(source), range(first, number + 1))
-        self._authors.put(source, _Author(number, number + 1, restarted=False, run=entry.run))
-        missed = range(unreported, number)
-        return TopicMessage(int(source), number, entry.data, entry.schema, entry.now_s, missed, entry.run, restarted)
+        self._authors.put(source, _Author(number, number + 1, False, entry.run, self._interruptions))
+        missed, interrupted = range(unreported, number), interruptions != self._interruptions
+        return TopicMessage(
+            int(source), number, entry.data, entry.schema, entry.now_s, missed, entry.run, restarted, interrupted
+        )

@@ -19,6 +19,9 @@ CLUSTER = "px cluster"
 UNDELIVERED, UNANSWERED = "never delivered", "no response"
 """The violations that waiting can still resolve."""
 
+LATE_ENTRIES_MAX = 300
+"""A gateway learns of its own rollback from a neighbor. Its report may follow the hole by this many entries."""
+
 
 @dataclass(frozen=True, slots=True)
 class Rollback:
@@ -272,8 +275,12 @@ class _FlowCheck:
                 continue
             after = len(reader.entries) if message is None else first[message.key]
             reports = [reader.entries[at] for at in gaps[bisect_right(gaps, before) : bisect_left(gaps, after)]]
+            late = gaps[bisect_left(gaps, after) : bisect_left(gaps, after + LATE_ENTRIES_MAX)]
+            interruptions = [gap for at in late if (gap := reader.entries[at]).numbers is None and not gap.restart]
             for lost in hole:
-                self._check_loss(reader, lost, reports, is_last=message is None)
+                is_own = self._flow.kind == TOPIC and lost.author == reader.site
+                erased = is_own and any(r.erased(lost.pushed_s) for r in self._rollbacks[reader.site])
+                self._check_loss(reader, lost, reports + interruptions if erased else reports, is_last=message is None)
             hole, before = [], after
 
     def _check_loss(self, reader: Reader, message: Message, reports: Sequence[Gap], is_last: bool) -> None:

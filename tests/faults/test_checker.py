@@ -162,6 +162,15 @@ def test_a_restart_of_the_numbering_reports_only_earlier_messages():
     assert judge(flow, Rollback("A", 25, copied_s=24)) == ([(LOST, "A:3")], 0)
 
 
+@pytest.mark.parametrize(("site", "violations"), [("A", [(LOST, "A:1")]), ("B", [(LOST, "A:1"), (LOST, "A:2")])])
+def test_a_late_report_counts_only_for_own_messages_that_a_rollback_erased(site, violations):
+    flow = history(TOPIC, 0, 3, Gap(33), 4)
+    flow.readers[0].site = site
+    flow.readers.append(history(TOPIC, 0, 1, 2, 3, 4).readers[0])
+    flow.readers[1].name = "complete"
+    assert judge(flow, Rollback("A", 25, copied_s=15)) == (violations, 0)
+
+
 def test_a_confirmed_ordered_message_must_survive_the_senders_flush():
     flow = history(ORDER, 0, 1, 3, 4)
     assert judge(flow, Rollback("A", 25)) == ([(LOST, "A:2")], 0)

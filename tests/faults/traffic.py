@@ -149,6 +149,8 @@ def listener_entries(line: bytes, at_s: float) -> list[Delivery | Gap]:
     fields = json.loads(line)
     number, author = fields["num"], _SITE_OF[str(fields["src"])]
     entries: list[Delivery | Gap] = [Gap(at_s, author, restart=True)] if fields.get("restarted") else []
+    if fields.get("interrupted"):
+        entries.append(Gap(at_s, author))
     if fields["missed"]:
         entries.append(Gap(at_s, author, range(number - fields["missed"], number)))
     return [*entries, Delivery(at_s, _key_in(fields["payload"]), number)]

@@ -38,6 +38,21 @@ def test_a_gap_in_a_new_run_includes_numbers_that_were_read_in_the_old_one():
     assert reader.read(entry(53, run=2)).missed == range(25, 53)
 
 
+def test_the_first_message_after_an_interruption_is_marked():
+    reader = TopicReader()
+    assert not reader.read(entry(1)).interrupted
+    reader.read(entry(0, data=None, error=(410, "lost")))
+    reader.read(entry(2, data=None, missed=(2, 2)))
+    assert [reader.read(entry(number)).interrupted for number in (3, 4, 9)] == [True, False, False]
+
+
+def test_a_gap_across_a_restart_may_be_larger_than_its_numbers():
+    """The author may have gone back during the gap, and used numbers twice. A restart without a gap hides nothing."""
+    reader = TopicReader()
+    runs = [(1, 1), (2, 2), (9, 3), (10, 3), (4, 4)]
+    assert [reader.read(entry(*each)).interrupted for each in runs] == [False, False, True, False, True]
+
+
 def test_repeats_are_dropped_and_reused_numbers_are_not():
     reader = TopicReader()
     reader.read(entry(4))
