@@ -5,7 +5,6 @@ import re
 import shlex
 from fnmatch import fnmatch
 from importlib.util import find_spec
-from pathlib import Path
 
 import pytest
 
@@ -20,7 +19,6 @@ PAGES = {
     for path in (ROOT / "README.md", ROOT / "SECURITY.md", *ROOT.glob("docs/**/*.md"))
 }
 README = PAGES["README.md"]
-RELAY_PAGES = ("docs/guides/run-a-relay.md", "docs/operations/scaling.md", "docs/guides/federation.md")
 LINES_MAX = 119
 
 
@@ -76,11 +74,13 @@ def test_ci_runs_the_command_of_the_readme_last() -> None:
     assert (ROOT / ".ci/run").stat().st_mode & 0o111
 
 
-def test_the_readme_names_every_page() -> None:
-    """A page that is not in the table is found by nobody."""
-    linked = {target.partition("#")[0] for target in re.findall(r"\]\(([^)]+)\)", README)}
+def test_the_index_names_every_page() -> None:
+    """The README links to docs/README.md, and that links to every page or to its directory."""
+    assert "(docs/README.md" in README
+    linked = {(ROOT / "docs" / link).resolve() for link in re.findall(r"\]\(([^)]+)\)", PAGES["docs/README.md"])}
     for page in PAGES:
-        assert page in linked or str(Path(page).parent) + "/" in linked or page == "README.md", page
+        path = (ROOT / page).resolve()
+        assert path in linked or path.parent in linked or path.name == "README.md", page
 
 
 _PATH = re.compile(r"(?!application/)(?:(?:\.ci|[a-z_]+)/[\w./-]*|[\w-]+\.(?:md|yml))")
@@ -127,14 +127,11 @@ def test_every_module_that_is_run_exists() -> None:
     assert {name for name in named if find_spec(name) is None} == set()
 
 
-@pytest.mark.parametrize(
-    ("pages", "program"),
-    [(("docs/guides/run-a-gateway.md",), "rmb-peer"), (RELAY_PAGES, "rmb-relay")],
-    ids=["gateway", "relay"],
-)
-def test_the_tables_of_flags_are_the_flags(pages: tuple[str, ...], program: str) -> None:
+@pytest.mark.parametrize(("name", "program"), [("gateway", "rmb-peer"), ("relay", "rmb-relay")])
+def test_the_tables_of_flags_are_the_flags(name: str, program: str) -> None:
     """Each flag in a table exists, and each flag that is not hidden is in a table."""
-    rows = [line.split("|")[1] for page in pages for line in PAGES[page].splitlines() if line.startswith("| `-")]
+    page = PAGES[f"docs/reference/{name}-settings.md"]
+    rows = [line.split("|")[1] for line in page.splitlines() if line.startswith("| `-")]
     named = {flag for row in rows for flag in re.findall(r"(?<![\w-])(--?[a-z-]+)", row)}
     offered = flags_of([program]) - {"-h", "--help", "-V", "--version"}
     assert named <= offered

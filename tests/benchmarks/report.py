@@ -1,6 +1,6 @@
 """What a run has found, as markdown:
 
-    python -m tests.benchmarks.report FILE.json              updates the tables in docs/reference/performance.md
+    python -m tests.benchmarks.report FILE.json              updates the tables in RESULTS.md
     python -m tests.benchmarks.report FILE.json --print      prints it
     python -m tests.benchmarks.report FILE.json --place px   for a run of some parts: the place marked `--place px`
 
@@ -19,7 +19,7 @@ from tests.benchmarks.result import Result
 from tests.benchmarks.tables import Table, heading, tables
 from tests.benchmarks.verdicts import verdict_table, verdicts
 
-PAGE = Path(__file__).parents[2] / "docs/reference/performance.md"
+PAGE = Path(__file__).with_name("RESULTS.md")
 BEGIN = "<!-- begin: written by python -m tests.benchmarks.report -->"
 END = "<!-- end -->"
 PICTURE = "curves.svg"

@@ -162,7 +162,7 @@ def test_another_make_is_judged_by_ratios() -> None:
 
 
 def test_our_page_has_a_place() -> None:
-    """docs/reference/performance.md has its markers, and the picture lies beside it."""
+    """RESULTS.md has its markers, and the picture lies beside it."""
     assert "new text" in put(PAGE.read_text(), "new text")
     assert (PAGE.parent / "curves.svg").is_file()
 
