@@ -1,55 +1,53 @@
-"""The gateway: carries JSON messages between Redis lists of local programs and the network of relays.
+"""The gateway: forwards JSON messages between the Redis lists of local programs and the network of relays.
 
     program --> msgbus.system.local --> outbox --> endpoint --> relay --> endpoint --> msgbus.<command> --> service
                                                                                                             |
     program <-- its `ret` list <-- endpoint <-- relay <-- endpoint <-- outbox <-- msgbus.system.reply <-----+
 
-This is the way of one request, and of its answer.
+The path of one request and its response:
 
-**1. A program asks.** It pushes a JSON object to the list `msgbus.system.local`. The object names the command, the
-twins that are asked (`dst`), and the list on which the program waits for answers (`ret`).
+**1. A program submits a request.** It pushes a JSON object to the list `msgbus.system.local`. The object names the
+command, the destination twins (`dst`) and the reply list (`ret`).
 
-**2. The gateway takes it** (`outbound.py`, `queues/dequeue.py`). One script moves everything that is there into a
-stream, the *outbox*. From now on the gateway answers for the message: if the process dies, the next run finds it in
-the outbox.
+**2. The gateway dequeues it** (`outbound.py`, `queues/dequeue.py`). One script moves a batch of items into a stream,
+the *outbox*. If the process crashes after this point, the next run finds the message in the outbox.
 
-**3. It is read.** A mistake, such as bad base64 or an expired lifetime, is told at once on the program's `ret`
-list, and the message is kept as a dead letter. The uid of the request is computed from its place in the outbox, so
-that it is the same if the message has to be sent again.
+**3. The request is validated.** An error, such as invalid base64 or an expired lifetime, is pushed to the `ret` list
+immediately, and the message becomes a dead letter. The uid is derived from the outbox entry id, so a retransmission has
+the same uid.
 
-**4. The gateway writes down who waits** (`pending.py`): the `ret` list, the twins that are asked, and a deadline.
-Only then the message may leave. Meanwhile the endpoint makes it ready.
+**4. The gateway stores a pending-request record** (`pending.py`): the `ret` list, the destinations and a deadline. The
+endpoint prepares the message concurrently, but does not send it until the record is in Redis.
 
-**5. It is sealed, signed and sent** (`endpoint/sender.py`), one envelope for each destination. The endpoint looks
-up the receiver's key and relays in the registry of twins, and gives the envelope to a relay (`transport/`).
+**5. The request is sealed, signed and sent** (`endpoint/sender.py`), one envelope per destination. The endpoint looks
+up the receiver's key and relays in the twin registry and submits the envelope to a relay (`transport/`).
 
-**6. The relay acknowledges it.** `Outbound` hears how far it has come, and `outbox_writer.py` removes it from the
-outbox. If it cannot be sent, the program gets an error with the reason. Error and removal are written by one
-script.
+**6. The relay acknowledges it.** `Outbound` is notified, and `outbox_writer.py` deletes the outbox entry. If sending
+fails, one script atomically pushes an error to the program and deletes the entry.
 
-**7. The other gateway receives it** (`endpoint/receiver.py`). The endpoint checks that the envelope is for this
-twin and not expired, looks up the sender, verifies the signature and decrypts the payload.
+**7. The destination gateway receives it** (`endpoint/receiver.py`). The endpoint checks the destination and the expiry,
+looks up the sender, verifies the signature and decrypts the payload.
 
-**8. It is pushed to the list of its service** (`inbound.py`), `msgbus.<command>`. The same script writes two marks,
-by which a repeat is recognised. When the store has answered, `inbound.py` settles the message: only now the relay
-forgets it. If the gateway dies before, the relay delivers it again, and the marks keep it from being pushed twice.
+**8. The request is pushed to its service's list** (`inbound.py`), `msgbus.<command>`. The same script writes the
+deduplication keys. Only after Redis has replied does `inbound.py` acknowledge the message to the relay. If the gateway
+crashes before that, the relay redelivers the message and the keys prevent a second push.
 
-**9. The service answers.** It pops the request, and pushes its answer to `msgbus.system.reply`. The answer takes
-the same way back: steps 2, 3, 5 and 6 here, 7 and 8 at the gateway that asked. There the record of step 4 says
-which `ret` list gets it.
+**9. The service responds.** It pops the request and pushes its response to `msgbus.system.reply`. The response goes
+through steps 2, 3, 5 and 6 at this gateway, and 7 and 8 at the caller's, where the record of step 4 names the `ret`
+list.
 
-**10. Or nobody answers** (`deadlines.py`). Once a second the gateway looks for requests whose deadline has passed,
-and pushes one error for each destination that is silent. The store decides whether an answer or this error came
-first; the other one is dropped. So a program hears of each destination how it ended, and not twice by an answer and
-an error.
+**10. Or the request times out** (`deadlines.py`). Once a second the gateway finds requests whose deadline has passed,
+and pushes one error for each destination that has not responded. Redis decides atomically whether the response or the
+error came first, and the other is dropped. A program therefore gets an outcome for each destination, and never both a
+response and a timeout.
 
-Around this way:
+Other modules:
 
-- `app.py` puts the parts together, starts them, and stops them in order.
-- `config.py` has the settings.
-- `registration.py` makes our own record in the registry of twins say which relays and key we use.
-- `status.py` collects what `rmb-peer status`, `/metrics` and `/readyz` show; `http.py` serves the last two.
-- `probe.py` sends a request to ourselves, through the relay and back, to see whether messages flow.
+- `app.py` wires the components together, starts them and shuts them down gracefully.
+- `config.py` defines the settings.
+- `registration.py` publishes the gateway's relays and encryption key in its registry record.
+- `status.py` collects the data for `rmb-peer status`, `/metrics` and `/readyz`; `http.py` serves the last two.
+- `probe.py` sends a request to the gateway's own twin through the relay, as an end-to-end health check.
 
 DESIGN.md has the guarantees and the reasons.
 """

@@ -1,7 +1,7 @@
-"""Who may ask what: rules of the operator, such as `7:vm.*`. Pure.
+"""Access control: the operator's allow and deny rules, such as `7:vm.*`. No I/O.
 
-A rule names twins and commands. Without rules everybody may ask everything; services can still refuse, by the `src` of
-a request.
+A rule names twins and commands. Without rules every twin may call every command; a service can still reject a request
+based on its `src`.
 """
 
 import re
@@ -21,11 +21,11 @@ _GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
 
 @dataclass(frozen=True, slots=True)
 class _Rule:
-    """Twins and commands that go together.
+    """One access rule: a set of twins and a command pattern.
 
     Attributes:
-        twins: their ids; `None` is everybody.
-        commands: matches the whole command; `None` is every command.
+        twins: twin ids; `None` matches every twin.
+        commands: must match the whole command; `None` matches every command.
     """
 
     twins: frozenset[int] | None
@@ -40,58 +40,58 @@ class _Rule:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The rules that hold. `deny` wins over `allow`; with any rule in `allow`, what none of them covers is refused."""
+    """An access control list. `deny` overrides `allow`; a non-empty `allow` denies all that it does not match."""
 
     _allow: tuple[_Rule, ...] = ()
     _deny: tuple[_Rule, ...] = ()
 
     @classmethod
     def read(cls, allow: Iterable[str], deny: Iterable[str], groups: Iterable[str]) -> "Access":
-        """Read rules.
+        """Parse allow rules, deny rules and group definitions.
 
         Args:
-            allow, deny: texts such as `8,9:vm.*,net.*`. Twins are ids, names of groups, or `*`. In commands `*` stands
-                for any characters.
-            groups: texts such as `friends=7,8`.
+            allow, deny: strings such as `8,9:vm.*,net.*`. Twins are ids, group names or `*`. In commands, `*` matches
+                any characters.
+            groups: strings such as `friends=7,8`.
 
         Raises:
-            BadRequest: one cannot be read; the text shows it and how it should be.
+            BadRequest: a rule or group is invalid.
         """
         members = dict(map(_group, groups))
         return cls(tuple(_rule(text, members) for text in allow), tuple(_rule(text, members) for text in deny))
 
     def permits(self, twin: int, command: str) -> bool:
-        """Whether a twin may ask for a command."""
+        """Return whether a twin may call a command."""
         if self.denies(twin, command):
             return False
         return not self._allow or any(rule.covers(twin, command) for rule in self._allow)
 
     def denies(self, twin: int, command: str) -> bool:
-        """Whether a rule in `deny` covers a twin and a command."""
+        """Return whether a deny rule matches a twin and a command."""
         return any(rule.covers(twin, command) for rule in self._deny)
 
     def check_for(self, own_twin: int) -> Callable[[Arrival], None]:
-        """What `Endpoint.admit_by` takes; raises `CommandRefused`. Our own twin may ask everything."""
+        """Return an access check for `Endpoint.admit_by`, which raises `CommandRefused`. `own_twin` is exempt."""
 
         def check(request: Arrival) -> None:
             twin, command = request.source.twin, request.envelope.request.command
             if twin != own_twin:
-                check_command(command)  # its length first
+                check_command(command)  # limits the length before pattern matching
                 if not self.permits(twin, command):
                     raise NotAllowed(twin, command)
 
         return check
 
     def names(self, command: str) -> bool:
-        """Whether a rule in `allow` is about this command, and not about all."""
+        """Return whether an allow rule matches the command by a pattern other than a bare `*`."""
         return any(rule.commands is not None and rule.covers_command(command) for rule in self._allow)
 
 
 def topic_members(lists: Iterable[str], groups: Iterable[str]) -> dict[str, frozenset[int]]:
-    """By topic, out of texts such as `news=7,8,friends`. Several lists of one topic add up.
+    """Parse strings such as `news=7,8,friends` into twin ids by topic. Lists for the same topic are merged.
 
     Raises:
-        BadRequest: one cannot be read; the text shows it and how it should be.
+        BadRequest: a list or group is invalid.
     """
     known, found = dict(map(_group, groups)), dict[str, frozenset[int]]()
     for text in lists:
@@ -143,7 +143,10 @@ def _pattern_of(patterns: Sequence[str]) -> re.Pattern[str]:
 
 
 def _expression(pattern: str) -> str:
-    """A regular expression that never tries twice what a `*` stands for: strangers choose the commands."""
+    """Translate a `*` pattern to a regular expression with atomic groups.
+
+    Commands are untrusted input, so matching must not backtrack excessively.
+    """
     first, *others = map(re.escape, pattern.split("*"))
     between = "".join(f"(?>.*?{text})" for text in others[:-1])
     return first + between + (f".*{others[-1]}" if others else "")

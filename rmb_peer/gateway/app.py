@@ -1,4 +1,4 @@
-"""Puts the gateway together: names the concrete classes, owns the tasks, starts and stops them in order (DESIGN.md)."""
+"""The gateway's composition root: creates the components, owns their tasks, and runs startup and shutdown."""
 
 import asyncio
 import logging
@@ -69,7 +69,7 @@ from rmb_peer.transport.outgoing_envelope import LinkStatus
 from rmb_peer.transport.tickets import Tickets
 
 DRAIN_S_MAX = 5.0
-"""Longest wait at the end for messages under way to arrive; what has not is in the outbox and goes out next time."""
+"""Timeout for draining in-flight messages at shutdown. The rest stay in the outbox for the next start."""
 
 T = TypeVar("T")
 
@@ -78,29 +78,29 @@ _LOG = get_logger("gateway")
 
 
 class Gateway:
-    """One running gateway.
+    """A gateway instance and its lifecycle.
 
     Attributes:
-        twin: our own record.
-        redis_url: where local programs push and pop.
-        reloads: takes changed settings over.
+        twin: the gateway's own registry record, once it is known.
+        redis_url: the Redis server that local programs use.
+        reloads: applies configuration changes at runtime.
     """
 
     def __init__(self, config: GatewayConfig, identity: Identity, *, offers: Sequence[str] = (SUBPROTOCOL,)) -> None:
-        """Describe it; `run` runs it.
+        """Prepare the gateway; `run` starts it.
 
         Args:
-            config: settings.
-            identity: our keys.
-            offers: what is offered to the relays besides rmb.1; nothing makes a gateway like those of other makes.
+            config: the gateway's settings.
+            identity: the twin's keys.
+            offers: subprotocols offered to relays besides rmb.1. With none, it acts like other implementations.
 
         Raises:
-            BadRequest: the file with tickets cannot be used.
+            BadRequest: the ticket file cannot be used.
         """
         self.reloads = Reloads(config, "gateway")
         self._access = config.access
         self._check_access: Callable[[Arrival], None] | None = None
-        """Raises for what the operator's rules forbid; `None` without rules."""
+        """Raises if the access rules deny a request; `None` if there are no rules."""
         self.reloads.on_changes(("allow", "deny", "group"), self._decide_access)
         self._closed_topics = ClosedTopics()
         self._topics: Topics | None = None
@@ -111,7 +111,7 @@ class Gateway:
         self._identity = identity
         self._stop = asyncio.Event()
         self._again = False
-        """Whether to start anew after stopping."""
+        """Whether to restart after stopping."""
         self._failure: OtherError | None = None
         self._tickets = Tickets(config.relay_ticket_file, config.relay)
         self._order_socket = config.order_socket()
@@ -121,20 +121,20 @@ class Gateway:
 
     @property
     def _config(self) -> GatewayConfig:
-        """The settings in force."""
+        """The current settings, including reloaded ones."""
         return self.reloads.config
 
     def stop(self) -> None:
-        """Ask it to stop in order."""
+        """Request a graceful shutdown."""
         self._again = False
         self._stop.set()
 
     async def run(self) -> None:
-        """Start, serve until `stop` is called, stop in order. When the registry gives us another id, start anew.
+        """Run the gateway until `stop` is called. Restart it if the registry assigns a different twin id.
 
         Raises:
-            BadRequest: a setting cannot be used.
-            OtherError: the store or the registry refuses us; says what to do.
+            BadRequest: a setting is invalid.
+            OtherError: Redis or the registry rejects the gateway.
         """
         await self._run_once()
         while self._again and self._failure is None:
@@ -271,7 +271,7 @@ class Gateway:
             tasks.create_task(report_running(twin.id, endpoint.pool.anyone_connected.is_set))
             await self._stop.wait()
             observation.state = "stopping"
-            # The order of stopping: take nothing new; let what is under way arrive; write how it ended; cut the links.
+            # Graceful shutdown: stop dequeuing, drain in-flight messages, write their outcomes, close the links.
             taking.cancel()
             self._topics = None
             topics.say_goodbye()
@@ -286,7 +286,7 @@ class Gateway:
                     await observation.publish()
             except TimeoutError:
                 event(_LOG, logging.WARNING, "stopped before everything had ended; the rest goes out at the next start")
-            raise Stopped  # the group cancels what is left, look-ups included
+            raise Stopped  # the task group cancels the remaining tasks, including lookups
         event(_LOG, logging.INFO, "stopped", **endpoint.counts)
 
     def _decide_access(self, config: GatewayConfig) -> None:
@@ -298,7 +298,7 @@ class Gateway:
         self._closed_topics = config.closed_topics()
         if self._topics is not None:
             self._topics.close_by(self._closed_topics)
-        self.reloads.on_reload("closed topics", lambda: self._close_topics(self._config))  # the file, and groups
+        self.reloads.on_reload("closed topics", lambda: self._close_topics(self._config))  # rereads tickets and groups
 
     def _admit(self, request: Arrival) -> None:
         if self._check_access is not None:
@@ -319,10 +319,10 @@ class Gateway:
             self._journal.note(happened.uid, "service-failed", cmd=happened.command, why=why)
 
     async def _unless_stopped(self, step: Coroutine[Any, Any, T]) -> T:
-        """A step of starting, which waits for a store that is away or refuses for as long as that takes.
+        """Await a startup step, which may block indefinitely while Redis is unavailable, and cancel it on `stop`.
 
         Raises:
-            Stopped: told to stop first.
+            Stopped: `stop` was called before the step finished.
         """
         doing, stopped = asyncio.create_task(step), asyncio.create_task(self._stop.wait())
         try:
@@ -357,12 +357,15 @@ class Gateway:
 
     @property
     def _registry_label(self) -> str:
-        """Which registry a kept record is from."""
+        """A string that identifies the configured registry; it is stored with cached records."""
         return " ".join(sorted(self._config.registry_urls))
 
     @asynccontextmanager
     async def _store(self) -> AsyncIterator[tuple[RedisQueues, Callable[[], Awaitable[None]]]]:
-        """The store, and a check that it is still ours alone."""
+        """Connect to Redis, starting the embedded server if configured.
+
+        Yields the queues, and a check that stops this gateway if an older one uses the same Redis.
+        """
         embedded, url = None, self._config.redis
         if url.split(":")[0] == "embedded":
             try:
@@ -395,7 +398,7 @@ class Gateway:
                 try:
                     older = await rivals.older()
                 except RedisError:
-                    return  # the store is away, and its users log that
+                    return  # Redis is unavailable; other tasks log that
                 if older:
                     self._failure = AnotherGateway(describe(older))
                     self.stop()
@@ -430,7 +433,7 @@ class Gateway:
     def _publishes_key(self, twin: Twin) -> bool:
         if twin.public_key == self._identity.public_key:
             return True
-        if twin.account != self._identity.account:  # a working key, which needs none
+        if twin.account != self._identity.account:  # a working key needs no published encryption key
             return False
         event(
             _LOG, logging.WARNING, "our record does not show our encryption key, so nothing can be sealed", twin=twin.id

@@ -1,6 +1,6 @@
-"""The settings of a gateway: flags over environment over a TOML file over defaults, as one frozen value.
+"""Gateway settings as one immutable value. Precedence: flags, environment, TOML file, defaults.
 
-The secret is never part of it, see `commands.shared.secret`.
+The secret is never part of the settings; see `commands.shared.secret`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -33,17 +33,17 @@ if TYPE_CHECKING:
     from rmb_peer.gossip.closed import ClosedTopics
 
 EMBEDDED_PORT = 6379
-"""Of the store that is started here, where programs look for Redis by themselves."""
+"""Default port of the embedded server: the standard Redis port, so clients need no configuration."""
 
 SOCKET_ONLY = "socket"
-"""In the place of the port: none, so that other users of the machine cannot reach the store."""
+"""In `embedded:socket`, disables the TCP port so that other users of the machine cannot reach the server."""
 
 
 class WrongSetting(BadRequest):
-    """A setting cannot be used; the text says what it should be.
+    """An invalid setting; the message says what was expected.
 
     Attributes:
-        name: of the setting, as a field of `GatewayConfig`.
+        name: the setting's field name in `GatewayConfig`.
     """
 
     def __init__(self, name: str, why: str) -> None:
@@ -53,7 +53,7 @@ class WrongSetting(BadRequest):
 
 @contextmanager
 def _naming(name: str, text: str = "") -> Iterator[None]:
-    """Turn what a check raises into a `WrongSetting` with its text, or a better one."""
+    """Convert a validation error in the block into `WrongSetting` for setting `name`; `text` overrides the message."""
     try:
         yield
     except (BadRequest, ValueError) as error:
@@ -62,43 +62,43 @@ def _naming(name: str, text: str = "") -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class GatewayConfig:
-    """Settings of one gateway. The names are those of the flags, with `_` for `-`.
+    """The settings of one gateway. Field names are the flag names with `_` for `-`.
 
     Attributes:
-        key_type: scheme of the signing key; sr25519 is what the existing network uses.
-        redis: URL of the store, or `embedded`, `embedded:PORT` or `embedded:socket` for one that is started here.
-        data: folder of the embedded store.
-        redis_bytes_max: memory of the embedded store; 0: no limit, `None`: `valkey.MEMORY_SHARE` of the machine.
-        relay: URLs, preferred first; the port of `rmb-relay` when none is given.
-        relay_ticket_file: file with the tickets for relays that ask for one, see `transport.tickets`.
-        registry: URL of the registry of twins; `None` means the one that the first relay offers.
-        substrate: nodes of tfchain, preferred first; they take the place of `registry`.
-        no_update: do not write our own record.
-        overwrite_relays: let our record on the chain lose relays that this gateway does not use.
+        key_type: signature scheme; the existing network uses sr25519.
+        redis: Redis URL, or `embedded`, `embedded:PORT` or `embedded:socket` to start an embedded server.
+        data: data directory of the embedded server.
+        redis_bytes_max: memory limit of the embedded server; 0: none, `None`: `valkey.MEMORY_SHARE` of the machine.
+        relay: relay URLs, preferred first; the port defaults to that of `rmb-relay`.
+        relay_ticket_file: file with tickets for relays that require one; see `transport.tickets`.
+        registry: URL of the twin registry; `None` uses the one that the first relay advertises.
+        substrate: tfchain node URLs, preferred first; an alternative to `registry`.
+        no_update: do not write the gateway's registry record.
+        overwrite_relays: allow removing unused relays from the on-chain record.
         mnemonic_file: file that holds the secret.
-        message_bytes_max: largest serialised envelope, see `envelope.MESSAGE_BYTES_MAX`.
-        allow, deny, group: who may ask what, see `access.Access`.
-        waiting_bytes_max: most that may wait for services; 0: no limit.
-        sender_share: percent of that, and of each list, that one twin may have.
-        keep_overdue: whether requests wait for services longer than they live.
-        known_commands_only: refuse requests for commands that no service announced and no rule names.
-        sealed_only: send and take no payload in clear.
-        any_schema: take requests whose content type is none.
-        least_format, most_format: the sealed formats that are sent and taken, 1 or 2.
-        legacy_twins: twins that may use another RMB implementation, see `LocalTwin`.
-        topic_peers: twins that are asked for topics, when a program names none.
+        message_bytes_max: size limit of a serialised envelope; see `envelope.MESSAGE_BYTES_MAX`.
+        allow, deny, group: access rules; see `access.Access`.
+        waiting_bytes_max: limit on the bytes queued for services; 0: none.
+        sender_share: per-sender quota, as a percentage of `waiting_bytes_max` and of each list.
+        keep_overdue: keep expired requests in the services' lists.
+        known_commands_only: reject commands that no service has announced and no rule names.
+        sealed_only: neither send nor accept unencrypted payloads.
+        any_schema: accept requests whose schema is not a valid content type.
+        least_format, most_format: the lowest and highest sealed format to send and accept, 1 or 2.
+        legacy_twins: twins that may use another RMB implementation; see `LocalTwin`.
+        topic_peers: default bootstrap peers for topics.
         order: configuration file or socket of the px member for ordered lists.
-        order_groups: whose lists are filled; none means the default group.
-        topic_members, topic_ticket_file: close topics, see `gossip.closed`.
-        direct_listen: UDP address for direct links of topics; without it and `iroh_relay` there are none.
-        iroh_relay: URLs of iroh relays, which lead to those who cannot be dialled.
-        http: `HOST:PORT` for metrics and health; `None` offers none.
-        status_token_file: file with what opens the status page from other machines.
-        journal_bytes: how much of the journal is kept; 0 keeps none.
-        journal_age: for how many seconds.
-        dead_bytes, dead_age: the same for dead letters, see `DeadLetterLimits`.
-        workers: processes that sign, seal, verify and open; 0: the gateway does it itself.
-        debug: 0, 1 or 2, see `logs.setup_logging`.
+        order_groups: groups whose ordered messages this gateway receives; empty means the default group.
+        topic_members, topic_ticket_file: restrict topic membership; see `gossip.closed`.
+        direct_listen: UDP address for direct topic links; these are disabled unless this or `iroh_relay` is set.
+        iroh_relay: URLs of iroh relays, used for peers that cannot be dialled directly.
+        http: `HOST:PORT` for metrics and health checks; `None` disables the HTTP server.
+        status_token_file: file with the token that grants remote access to the status page.
+        journal_bytes: size limit of the journal; 0 disables it.
+        journal_age: retention of the journal in seconds.
+        dead_bytes, dead_age: size limit and retention of dead letters; see `DeadLetterLimits`.
+        workers: number of worker processes for cryptography; 0 uses the gateway process.
+        debug: 0, 1 or 2; see `logs.setup_logging`.
         log_format: see `logs.setup_logging`.
     """
 
@@ -145,47 +145,47 @@ class GatewayConfig:
 
     @property
     def relay_names(self) -> frozenset[str]:
-        """The relays as our record lists them."""
+        """The names of the configured relays, in the form used in registry records."""
         return frozenset(relay_of_url(url) for url in self.relay)
 
     @property
     def registry_urls(self) -> tuple[str, ...]:
-        """What `open_registry` is to open."""
+        """The registry URLs to pass to `open_registry`."""
         return self.substrate or (self.registry or "relay:",)
 
     @property
     def embedded_port(self) -> int | None:
-        """Where the store listens that is started here; `None` for its Unix socket alone."""
+        """The TCP port of the embedded server; `None` if it listens only on its Unix socket."""
         port = self.redis.partition(":")[2]
         return None if port == SOCKET_ONLY else int(port or EMBEDDED_PORT)
 
     @property
     def dead_letters(self) -> DeadLetterLimits:
-        """How many of them are kept."""
+        """The size and age limits for dead letters."""
         return DeadLetterLimits(self.dead_bytes, self.dead_age)
 
     @property
     def access(self) -> Access:
-        """Who may ask what."""
+        """The parsed access rules."""
         return Access.read(self.allow, self.deny, self.group)
 
     def closed_topics(self) -> "ClosedTopics":
-        """Who may take part in which topic; reads the file with tickets.
+        """Return the membership rules of closed topics, reading the topic ticket file.
 
         Raises:
-            BadRequest: that file cannot be used.
+            BadRequest: the ticket file cannot be used.
         """
         from rmb_peer.gossip.closed import ClosedTopics, read_tickets
 
         return ClosedTopics(read_tickets(self.topic_ticket_file), topic_members(self.topic_members, self.group))
 
     def order_socket(self) -> Path | None:
-        """Where the px member listens, now or later.
+        """Return the socket path of the px member, which need not exist yet; `None` if `order` is not set.
 
         Raises:
-            WrongSetting: its configuration file cannot be used.
+            WrongSetting: the member's configuration file cannot be used.
         """
-        with suppress(OSError):  # reading it as a file says why
+        with suppress(OSError):  # reading it as a file reports the error
             if self.order is None or self.order.suffix == ".sock" or self.order.is_socket():
                 return self.order
         from rmb_peer.px.settings import read_settings
@@ -205,10 +205,10 @@ class GatewayConfig:
                 check_group(group)
 
     def check(self) -> "GatewayConfig":
-        """Return this value if it makes sense.
+        """Validate the settings and return `self`.
 
         Raises:
-            BadRequest: names the setting and what it should be.
+            BadRequest: a setting is invalid.
         """
         if self.key_type not in KEY_TYPES:
             raise WrongSetting("key_type", f"key-type must be one of {', '.join(KEY_TYPES)}, not {self.key_type!r}")
@@ -265,19 +265,19 @@ class GatewayConfig:
 
 
 def config_of(layers: Iterable[tuple[str, Mapping[str, Any]]]) -> GatewayConfig:
-    """The configuration that layers of settings amount to; see `merge_layers`.
+    """Merge layers of settings into a validated configuration; see `merge_layers`.
 
     Args:
-        layers: where settings come from, for error texts, and the settings by name, with `-` or `_`; the later wins.
+        layers: pairs of an origin (for error messages) and settings by name, with `-` or `_`. Later layers win.
 
     Raises:
-        BadRequest: an unknown name, or a value that cannot be used; the text names the setting and its layer.
+        BadRequest: an unknown name or an invalid value; the message names the setting and its origin.
     """
     return settled(layers)[0]
 
 
 def settled(layers: Iterable[tuple[str, Mapping[str, Any]]]) -> tuple[GatewayConfig, Mapping[str, str]]:
-    """The same, and the layer that each setting comes from."""
+    """Merge layers of settings like `config_of`; return the configuration and the origin of each setting."""
     checked = [(origin, _checked(settings, origin)) for origin, settings in layers]
     merged = merge_layers(_DEFAULTS, checked, [("registry", "substrate")])
     try:
@@ -287,10 +287,10 @@ def settled(layers: Iterable[tuple[str, Mapping[str, Any]]]) -> tuple[GatewayCon
 
 
 def read_config_file(path: Path) -> dict[str, Any]:
-    """The settings in a TOML file.
+    """Read the gateway's settings from a TOML file.
 
     Raises:
-        BadRequest: it cannot be read; says where.
+        BadRequest: the file is unreadable, is invalid, or contains a mnemonic.
     """
     try:
         settings = {name.strip().lower(): value for name, value in read_toml(path).items()}
@@ -300,19 +300,19 @@ def read_config_file(path: Path) -> dict[str, Any]:
         raise BadRequest(f"the configuration {path} {error}") from None
     if "mnemonic" in settings:
         raise BadRequest(f"{path}: put the mnemonic into a file of its own and name it with mnemonic-file")
-    settings.pop("bridge", None)  # of `rmb-peer bridge`, which shares the file
+    settings.pop("bridge", None)  # belongs to `rmb-peer bridge`, which shares the file
     return settings
 
 
 def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:
-    """Settings by the names of the fields, each of its field's type. What is left empty has its default."""
+    """Convert raw settings to `GatewayConfig` field names and types. Empty values get their defaults."""
     checked: dict[str, Any] = {}
     for given_name, value in settings.items():
         name = given_name.strip().replace("-", "_").lower()
         if name not in _KINDS:
             known = ", ".join(sorted(key.replace("_", "-") for key in _KINDS))
             raise BadRequest(f"{origin}: unknown setting {given_name!r}; known are {known}")
-        empty = isinstance(value, str) and not plain(value) and name != "data"  # an empty folder is the current one
+        empty = isinstance(value, str) and not plain(value) and name != "data"  # empty `data`: the current directory
         if value is None or empty:
             checked[name] = _DEFAULTS[name]
             continue
@@ -345,7 +345,7 @@ def _relays(value: Any) -> tuple[str, ...]:
 
 
 def _rules(value: Any) -> tuple[str, ...]:
-    """Rules as a list, or in one text with blanks between them; a rule itself may have commas."""
+    """Parse rules given as a list or as a whitespace-separated string; a rule may contain commas."""
     if isinstance(value, str):
         return tuple(filter(None, (part.strip(",;") for part in plain(value).split())))
     if isinstance(value, (list, tuple)) and all(isinstance(item, str) for item in value):
@@ -354,14 +354,14 @@ def _rules(value: Any) -> tuple[str, ...]:
 
 
 def _groups(value: Any) -> tuple[str, ...]:
-    """Groups as rules are given, or as a table."""
+    """Parse groups given as a list, a string or a table into `NAME=TWINS` strings."""
     if not isinstance(value, dict):
         return _rules(value)
     return tuple(f"{name}={','.join(map(str, ids if isinstance(ids, list) else [ids]))}" for name, ids in value.items())
 
 
 def access_rules(values: Mapping[str, Any]) -> tuple[Access | None, Access | None]:
-    """The `allow` list and the `deny` list of a configuration, each on its own; `None` for an empty one.
+    """Parse the `allow` and `deny` lists of a configuration into two `Access` objects; `None` for an empty list.
 
     Raises:
         BadRequest: a rule or a group is invalid.
@@ -375,7 +375,7 @@ def access_rules(values: Mapping[str, Any]) -> tuple[Access | None, Access | Non
 
 
 def _member_lists(value: Any) -> tuple[str, ...]:
-    """As groups are given; in a list or table the name of a topic may have blanks."""
+    """Parse topic member lists into `TOPIC=TWINS` strings. In a list or table, topic names may contain spaces."""
     return tuple(map(_text, value)) if isinstance(value, (list, tuple)) else _groups(value)
 
 
@@ -402,7 +402,7 @@ def _address(value: Any) -> str:
 
 
 _Kind = tuple[str, Callable[[Any], Any]]
-"""What a setting must be, and what reads it, or raises `TypeError` or `ValueError`."""
+"""A description of a setting's valid values, and a parser that raises `TypeError` or `ValueError`."""
 
 _KIND_OF_TYPE: Mapping[Any, _Kind] = {
     tuple[str, ...]: ("a URL or a list of URLs", _urls),
@@ -427,6 +427,6 @@ _KINDS = {name: _KIND_OF_TYPE[hint] for name, hint in get_type_hints(GatewayConf
     "deny": ("a list of rules, such as 7:vm.*", _rules),
     "group": ("a table of groups, such as friends = [7, 8]", _groups),
 }
-"""By the name of the setting."""
+"""The description and parser of each setting, by name."""
 
 _DEFAULTS = {name: getattr(GatewayConfig(), name) for name in _KINDS}

@@ -1,4 +1,4 @@
-"""How many dead letters a twin may cause with requests whose refusal it hears: else it could push out all others."""
+"""A per-sender quota on dead letters, so that one twin's rejected requests cannot evict all other dead letters."""
 
 import time
 from collections.abc import Callable
@@ -7,25 +7,25 @@ from rmb_peer.queues.dead_letters import DeadLetterLimits
 from rmb_peer.queues.keys import DEAD_ENTRIES_MAX
 
 SHARE = 0.25
-"""Of the dead letters that are kept, for one twin in one day."""
+"""The fraction of the dead-letter capacity that one twin may use per day."""
 
 DAY_S = 24 * 3600
 
 
 class LetterRoom:
-    """Counts letters by twin and day."""
+    """A daily quota on the number and size of dead letters caused by each twin."""
 
     def __init__(self, limits: DeadLetterLimits, clock: Callable[[], float] = time.monotonic) -> None:
-        """Share out what is kept; `clock` gives seconds."""
+        """Derive the per-twin quota from `limits`; `clock` returns seconds."""
         self._bytes_max = limits.bytes_in_force * SHARE
         self._entries_max = DEAD_ENTRIES_MAX * SHARE
         self._clock = clock
         self._day = 0
         self._had: dict[int, tuple[int, int]] = {}
-        """Entries and bytes by twin, today."""
+        """Today's usage by twin, as (entries, bytes)."""
 
     def take(self, twin: int, size_bytes: int) -> bool:
-        """Whether one more letter of a twin can be kept."""
+        """Charge one dead letter to a twin's quota; return false if the quota is exhausted."""
         day = int(self._clock() // DAY_S)
         if day != self._day:
             self._day, self._had = day, {}

@@ -1,7 +1,7 @@
-"""Tells programs that a destination did not answer: one error for each, on the program's `ret` list.
+"""Request timeouts: pushes one error to the caller's `ret` list for each destination that did not respond.
 
-The deadlines are in the store, written together with the record of who waits, so they survive whatever happens to this
-process. The store decides in one script whether an answer or the error came first; the other one is not pushed.
+Deadlines are stored in Redis with the pending-request record, so they survive a crash. One script decides atomically
+whether the response or the error came first; the other is not pushed.
 """
 
 import asyncio
@@ -17,26 +17,28 @@ from rmb_peer.queues.messages import local_error
 from rmb_peer.runtime.logs import event, get_logger
 
 GRACE_S = 2
-"""Seconds between the end of a request's life and the error: a more exact reason (expired before sending) comes within
-half a second, and a late answer may still be on its last steps."""
+"""Delay between a request's expiry and its timeout error.
+
+A more specific error (expired before sending) comes within half a second, and a late response may still be in transit.
+"""
 
 EVERY_S = 1.0
-"""How often deadlines are checked: two commands to the store. Estimate."""
+"""Interval between deadline checks, each of which costs two Redis commands. An estimate."""
 
 REQUESTS_MAX = 256
-"""Requests in one check: as many as in one take."""
+"""Maximum requests per deadline check; equal to the dequeue batch size."""
 
 ERRORS_MAX = 2000
-"""Errors in one script, which takes the store some tens of milliseconds; the rest follows in the next."""
+"""Maximum timeout errors per script call. This many block Redis for some tens of milliseconds."""
 
 AHEAD_S_MAX = LIFETIME_S_MAX + 60
-"""No deadline is further ahead, unless the clock was set back after it was written."""
+"""The furthest that a deadline can lie in the future, unless the clock was set back after it was written."""
 
 _LOG = get_logger("gateway")
 
 
 class Deadlines:
-    """Watches the deadlines in the store."""
+    """A background task that reports timeouts for pending requests whose deadline has passed."""
 
     def __init__(
         self,
@@ -45,7 +47,7 @@ class Deadlines:
         journal: Journal | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Watch the deadlines in `queues` by a clock of Unix seconds; `clock` is monotonic."""
+        """Use `wall_clock` (Unix seconds) for deadlines and `clock` (monotonic) to handle clock jumps."""
         self._clock = clock
         self._ahead_since_s: float | None = None
         self._queues = queues
@@ -53,16 +55,16 @@ class Deadlines:
         self._journal = journal or Journal()
 
     async def run(self) -> None:
-        """Tell until cancelled; first of all what became due while no gateway ran."""
+        """Report timeouts until cancelled, starting with those that became due while the gateway was down."""
         while True:
             if not await self.sweep():
                 await asyncio.sleep(EVERY_S)
 
     async def sweep(self) -> int:
-        """Tell of the requests that are overdue now.
+        """Report the timeouts of one batch of overdue requests.
 
         Returns:
-            how many there were; when it is not 0 there may be more.
+            the size of the batch; if it is not 0, more requests may be overdue.
         """
         overdue = await self._queues.overdue(self._wall_clock(), REQUESTS_MAX) or await self._future_dated()
         errors: list[Delivery] = []
@@ -83,9 +85,9 @@ class Deadlines:
         return len(overdue)
 
     async def _future_dated(self) -> list[Overdue]:
-        """Requests from before the clock was set back whose lifetime has since passed on the monotonic clock.
+        """Return requests from before the clock was set back whose lifetime has since passed on the monotonic clock.
 
-        Their deadlines are not rewritten, because it may be the present time that is wrong.
+        Their deadlines are not rewritten, because it may be the current time that is wrong.
         """
         ahead = await self._queues.due_after(self._wall_clock() + AHEAD_S_MAX, REQUESTS_MAX)
         if not ahead:

@@ -1,4 +1,4 @@
-"""The envelopes of what local programs push (spec rmb 5.2, 5.4)."""
+"""Conversion of local programs' requests and responses into envelopes (spec rmb 5.2, 5.4)."""
 
 import time
 from collections.abc import Iterator
@@ -13,15 +13,15 @@ from rmb_peer.queues.messages import OutgoingRequest, OutgoingResponse
 
 
 def request_envelope(request: OutgoingRequest, uid: str, began_s: int) -> Envelope:
-    """A request, still without destination and `once`.
+    """Build the envelope of a request, leaving the destination and `once` unset.
 
     Args:
-        request: what was pushed.
-        uid: its id.
-        began_s: Unix time at which its life began; 0 for now.
+        request: the parsed request.
+        uid: the request's id.
+        began_s: Unix time at which its lifetime began; 0 for now.
 
     Raises:
-        RequestExpired: its life is over.
+        RequestExpired: the request has expired.
     """
     now_s = int(time.time())
     timestamp, expiration = stamp(began_s, request.expiration_s, now_s)
@@ -37,11 +37,11 @@ def request_envelope(request: OutgoingRequest, uid: str, began_s: int) -> Envelo
 
 
 def response_envelope(response: OutgoingResponse, once: bytes) -> Envelope:
-    """An answer of a service.
+    """Build the envelope of a service's response.
 
     Raises:
-        BadRequest: its `dst` is nobody.
-        RequestExpired: its life is over.
+        BadRequest: `dst` is twin 0.
+        RequestExpired: the response has expired.
     """
     if response.destination.twin == 0:
         raise BadRequest("invalid `dst`: copy it from the request's `src`")
@@ -71,7 +71,7 @@ def _envelope(message: OutgoingRequest | OutgoingResponse, uid: str, timestamp: 
 
 
 class LargeDat(NamedTuple):
-    """The large `dat` of a message, as a `LargePayload`."""
+    """An adapter that exposes the large `dat` field of a message as a `LargePayload`."""
 
     message: LightMessage
 
@@ -93,6 +93,6 @@ class LargeDat(NamedTuple):
 
 
 def large_dat(raw: bytes) -> LargeDat | None:
-    """The payload of a message that is to be handled as a large one."""
+    """Return the `dat` of a JSON message above `LARGE_BYTES`; `None` if it is smaller or `dat` cannot be cut out."""
     message = cut_dat(raw) if len(raw) > LARGE_BYTES else None
     return None if message is None else LargeDat(message)

@@ -1,26 +1,26 @@
-"""Tells the answers that a program has asked for from those that a twin sends on top. Pure.
+"""Detection of surplus responses, which count against their sender's quota. No I/O.
 
-A service may answer one request several times, so a twin that was asked once could fill the store. What was asked for
-is always delivered; the rest waits within the share of its sender, like its requests.
+A service may respond to one request several times, so a twin that was called once could fill Redis. Expected responses
+are always delivered; surplus ones are subject to the per-sender quota, like requests.
 """
 
 from rmb_peer.queues.base import PendingRequest
 
 RELAYS = -1
-"""The sender of errors that have no source."""
+"""The pseudo twin id that is charged for errors from relays, which have no source."""
 
 REMEMBERED_MAX = 20_000
-"""Answers that are counted before counting begins anew; then each twin has one more for each open request."""
+"""Number of counters at which all are reset. A reset allows each twin one more free response per open request."""
 
 
 class ExtraAnswers:
-    """Counts answers by request and sender."""
+    """A counter of responses per request and sender, used to detect surplus responses."""
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, int], int] = {}
 
     def payer(self, request: PendingRequest, twin: int) -> int:
-        """Count an answer of a twin, or with 0 of a relay; in whose share it waits, 0 for nobody's."""
+        """Count a response from `twin` (0: a relay); return the sender whose quota it uses, or 0 if it was expected."""
         if len(self._counts) >= REMEMBERED_MAX:
             self._counts.clear()
         key = request.uid, twin

@@ -1,6 +1,6 @@
-"""The HTTP port of a gateway: status page, `/metrics`, `/healthz`, `/readyz`. Optional; an `StatusCollector` answers.
+"""The gateway's optional HTTP server: status page, `/metrics`, `/healthz` and `/readyz`.
 
-aiohttp is imported only when a port is asked for.
+aiohttp is imported only if the server is enabled.
 """
 
 from collections.abc import AsyncIterator
@@ -15,14 +15,14 @@ from rmb_peer.protocol.errors import BadRequest, OtherError
 from rmb_peer.runtime.setting_values import listen_address
 
 HOST_DEFAULT = "127.0.0.1"
-"""Metrics show who talks how much, so other machines see them only where the operator names an address."""
+"""Default bind address. Metrics reveal traffic patterns, so remote access requires an explicit address."""
 
 
 def parse_http_address(text: str) -> tuple[str, int]:
-    """Host and port of `HOST:PORT`, `[IPv6]:PORT`, `:PORT` or `PORT`; port 0 picks a free one.
+    """Parse `HOST:PORT`, `[IPv6]:PORT`, `:PORT` or `PORT` into host and port; port 0 selects a free port.
 
     Raises:
-        BadRequest: it is none of these.
+        BadRequest: the string has none of these forms.
     """
     try:
         host, port = listen_address(text)
@@ -35,17 +35,17 @@ def parse_http_address(text: str) -> tuple[str, int]:
 async def listening(
     address: str, observation: StatusCollector, redis_url: str, token_file: Path | None
 ) -> AsyncIterator[str]:
-    """Serve until the end of the block; yields `host:port`.
+    """Run the HTTP server for the duration of the block, and yield the bound `host:port`.
 
     Args:
         address: see `parse_http_address`.
-        observation: answers.
-        redis_url: the store of the gateway, for the status page.
-        token_file: holds the token that the status page requires, see `status_page.access`.
+        observation: supplies status, metrics and readiness.
+        redis_url: the gateway's Redis, which the status page reads.
+        token_file: holds the token that the status page requires; see `status_page.access`.
 
     Raises:
-        BadRequest: `address` is none, or the token file cannot be used.
-        OtherError: the port is taken, or the address is not ours.
+        BadRequest: `address` is invalid, or the token file cannot be used.
+        OtherError: the port is in use, or the address is not local.
     """
     from rmb_peer.gateway.status_source import GatewaySource
     from rmb_peer.monitoring.status_page.access import Access, read_token

@@ -1,8 +1,8 @@
-"""Relay -> Redis lists: which list gets a message, and what happens then (spec rmb 5.4, 5.6).
+"""The inbound path: delivers verified messages from relays to Redis lists (spec rmb 5.4, 5.6).
 
-The endpoint hands over what is genuine. A request goes to the list of its command, an answer to the `ret` list of the
-request. What comes together is pushed by one script together with its marks, and settled when the store has answered: a
-relay forgets a message only when it is in a list.
+A request goes to its command's list, a response to the `ret` list of its request. One script pushes a batch together
+with its deduplication keys. The messages are acknowledged only after Redis has replied, so a relay never deletes a
+message that is not yet in a list.
 """
 
 import asyncio
@@ -48,17 +48,19 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 _STALE_RECORD_CODES = (InvalidSignature.code, CannotDecrypt.code)
 _COPY_CODES = (MessageExpired.code, ServiceQueueFull.code)
-"""What happens to one copy of a request, and need not happen to the next: neither leaves a mark at the destination."""
+"""Error codes that may affect only one copy of a request, since they leave no deduplication key at the destination."""
 
 EXPIRED_AT_RELAY = "message has expired"
-"""What relays say of an envelope whose time ran out while they kept it (spec rmb 6.8). It does not say which
-of several destinations it is about. Our own deadline names each, so passing it on would tell of one ending too many."""
+"""The error text that relays send for an envelope that expired in a mailbox (spec rmb 6.8).
+
+It names no destination, so it is dropped for requests with several; the local deadline reports each of them.
+"""
 
 _LOG = get_logger("gateway")
 
 
 class Inbound:
-    """The endpoint's handler for services and clients in Redis lists."""
+    """The endpoint's default handler, which pushes requests and responses to the Redis lists of local programs."""
 
     def __init__(
         self,
@@ -71,17 +73,17 @@ class Inbound:
         known: KnownCommands | None = None,
         letters: LetterRoom | None = None,
     ) -> None:
-        """Take what no other handler of the endpoint takes; `run` pushes it.
+        """Register for all messages that no other endpoint handler matches; `run` delivers them.
 
         Args:
-            endpoint: where messages come from.
-            queues: the store of the local programs.
-            remembered: knows who waits for answers.
-            writer: keeps dead letters.
-            tasks: owner of the work on large messages.
-            journal: is told what happens.
-            known: commands that requests may be for; `None`: for any.
-            letters: how many dead letters other twins may cause.
+            endpoint: the source of messages.
+            queues: the local programs' Redis lists.
+            remembered: looks up the pending request for a response.
+            writer: writes dead letters.
+            tasks: owns the tasks that deliver large messages.
+            journal: records message events.
+            known: the accepted commands; `None` accepts all.
+            letters: the per-sender quota on dead letters.
         """
         self._endpoint = endpoint
         self._queues = queues
@@ -102,7 +104,7 @@ class Inbound:
         endpoint.on_unverified(self._keep_unverified)
 
     async def run(self) -> None:
-        """Push until cancelled: everything that came while the store was busy goes into the next batch."""
+        """Deliver messages to Redis until cancelled. Messages that arrive during a write form the next batch."""
         while True:
             await self._something_ready.wait()
             self._something_ready.clear()
@@ -138,7 +140,7 @@ class Inbound:
             arrival.settle()
 
     async def _deliver_large(self, arrival: Arrival) -> None:
-        """As `_deliver`: the JSON is made in pieces, and pushed by a script call of its own."""
+        """Deliver and acknowledge one large message, encoding its JSON in chunks and using a separate script call."""
         await self._learn_commands((arrival,))
         if arrival.kind == "request":
             light = self._for_service(arrival)
@@ -158,7 +160,7 @@ class Inbound:
             await self._known.learn(arrival.envelope.request.command for arrival in batch if arrival.kind == "request")
 
     async def _earlier_ones_delivered(self) -> None:
-        """Wait for what was collected before this; some of it may be of the same conversation."""
+        """Wait until all messages collected so far are delivered, to preserve per-sender order."""
         last = self._batches + bool(self._ready) + self._delivering
         while self._batches < last:
             self._batch_ended.clear()
@@ -246,7 +248,7 @@ class Inbound:
             event(_LOG, logging.DEBUG, "nobody waits for this answer any more", uid=envelope.uid, source=source)
             self._journal.note(envelope.uid, "late", source=source)
         elif arrival.kind == "request" and result in (DeliveryResult.SHARE_USED, DeliveryResult.NO_ROOM):
-            # no dead letter: strangers could fill these
+            # No dead letter: untrusted senders could evict the others.
             self._endpoint.refuse(
                 NoRoom(arrival.source.twin if result is DeliveryResult.SHARE_USED else None), envelope
             )
@@ -269,11 +271,11 @@ class Inbound:
 
 
 def _ending(waiting: PendingRequest, arrival: Arrival) -> RequestEnding | None:
-    """Whose part in a request an answer ends. A relay's error names no destination, so it ends only a single one.
+    """Return the request and destination that a response completes, or `None` if the destination is unknown.
 
-    What a relay says, and "expired" or "queue is full" from the other gateway, count like our own deadline, only while
-    nothing else has come: they may be about one copy of a request while its service has another, so that an answer
-    comes as well.
+    A relay's error names no destination, so it completes only a single-destination request. Like a local timeout, a
+    relay's error or the peer's "expired" or "queue is full" counts only if nothing else has arrived: it may concern one
+    copy of a request while the service processes another and responds.
     """
     source = arrival.source.twin
     if source == 0 and len(waiting.destinations) != 1:

@@ -1,4 +1,4 @@
-"""Which commands somebody serves here: announced by their services, or named in a rule of the operator."""
+"""The set of commands served locally: those announced by a service or named in an allow rule."""
 
 import time
 from collections.abc import Callable, Iterable
@@ -6,20 +6,20 @@ from collections.abc import Callable, Iterable
 from rmb_peer.queues.base import LocalQueues
 
 KEPT_S = 60.0
-"""How long a yes of the store holds. A no holds for no time: a new service is noticed at once."""
+"""Cache lifetime of a positive lookup. Negative results are not cached, so a new service is seen immediately."""
 
 
 class KnownCommands:
-    """Asks the store once for many requests."""
+    """A cache of the commands served locally, filled from Redis in batches."""
 
     def __init__(
         self, queues: LocalQueues, named: Callable[[str], bool], clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """Nothing is known yet.
+        """Create an empty cache.
 
         Args:
             queues: where services announce commands.
-            named: whether the operator named a command.
+            named: returns whether an allow rule names a command.
             clock: monotonic seconds.
         """
         self._queues = queues
@@ -28,7 +28,7 @@ class KnownCommands:
         self._until_s: dict[str, float] = {}
 
     async def learn(self, commands: Iterable[str]) -> None:
-        """Ask about those that are not known. To be awaited before `in` is used."""
+        """Look up uncached commands in Redis. Await this before testing membership with `in`."""
         now_s = self._clock()
         self._until_s = {command: until_s for command, until_s in self._until_s.items() if until_s > now_s}
         asked = [command for command in dict.fromkeys(commands) if command not in self]

@@ -1,7 +1,7 @@
-"""Redis lists -> relay: what happens to a message that a program pushed, in order (spec rmb 5.2, 5.4, 5.5).
+"""The outbound path: sends messages from local programs' Redis lists to relays (spec rmb 5.2, 5.4, 5.5).
 
-take -> read -> remember who waits, and meanwhile seal and sign a draft for each destination -> send -> acknowledge.
-When a message cannot go out, its sender gets an error on its `ret` list, and the message is kept as a dead letter.
+Steps: dequeue, parse, store the pending request while sealing and signing one draft per destination, send, acknowledge.
+A message that cannot be sent becomes a dead letter, and its caller gets an error on the `ret` list.
 """
 
 import asyncio
@@ -37,50 +37,52 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.outgoing_envelope import Reached
 
 TAKE_COUNT = 256
-"""Items in one take: enough that the round trip does not count, and few enough to keep latency low."""
+"""Dequeue batch size: large enough to amortise the round trip, small enough to keep latency low."""
 
 IN_FLIGHT_ENTRIES_MAX = 4096
-"""Outbox entries under way at once: four windows of a link."""
+"""Maximum outbox entries in flight: four link windows."""
 
 IN_FLIGHT_BYTES_MAX = 64 * 1024 * 1024
-"""The same in bytes: four of the largest messages."""
+"""Maximum bytes in flight: four messages of maximum size."""
 
 TOLD_MARK_TTL_S = 3600
-"""How long it is remembered that a caller was told of a failure: longer than any message lives."""
+"""Lifetime of the deduplication key of an error sent to a local caller; longer than any message's lifetime."""
 
 YIELD_EVERY = 32
-"""Messages after which other work gets its turn: signing this many takes one to two milliseconds. They leave in one
-frame; half as many would wake relay and receiver twice as often."""
+"""Number of messages after which sending yields to the event loop; signing them takes 1 to 2 ms.
+
+They are sent in one frame. Half as many would wake the relay and the receiver twice as often.
+"""
 
 FIRST_FRAME = 8
-"""Messages of a small batch that leave ahead of the rest, so that relay and receiver work while we do."""
+"""Number of messages of a small batch that are sent early, so that relay and receiver work in parallel with signing."""
 
 _LOG = get_logger("gateway")
 
 
 @dataclass(slots=True, eq=False)
 class _Outgoing:
-    """One taken item, ready to be sent: for a request the destination and `once` are still missing."""
+    """A dequeued message that is ready to send. A request's destination and `once` are set later, per copy."""
 
     taken: TakenItem
     request: OutgoingRequest | None
     envelope: Envelope
     large: LargeDat | None = None
-    """The payload, when it is large: then the envelope has none."""
+    """The payload if it is large; the envelope then has none."""
     waiting: PendingRequest | None = None
-    """For a request: who waits for it."""
+    """The pending-request record; `None` for a response."""
     indices: Sequence[int] = (0,)
-    """Which of its messages are made: for a request positions in `dst`."""
+    """The copies to send; for a request, indices into `dst`."""
     explains: bool = False
-    """Whether this only says why the real answer does not come."""
+    """Whether this is an error that replaces an unsendable response."""
     shared: SharedPayload | None = None
-    """For a request to several twins."""
+    """The payload shared by the copies of a request to several twins."""
     postponed: bool = False
-    """For an answer: whether a relay wants it later. Until then others have its room."""
+    """Whether a relay has deferred this response. It then no longer counts against the in-flight limit."""
 
 
 class Outbound:
-    """Takes what local programs push, and sends it."""
+    """The sender of messages that local programs push to Redis."""
 
     def __init__(
         self,
@@ -91,15 +93,15 @@ class Outbound:
         uid_key: bytes,
         journal: Journal,
     ) -> None:
-        """Set up.
+        """Create the outbound path; `run` starts it.
 
         Args:
             endpoint: seals, signs and sends.
-            queues: the store.
-            remembered: is told who waits.
-            writer: writes how messages ended.
+            queues: the local programs' Redis lists.
+            remembered: the in-memory cache of pending requests.
+            writer: writes the outcomes of messages.
             uid_key: see `LocalQueues.uid_key`.
-            journal: is told what happens.
+            journal: records message events.
         """
         self._endpoint = endpoint
         self._queues = queues
@@ -114,34 +116,34 @@ class Outbound:
 
     @property
     def in_flight(self) -> int:
-        """Entries taken and not yet ended."""
+        """The number of dequeued messages that have no outcome yet."""
         return self._in_flight
 
     async def run(self) -> None:
-        """Take and send until cancelled."""
+        """Dequeue and send messages until cancelled."""
         while True:
             await self._room.wait()
             await self.handle(await self._queues.take(TAKE_COUNT))
 
     async def handle(self, items: Sequence[TakenItem]) -> None:
-        """Send a batch of taken items."""
+        """Send a batch of dequeued items."""
         plans = [plan for plan in map(self._read, items) if plan is not None]
         if len(plans) < len(items):
-            # What comes before the last remembered entry counts as remembered, so the refusals are written first: a new
-            # run would take a refused one for one whose deadline tells.
+            # Write the rejections first. Every entry up to the last recorded request counts as recorded, so after a
+            # crash the next run would otherwise expect a deadline to report a rejected entry.
             await self._writer.flush()
         outgoing = await self._still_open(plans)
         requests = [plan.waiting for plan in outgoing if plan.waiting is not None and not plan.taken.remembered]
         if not requests:
             await self._submit(outgoing)
-            await asyncio.sleep(0)  # they leave before the store is asked for more
+            await asyncio.sleep(0)  # let them be sent before the next dequeue
             return
-        # Nothing leaves, and nobody is told, before it is written down who waits. But sealing and signing need not wait
-        # for that: they take about as long as the store does, and a gateway that does not sleep stays in the caches.
+        # Do not send a request or report an error until its pending-request record is in Redis. Sealing and signing
+        # overlap with the write: they take about as long, and not sleeping keeps the CPU caches warm.
         hold = SendBarrier()
         remembering = asyncio.create_task(self._remember(requests, hold))
         try:
-            await asyncio.sleep(0)  # its command leaves
+            await asyncio.sleep(0)  # let the Redis command be sent
             await self._submit(outgoing, hold, remembering)
             await remembering
         finally:
@@ -158,9 +160,9 @@ class Outbound:
             held = None if plan.waiting is None or plan.taken.remembered else hold
             ticket = OutboxEntryTracker(plan.taken.entry, len(plan.indices), self._writer)
             for index in plan.indices:
-                if not self._room.is_set():  # each is made when there is room: `dst` may be long, and the payload too
+                if not self._room.is_set():  # build copies lazily: `dst` and the payload may both be large
                     if remembering is not None:
-                        await remembering  # what is held takes room until then; and raises if it fails
+                        await remembering  # frees the capacity of held drafts; raises on failure
                     await self._room.wait()
                 self._send(plan, ticket, index, held)
                 count += 1
@@ -168,13 +170,13 @@ class Outbound:
                     await asyncio.sleep(0)
 
     async def _remember(self, requests: Sequence[PendingRequest], hold: SendBarrier) -> None:
-        """Write down who waits, then let the messages leave."""
+        """Write the pending-request records to Redis, then release the barrier that holds back their messages."""
         await self._queues.remember(requests)
         self._remembered.keep(requests)
         hold.release()
 
     async def _still_open(self, outgoing: list[_Outgoing]) -> list[_Outgoing]:
-        """Of what an earlier run remembered only send what is open."""
+        """Filter requests recorded by an earlier run down to the destinations that have no outcome yet."""
         again = [(plan, plan.waiting) for plan in outgoing if plan.taken.remembered and plan.waiting is not None]
         if not again:
             return outgoing
@@ -226,9 +228,9 @@ class Outbound:
             base = request_envelope(request, uid, request.now_s or taken.found_since_s or 0)
         except RmbError as error:
             if isinstance(error, RequestExpired) and taken.remembered:
-                self._writer.acknowledge((taken.entry,))  # its deadline tells of those that are silent
+                self._writer.acknowledge((taken.entry,))  # its deadline reports the open destinations
             elif isinstance(error, RequestExpired) and taken.found_since_s is not None:
-                # An earlier run may have told of some destinations already: the same marks, so that nobody hears twice.
+                # An earlier run may have reported some destinations; the same deduplication keys prevent duplicates.
                 for index in range(len(request.destinations)):
                     self._tell(request.reply_to, request.reference, error, _told_mark(taken, index))
                 self._refuse(taken, error, None, None)
@@ -244,7 +246,7 @@ class Outbound:
         large = large_dat(taken.raw)
         response = parse_response(taken.raw if large is None else large.message.light)
         if response.error is not None:
-            large = None  # then the payload does not count
+            large = None  # an error has no payload
         receiver = response.destination.twin
         if _LOG.isEnabledFor(logging.DEBUG):
             event(_LOG, logging.DEBUG, "taken", uid=response.uid, destinations=[receiver])
@@ -285,12 +287,12 @@ class Outbound:
         self._endpoint.send(Draft(envelope, arrived, failed, plan.large, hold, postponed, plan.shared, signed))
 
     def _arrived(self, plan: _Outgoing, ticket: OutboxEntryTracker, uid: str, twin: int, reached: Reached) -> None:
-        """It is known how far the message has come."""
+        """Record the delivery stage that a message reached, and complete the message."""
         self._journal.note(uid, str(reached), twin=twin)
         self._ended(plan, ticket)
 
     def _postponed(self, plan: _Outgoing, error: RmbError) -> None:
-        """It stays in the outbox, and goes out again."""
+        """Free the in-flight capacity of a response that a relay deferred; it stays in the outbox and is retried."""
         self._journal.note(plan.envelope.uid, "postponed", twin=plan.envelope.destination.twin, why=str(error))
         self._make_room(plan)
         plan.postponed = True
@@ -299,7 +301,7 @@ class Outbound:
         twin = plan.envelope.destination.twin if plan.request is None else plan.request.destinations[index]
         self._journal.note(plan.envelope.uid, "not-sent", twin=twin, code=error.code, why=str(error))
         if plan.waiting is not None:
-            if isinstance(error, BadRequest):  # found out late, because the payload is large; else as in `_refuse`
+            if isinstance(error, BadRequest):  # large payloads are validated late; same handling as a rejection
                 self._add_dead_letter(plan.taken, error, plan.envelope.uid)
             self._tell_of(plan.waiting, twin, error)
         else:
@@ -344,7 +346,7 @@ class Outbound:
         self._writer.add_dead_letter(DeadLetter(taken.kind, taken.raw, str(error), uid))
 
     def _uid_of(self, taken: TakenItem) -> str:
-        """The uid by which people ask for it; empty where a service's answer names none."""
+        """Return the uid of a dequeued item, for the journal and dead letters; empty for a malformed response."""
         if taken.kind == "request":
             return request_uid(self._uid_key, taken.entry)
         try:
@@ -353,7 +355,7 @@ class Outbound:
             return ""
 
     def _tell_of(self, waiting: PendingRequest, twin: int, error: RmbError) -> None:
-        """Tell of one destination, unless it has ended already."""
+        """Report a failure for one destination to the caller, unless that destination already has an outcome."""
         event(_LOG, logging.DEBUG, "told", list=waiting.reply_to, code=error.code, reason=str(error))
         value = self._error_value(waiting.reference, error)
         ending = RequestEnding.of(waiting, twin, ours=True)
@@ -370,7 +372,7 @@ class Outbound:
         return local_error(reference, error.code, str(error))
 
     def _explanation(self, taken: TakenItem, receiver: Address, uid: str, error: RmbError) -> _Outgoing:
-        """In place of an answer that cannot be sent: the requester waits for it and hears why it does not come."""
+        """Build an error envelope that replaces an unsendable response, so that the caller learns the reason."""
         envelope = Envelope(uid=uid, expiration=ERROR_LIFETIME_S, once=once_id(self._uid_key, taken.entry, 0))
         receiver.write_to(envelope.destination)
         envelope.error.code, envelope.error.message = error.code, str(error)
@@ -378,5 +380,5 @@ class Outbound:
 
 
 def _told_mark(taken: TakenItem, index: int) -> str:
-    """The mark of an error about one of the messages made from an entry."""
+    """Return the deduplication key for an error about copy `index` of an outbox entry."""
     return f"told:{taken.entry}:{index}"

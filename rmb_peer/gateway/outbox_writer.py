@@ -1,8 +1,7 @@
-"""Writes how messages ended: errors for local programs, dead letters, outbox entries that are done.
+"""Batched writes of message outcomes: errors for local programs, dead letters and finished outbox entries.
 
-One task writes them in batches, each batch at one instant: whenever the process dies, an entry is forgotten together
-with its sender being told, or neither. Writing the same again tells nobody twice: errors carry marks, or end a
-destination, which happens once.
+Each batch is atomic, so after a crash an entry is either deleted with its error reported, or neither. Writes are
+idempotent: an error has a deduplication key or closes a destination, which can happen only once.
 """
 
 import asyncio
@@ -16,17 +15,18 @@ from rmb_peer.runtime.logs import event, get_logger
 keep_former_names(__name__)
 
 ACKNOWLEDGE_AFTER_S = 0.05
-"""How long a finished entry may wait for others, so that the store is asked once for many. What a crash meanwhile sends
-again is recognised as a repeat. Several times what a lone request and its answer take."""
+"""Batching delay for deleting finished outbox entries; several times the round trip of a single request.
+
+Messages resent after a crash in this window are deduplicated by the receiver.
+"""
 
 _LOG = get_logger("gateway")
 
 
 class OutboxWriter:
-    """Collects endings and writes them in batches."""
+    """A buffer that collects message outcomes and writes them to Redis in atomic batches."""
 
     def __init__(self, queues: LocalQueues) -> None:
-        """Write to `queues`."""
         self._queues = queues
         self._errors: list[Delivery] = []
         self._letters: list[DeadLetter] = []
@@ -36,30 +36,30 @@ class OutboxWriter:
         self._writing = asyncio.Lock()
 
     def send_error(self, error: Delivery) -> None:
-        """Push an error to the `ret` list of a local program."""
+        """Queue an error for the `ret` list of a local program."""
         self._errors.append(error)
         self._something.set()
 
     def add_dead_letter(self, letter: DeadLetter) -> None:
-        """Keep a dead letter."""
+        """Log a dead letter and queue it for writing."""
         event(_LOG, logging.WARNING, "dead letter", kind=letter.kind, reason=letter.reason)
         self._letters.append(letter)
         self._something.set()
 
     def acknowledge(self, entries: Iterable[str]) -> None:
-        """Forget outbox entries, not before the errors and dead letters that were added earlier are written."""
+        """Queue outbox entries for deletion, no earlier than the errors and dead letters already queued."""
         self._entries += entries
         if self._soon is None:
             self._soon = asyncio.get_running_loop().call_later(ACKNOWLEDGE_AFTER_S, self._something.set)
 
     async def run(self) -> None:
-        """Write until cancelled."""
+        """Flush batches to Redis until cancelled."""
         while True:
             await self._something.wait()
             await self.flush()
 
     async def flush(self) -> None:
-        """Write what has been collected so far."""
+        """Write all queued errors, dead letters and deletions to Redis."""
         async with self._writing:
             self._something.clear()
             if self._soon is not None:
@@ -72,18 +72,17 @@ class OutboxWriter:
 
 
 class OutboxEntryTracker:
-    """One outbox entry with one or more messages made from it; acknowledged when the last of them has ended."""
+    """A countdown of the messages made from one outbox entry; acknowledges the entry when all have finished."""
 
     __slots__ = ("_entry", "_left", "_writer")
 
     def __init__(self, entry: str, messages: int, writer: OutboxWriter) -> None:
-        """Expect `messages` endings for `entry`."""
         self._entry = entry
         self._left = messages
         self._writer = writer
 
     def one_ended(self) -> None:
-        """One of the messages arrived, or its sender was told that it did not."""
+        """Count one message as delivered or failed, and acknowledge the entry if it was the last."""
         self._left -= 1
         if self._left == 0:
             self._writer.acknowledge((self._entry,))

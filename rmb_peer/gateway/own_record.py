@@ -1,7 +1,7 @@
-"""Our own record in the registry: written at start, and looked after while we run.
+"""The gateway's own registry record: written at startup and verified while the gateway runs.
 
-A registry can lose what it knew of us: its host is restored from a backup, or set up anew. Nobody reaches us then, and
-relays refuse us. So we look again whenever a relay comes back or refuses us, and whenever the registry was away.
+A registry that is restored from a backup or reinstalled can lose the record; the twin is then unreachable and relays
+reject it. The record is therefore checked whenever a link changes state or fails, and after a registry outage.
 """
 
 import asyncio
@@ -25,35 +25,35 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 15.0
-"""Pauses while the registry is away: relays and gateways are often started together."""
+"""Backoff range while the registry is unavailable; relays and gateways are often started together."""
 
 KNOWN_PATIENCE_S = 10.0
-"""Wait for the registry at start when our record is known from an earlier run: messages wait meanwhile."""
+"""Startup timeout for the registry if the record is cached from an earlier run. Messages wait during this time."""
 
 LOOK_S = 1.0
-"""How often the links are looked at, and the shortest time from one question to the registry to the next."""
+"""Polling interval for link states, and minimum interval between checks of the registry record."""
 
 _LOG = get_logger("gateway")
 
 
 class NewTwinId(Exception):
-    """The registry knows us by another id than before."""
+    """The registry has assigned this gateway a different twin id."""
 
 
 class OwnRecord:
-    """The record of one gateway."""
+    """The manager of a gateway's own registry record."""
 
     def __init__(
         self, registry: Registry, queues: LocalQueues, identity: Identity, wish: DesiredRecord, label: str
     ) -> None:
-        """Set up.
+        """Create the manager; `find` loads the record.
 
         Args:
-            registry: where the record is.
-            queues: keep a copy for a start while the registry is away.
-            identity: our keys.
-            wish: what the record should say.
-            label: names the registry; a copy from another one does not count.
+            registry: holds the record.
+            queues: cache the record, for starting while the registry is unavailable.
+            identity: the twin's keys.
+            wish: the desired contents of the record.
+            label: identifies the registry; a cached record from another registry is ignored.
         """
         self._registry = registry
         self._queues = queues
@@ -65,12 +65,12 @@ class OwnRecord:
         registry.on_return(self._returned.set)
 
     async def find(self) -> Twin:
-        """Find or write our record, however long the registry is away (spec rmb 7.3).
+        """Find or write the gateway's record, retrying while the registry is unavailable (spec rmb 7.3).
 
-        When it is known from an earlier run, the wait ends after a while, and `look_after` catches up.
+        If an earlier run cached the record, return that copy after a timeout; `look_after` completes the lookup.
 
         Raises:
-            OtherError: the registry refuses us; the text says what to do.
+            OtherError: the registry rejects the gateway.
         """
         known = decode_twin(await self._queues.own_record(), self._label)
         if known is not None and self._identity.account not in known.signers(int(time.time())):
@@ -89,11 +89,11 @@ class OwnRecord:
         return known
 
     async def look_after(self, twin: Twin, links: Callable[[], Sequence[LinkStatus]]) -> None:
-        """Keep the record as it should be, until cancelled.
+        """Restore the registry record after link changes and registry outages, until cancelled.
 
         Raises:
-            NewTwinId: we have another id by now.
-            OtherError: the registry refused us when it answered for the first time.
+            NewTwinId: the twin id has changed.
+            OtherError: the registry rejected the registration that `find` started.
         """
         if self._settling is not None:
             twin = _told(twin, await self._settling)
@@ -111,7 +111,7 @@ class OwnRecord:
                 event(_LOG, logging.WARNING, "our record may be wrong", twin=twin.id, reason=error.detail)
 
     async def close(self) -> None:
-        """Break off what is under way. Idempotent."""
+        """Cancel the registration if it is still in progress. Idempotent."""
         if self._settling is not None:
             await end_tasks([self._settling])
 
@@ -122,7 +122,7 @@ class OwnRecord:
                 twin = await settle_own_record(self._registry, self._identity, wish)
                 break
             except WrongChain:
-                raise  # waiting makes no other chain of it
+                raise  # a retry cannot fix this
             except RegistryUnavailable as error:
                 event(_LOG, level, "waiting for the registry of twins", reason=str(error))
             await asyncio.sleep(backoff.next_s())
@@ -136,7 +136,7 @@ def _warn_of_new_id(now: Twin, before: Twin) -> None:
 
 
 def _told(before: Twin, now: Twin) -> Twin:
-    """Our record as it is now; the log says what has changed."""
+    """Log any change of the record and return `now`; raise `NewTwinId` if the twin id has changed."""
     if now.id != before.id:
         _warn_of_new_id(now, before)
         raise NewTwinId
@@ -146,10 +146,10 @@ def _told(before: Twin, now: Twin) -> Twin:
 
 
 def urls_of_record(twin: Twin, urls: Sequence[str], wish: DesiredRecord) -> list[str]:
-    """The relays to connect to: those that we were given, and the others of our record, which people use to reach us.
+    """Return the relay URLs to connect to: `urls`, plus the other relays in the record, since peers send to those.
 
-    A record has names only. The others are taken to speak as the first relay does, with or without TLS. If the record
-    has no name that we were given, we may know one of its relays by another address: a second connection would end the
+    A record holds only names, so the other relays get the first URL's scheme. If the record lists none of the
+    configured relays, add nothing: it may list one under another address, and a second connection would close the
     first.
     """
     if not twin.relays & wish.relays:
@@ -160,5 +160,5 @@ def urls_of_record(twin: Twin, urls: Sequence[str], wish: DesiredRecord) -> list
 
 
 def _changes_of(links: Sequence[LinkStatus]) -> list[tuple[str, bool, float]]:
-    """Differs when a relay was connected, lost, or has refused us."""
+    """Return a snapshot of link states that changes when a relay connects, disconnects or rejects the gateway."""
     return sorted((link.url, link.connected, link.last_error[0] if link.last_error else 0.0) for link in links)

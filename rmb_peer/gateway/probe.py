@@ -1,4 +1,4 @@
-"""Do messages flow: a signed request to ourselves, through the relay and back. A result is reused for some seconds."""
+"""An end-to-end health check: a signed request to the gateway's own twin through the relay."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,17 +10,16 @@ from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import NoAnswer, RmbError
 
 PROBE_S_MAX = 5.0
-"""Longest wait for the answer, and the request's lifetime. Estimate."""
+"""Timeout and lifetime of a probe request. An estimate."""
 
 PROBE_EVERY_S = 5.0
-"""A result is reused for this long, so that frequent questions do not become load: half the interval at which
-orchestrators ask."""
+"""Cache lifetime of a probe result, so frequent health checks add no load: half an orchestrator's polling interval."""
 
 PROBE_UID_PREFIX = "rmb-probe-"
 
 
 class ProbeFailed(Exception):
-    """It did not come back; the text says why."""
+    """A probe got no successful response; the message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +27,9 @@ class Probed:
     """The result of a probe.
 
     Attributes:
-        at_s: when it ended, monotonic seconds.
-        took_s: there and back; `None` when it failed.
-        problem: why it failed, or `None`.
+        at_s: completion time in monotonic seconds.
+        took_s: round-trip time; `None` if the probe failed.
+        problem: the reason for the failure, or `None`.
     """
 
     at_s: float
@@ -39,15 +38,15 @@ class Probed:
 
 
 class Prober:
-    """Sends probes through an endpoint."""
+    """A health checker that sends requests to its own twin through the relay and caches the result."""
 
     def __init__(self, endpoint: Endpoint, clock: Callable[[], float], random_bytes: Callable[[int], bytes]) -> None:
-        """Set up.
+        """Create the prober.
 
         Args:
-            endpoint: sends the request, and answers it.
+            endpoint: sends the request and responds to it.
             clock: monotonic seconds.
-            random_bytes: makes uids that cannot be guessed.
+            random_bytes: generates unpredictable uids.
         """
         self._endpoint = endpoint
         self._clock = clock
@@ -56,7 +55,7 @@ class Prober:
         self.last: Probed | None = None
 
     async def probed(self) -> Probed:
-        """A result that is fresh enough; sends a probe if there is none."""
+        """Return the cached probe result, or send a new probe if it is stale."""
         async with self._one_at_a_time:
             if self.last is None or self._clock() - self.last.at_s >= PROBE_EVERY_S:
                 began_s = self._clock()

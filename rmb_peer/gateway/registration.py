@@ -1,8 +1,8 @@
-"""Our own record at start: find it, and make it say where we are and which key we use (spec rmb 7.3, spec tfchain 7).
+"""Registration of the gateway's relays and encryption key in its registry record (spec rmb 7.3, spec tfchain 7).
 
-Where writing costs a fee (tfchain) we never make a twin, never write what is there already, and never take relays away
-from a record of several unless told to: other programs with the same key may use those. The caller tries again when a
-registry is away.
+Where writes cost a fee (tfchain), the gateway never creates a twin and never rewrites an unchanged record. It removes
+relays from a multi-relay record only on request, because other programs with the same key may use them. The caller
+retries if the registry is unavailable.
 """
 
 import logging
@@ -22,18 +22,18 @@ _LOG = get_logger("gateway")
 
 
 class NoTwin(OtherError):
-    """The registry knows no twin with our key, and we may not create one."""
+    """The registry has no twin with this key, and the gateway may not create one."""
 
 
 @dataclass(frozen=True, slots=True)
 class DesiredRecord:
-    """What our record should say, and what may be done for it.
+    """The desired contents of the gateway's registry record, and the policy for writing it.
 
     Attributes:
-        relays: names as the registry can hold them.
-        no_update: write nothing.
-        costs_a_fee: whether writing does.
-        overwrite_relays: whether relays may be taken away from a record of several that costs a fee.
+        relays: relay names in the form that the registry accepts.
+        no_update: never write the record.
+        costs_a_fee: whether a write costs a fee.
+        overwrite_relays: whether relays may be removed from a multi-relay record where writes cost a fee.
     """
 
     relays: frozenset[str]
@@ -42,18 +42,18 @@ class DesiredRecord:
     overwrite_relays: bool = False
 
     def without_fee(self) -> "DesiredRecord":
-        """The same, but nothing is written where that costs a fee."""
+        """Return a copy with `no_update` set if writes cost a fee."""
         return replace(self, no_update=self.no_update or self.costs_a_fee)
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """What to do about a record that exists.
+    """The planned update of an existing registry record.
 
     Attributes:
-        relays: what it should list.
-        write: whether it has to be written.
-        kept: whether it goes on listing relays that are not ours.
+        relays: the relays that the record should list.
+        write: whether the record must be written.
+        kept: whether the record retains relays that this gateway is not configured with.
     """
 
     relays: frozenset[str]
@@ -62,19 +62,19 @@ class Decision:
 
 
 def decide(record: Twin, wish: DesiredRecord, public_key: bytes) -> Decision:
-    """Compare a record with a wish; relays are sets. Pure."""
+    """Compare a registry record with the desired one and decide whether to write it. Relay order is ignored."""
     kept = len(record.relays) > 1 and bool(record.relays - wish.relays) and not wish.overwrite_relays
     relays = record.relays if kept else wish.relays
     return Decision(relays, (relays, public_key) != (record.relays, record.public_key), kept)
 
 
 async def settle_own_record(registry: Registry, identity: Identity, wish: DesiredRecord) -> Twin:
-    """Find our record, write it where that is needed and allowed, and return it.
+    """Return the gateway's registry record, creating or updating it if necessary and allowed.
 
     Raises:
-        RegistryUnavailable: no answer.
-        RegistryRefused: the registry does not accept what we want to write.
-        NoTwin: there is none, and making one is not for us.
+        RegistryUnavailable: the registry does not respond.
+        RegistryRefused: the registry rejects the write.
+        NoTwin: there is no record, and the gateway may not create one.
     """
     if not (wish.no_update or wish.costs_a_fee):
         return await registry.put(identity.signer, wish.relays, identity.public_key)

@@ -1,4 +1,4 @@
-"""Finds mistakes in a choice of relays that no relay alone can see: one relay under two names, or two registries."""
+"""Detection of configuration errors that span relays: one relay under two URLs, or two different registries."""
 
 import asyncio
 import logging
@@ -15,7 +15,7 @@ from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 from rmb_peer.runtime.logs import event, get_logger
 
 RETRY_S_FIRST, RETRY_S_MAX = 5.0, 300.0
-"""Pauses while a relay does not answer."""
+"""Backoff range while a relay does not respond."""
 
 ONE_RELAY = "two URLs lead to one relay, and each connection ends the other: give one of them"
 TWO_REGISTRIES = "these use different registries of twins, so one does not know us: start that relay with --registry"
@@ -25,12 +25,12 @@ _LOG = get_logger("gateway")
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What tells relays and registries apart.
+    """The identity of a relay or registry, as reported by that server.
 
     Attributes:
-        url: where we asked.
-        relay_key: of the relay; `None` for a registry, and for relays of other makes.
-        feed: names the data of the registry that it uses; `None` when that is no hosted one.
+        url: the URL that was queried.
+        relay_key: the relay's key; `None` for a registry and for other relay implementations.
+        feed: the change-feed id of the registry in use; `None` if that is not a hosted registry.
     """
 
     url: str
@@ -39,7 +39,7 @@ class Seen:
 
 
 def complaint(one: Seen, other: Seen) -> str | None:
-    """What is wrong with using both; `None` if nothing is. Pure."""
+    """Return a warning if two servers are the same relay or use different registries, otherwise `None`."""
     if one.relay_key is not None and one.relay_key == other.relay_key:
         return ONE_RELAY
     if one.feed is not None and other.feed is not None and one.feed != other.feed:
@@ -48,11 +48,11 @@ def complaint(one: Seen, other: Seen) -> str | None:
 
 
 async def compare_relays(relays: Sequence[str], registry: str | None) -> None:
-    """Ask each relay once, as soon as it answers, and log what does not fit together.
+    """Query each relay, retrying until it responds, and log conflicts between the relays and the registry.
 
     Args:
-        relays: their URLs.
-        registry: URL of the registry that we were given; `None` when the relays name it.
+        relays: relay URLs.
+        registry: the configured registry URL; `None` if the relays advertise it.
     """
     seen: list[Seen] = []
 
@@ -84,7 +84,7 @@ async def _look(url: str, *, is_registry: bool) -> Seen:
             try:
                 feed = await _feed_of(await registry_of_relay(url))
             except RegistryRefused:
-                feed = None  # it uses a file or a chain
+                feed = None  # the relay's registry is a file or a chain
             return Seen(url, key if isinstance(key, str) else None, feed)
         except RegistryUnavailable:
             await asyncio.sleep(pauses.next_s())

@@ -1,6 +1,6 @@
-"""What a running gateway knows about itself: for `rmb:status:live`, for `/metrics` and for `/readyz`.
+"""Collection of a running gateway's status, for `rmb:status:live`, `/metrics` and `/readyz`.
 
-It only reads. Before the registry has answered there are no parts yet, and the status says so.
+It only observes the components. These do not exist until the registry has responded; the status is then "starting".
 """
 
 import asyncio
@@ -34,8 +34,10 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 keep_former_names(__name__)
 
 PUBLISH_EVERY_S = 5.0
-"""How often the status is written when no link changes: one command, and one look at the lengths of our streams.
-Estimate."""
+"""Interval between status updates when no link changes. An estimate.
+
+Each update costs one write and one query of the lengths of the gateway's streams.
+"""
 
 _LOG = get_logger("gateway")
 
@@ -48,12 +50,12 @@ REFUSALS = {
     "queue full": errors.ServiceQueueFull,
     "no room": errors.NoRoom,
 }
-"""What an operator has chosen to refuse, or could choose otherwise; the names are those of the status."""
+"""The error classes of rejections that depend on the operator's settings, by their name in the status."""
 
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """What there is to observe once the gateway runs."""
+    """The components of a running gateway that the status reports on."""
 
     endpoint: Endpoint
     outbound: Outbound
@@ -64,17 +66,17 @@ class Parts:
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """Whether messages flow, and what was found."""
+    """The result of a readiness check: whether messages flow, with the timings or the reason for failure."""
 
     ready: bool
     facts: dict[str, Any]
 
 
 class StatusCollector:
-    """Observes one gateway.
+    """The collector of one gateway's status, metrics and readiness.
 
     Attributes:
-        parts, ordered: set when the gateway runs.
+        parts, ordered: set once the gateway is running.
         state: "starting", "running", "stopping" or "stopped".
     """
 
@@ -91,18 +93,18 @@ class StatusCollector:
         store_clock: Callable[[], Awaitable[float]] | None = None,
         rollbacks: Callable[[], int] = int,
     ) -> None:
-        """Set up.
+        """Create the collector.
 
         Args:
             queues: where the status is published.
-            journal: counts, and the last error.
-            why_refused: asks the store for a write; see `RedisQueues.why_refused`.
-            trouble: what the store said last, when it did not do what it was asked.
-            depths: how much our own streams hold.
+            journal: supplies the event counts and the last error.
+            why_refused: tests a Redis write; see `RedisQueues.why_refused`.
+            trouble: returns the current Redis error, if any.
+            depths: returns the sizes of the gateway's own streams.
             wall_clock: Unix seconds.
             clock: monotonic seconds.
-            store_clock: Unix seconds by the store.
-            rollbacks: how often the store has lost data since the start.
+            store_clock: Unix seconds on the Redis server.
+            rollbacks: returns how often Redis has lost data since startup.
         """
         self.parts: Parts | None = None
         self.ordered: OrderedLists | None = None
@@ -123,11 +125,11 @@ class StatusCollector:
         self._logged_clock = False
 
     async def run(self, check: Callable[[], Awaitable[None]], changed: SingleWaiterEvent) -> None:
-        """Publish the status until cancelled.
+        """Publish the status periodically until cancelled.
 
         Args:
-            check: called each time, and may end the gateway.
-            changed: set when the status is to be published at once.
+            check: called between updates; may stop the gateway.
+            changed: triggers an immediate update when set.
         """
         while True:
             changed.clear()
@@ -138,7 +140,7 @@ class StatusCollector:
             await check()
 
     async def publish(self) -> None:
-        """Write the status now."""
+        """Write the current status to Redis."""
         self._depths = await self._measure()
         await self._check_clock()
         rollbacks = self._rollbacks()
@@ -149,7 +151,7 @@ class StatusCollector:
     async def _check_clock(self) -> None:
         if self._store_clock is not None:
             before_s, store_s, after_s = self._wall_clock(), await self._store_clock(), self._wall_clock()
-            if abs(after_s - before_s) < 1:  # a slow response says little about the store's clock
+            if abs(after_s - before_s) < 1:  # a slow response makes the comparison unreliable
                 self._ahead_of_store_s = round(after_s - store_s)
         jump_s = self._wall_clock() - (self._clock() - self._started_s) - self._started_at_s
         if abs(jump_s) > CLOCK_S_MAX:
@@ -170,7 +172,7 @@ class StatusCollector:
         return f"this machine is {abs(apart_s)} s {side} its store: set the clock that is wrong, best by NTP"
 
     def live(self) -> dict[str, Any]:
-        """Everything that changes while it runs, as JSON values."""
+        """Return the gateway's current state and counters as a JSON-serialisable dict."""
         error = self._journal.last_error
         fields: dict[str, Any] = {
             "at_s": self._wall_clock(),
@@ -221,7 +223,7 @@ class StatusCollector:
         return fields
 
     async def readiness(self) -> Readiness:
-        """Whether a message to ourselves went through the relay and back, and the store takes writes."""
+        """Check that Redis accepts writes and that a probe completes a round trip through the relay."""
         if self.parts is None:
             return Readiness(False, {"reason": "starting: the registry of twins has not answered yet"})
         if self.state != "running":
@@ -238,7 +240,7 @@ class StatusCollector:
         return Readiness(True, {"relay_ms": round(probed.took_s * 1000, 2), **facts})
 
     def metrics(self) -> bytes:
-        """The same numbers for Prometheus."""
+        """Return the gateway's metrics in the Prometheus text format."""
         family = prometheus.family
         live = self.live()
         counts = live["counts"]

@@ -1,4 +1,4 @@
-"""Fills the status page of a gateway from its observation and its store."""
+"""The data source of a gateway's status page, backed by its `StatusCollector` and Redis."""
 
 import asyncio
 import time
@@ -19,27 +19,27 @@ from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import open_synchronous_redis
 
 FOUND_MAX = 20
-"""The newest messages with one reference are shown, up to this number."""
+"""Maximum messages shown for one reference, newest first."""
 
 
 REST = 20
-"""The lists are looked at for a twentieth of the time at most: with a million keys in the store that takes seconds."""
+"""Limits scanning of Redis lists to 1/20 of the time, because a scan takes seconds with a million keys."""
 
 
 class GatewaySource:
-    """What one gateway knows."""
+    """An adapter that supplies the status page with a gateway's state, queue depths and message timelines."""
 
     def __init__(self, observation: StatusCollector, redis_url: str) -> None:
-        """Set up; the store at `redis_url` is asked only while somebody looks."""
+        """Create the adapter. Redis at `redis_url` is queried only while the page is being viewed."""
         self._observation = observation
         self._redis_url = redis_url
         self._one_at_a_time = asyncio.Lock()
-        """Reading goes through whole streams, in a thread: more at once would only take longer."""
+        """Serialises reads, which scan whole streams in a thread; running several at once would only be slower."""
         self._queues: tuple[list[Queue] | None, str | None] = None, None
         self._next_look_s = 0.0
 
     def source(self) -> Source:
-        """For the page."""
+        """Return the callbacks and chart series that `StatusPage` needs."""
         return Source(self._view, self._numbers, SERIES, self._find)
 
     async def _numbers(self) -> Mapping[str, float]:
@@ -70,7 +70,7 @@ class GatewaySource:
             try:
                 return store.queues(), store.problem()
             except RedisError:
-                return None, None  # the gateway itself says what is wrong with the store
+                return None, None  # the gateway's own status reports the Redis error
 
     def _read_messages(self, name: str) -> list[dict[str, Any]]:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:

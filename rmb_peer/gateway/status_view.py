@@ -1,4 +1,4 @@
-"""What the status page of a gateway shows. Pure."""
+"""The content of a gateway's status page, built from its status data. No I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -16,19 +16,19 @@ SERIES = (
 )
 
 ROWS_MAX = 100
-"""Lists that are shown; a gateway may have thousands."""
+"""Maximum Redis lists shown; a gateway may have thousands."""
 
 RECENT_S = 600.0
 """How long a past failure is shown as a problem."""
 
 STALE_S = 60.0
-"""What waits longer in a list of the gateway itself, or of a service, is marked."""
+"""Age of a list's oldest entry above which the status page highlights the list."""
 
 _FAILURES = ("refused", "not-sent", "answered-error", "expired", "not-queued", "service-failed")
 
 
 def numbers_of(live: Mapping[str, Any]) -> dict[str, float]:
-    """What the charts are made of, from the gateway's published state."""
+    """Extract the chart values from the gateway's published status."""
     counts = live["counts"]
     return {
         "sent": counts.get("taken", 0),
@@ -45,14 +45,14 @@ def view_of(
     queues: Sequence[Queue] | None,
     store_problem: str | None,
 ) -> View:
-    """The page without its charts.
+    """Build the content of the status page, except for the charts.
 
     Args:
-        live: see `Observation.live`.
-        twin: our own, once it is known.
-        readiness: whether messages flow, and what was found.
-        queues: what waits in which list; `None` if the store does not say it.
-        store_problem: why the store refuses writes, or may lose entries.
+        live: see `StatusCollector.live`.
+        twin: the gateway's twin id, once it is known.
+        readiness: the result of the readiness check and its details.
+        queues: the depth of each list; `None` if Redis could not be read.
+        store_problem: why Redis rejects writes or may lose entries.
     """
     ready, facts = readiness
     tone: Tone = "good" if ready else "wait" if live["state"] == "starting" else "bad"
