@@ -1,1 +1,1 @@
-"""One identity on its relays: sends, receives and verifies envelopes."""
+"""The messaging endpoint of one twin: sends, receives and verifies envelopes through its relays."""

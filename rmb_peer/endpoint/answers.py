@@ -1,4 +1,4 @@
-"""What handlers answer, and how envelopes are made of it."""
+"""The response and error types of request handlers."""
 
 from typing import NamedTuple
 
@@ -8,14 +8,14 @@ from rmb_peer.protocol.lifetime import RESPONSE_LIFETIME_S, cap
 
 
 class Answer(NamedTuple):
-    """What a handler answers to a request.
+    """A handler's response to a request.
 
     Attributes:
-        payload: the bytes.
-        schema: their content type.
-        lifetime_s: how long relays keep it for a requester that is away.
-        once: 16 bytes by which the requester recognises a repeat that was signed anew; none by default.
-        traceparent: the trace that it belongs to (W3C trace context).
+        payload: the response body.
+        schema: the payload's content type.
+        lifetime_s: how long relays keep the response for a caller that is offline.
+        once: an optional 16-byte id by which the caller deduplicates a re-signed retransmission.
+        traceparent: the W3C trace context.
     """
 
     payload: bytes
@@ -25,7 +25,7 @@ class Answer(NamedTuple):
     traceparent: str | None = None
 
     def envelope(self, request: Envelope) -> Envelope:
-        """The response to a request."""
+        """Build the response envelope for `request`."""
         response = Envelope(uid=request.uid, expiration=self.lifetime_s, schema=self.schema, plain=self.payload)
         response.response.SetInParent()
         response.destination.CopyFrom(request.source)
@@ -37,11 +37,11 @@ class Answer(NamedTuple):
 
 
 class ErrorAnswer(PeerError):
-    """An error with a code: raised by a handler it is the answer; raised by `Endpoint.ask` it is what was answered.
+    """An error response with a code. A handler raises it to send one; `Endpoint.ask` raises it on receiving one.
 
     Attributes:
-        code: as on the wire.
-        text: what people read.
+        code: the error code on the wire.
+        text: the human-readable message.
     """
 
     def __init__(self, code: int, text: str) -> None:
@@ -51,7 +51,7 @@ class ErrorAnswer(PeerError):
 
 
 class UnknownCommand(ErrorAnswer):
-    """A request that nothing here handles."""
+    """The error (404) for a request whose command has no handler."""
 
     def __init__(self, command: str) -> None:
         super().__init__(404, f"unknown command '{command[:255]}'")

@@ -1,4 +1,4 @@
-"""Commands that every endpoint answers itself: those that begin with `rmb.` (spec rmb 5.8)."""
+"""The built-in `rmb.` commands, which every endpoint handles itself (spec rmb 5.8)."""
 
 import orjson
 
@@ -8,14 +8,15 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.protocol.errors import UnknownBuiltin
 
 VERSION_LIFETIME_S = 300
-"""Lifetime of the answer to rmb.version (spec rmb 5.8)."""
+"""Lifetime of the response to rmb.version (spec rmb 5.8)."""
 
 
 async def answer_built_in(request: Arrival) -> Answer:
-    """Answer a built-in command.
+    """Respond to a built-in command such as `rmb.version`.
 
     Raises:
-        UnknownBuiltin: there is no such command; its sender is told, unlike in the Rust gateway (spec rmb 10.13).
+        UnknownBuiltin: there is no such command. Unlike with the Rust gateway, the caller gets this error (spec rmb
+            10.13).
     """
     command = request.envelope.request.command
     if command != "rmb.version":

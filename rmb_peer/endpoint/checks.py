@@ -1,6 +1,6 @@
-"""Checks that need only the frame and the time: is it an envelope, alive, of a kind that we handle, and for us?
+"""Validation of received frames before signature verification: syntax, kind, destination and lifetime. No I/O.
 
-Pure. The checks are those of spec rmb 2.5, and those that spec rmb 10.1 to 10.3 asks for in addition.
+These are the checks of spec rmb 2.5, plus those of spec rmb 10.1 to 10.3.
 """
 
 import hashlib
@@ -19,42 +19,44 @@ from rmb_peer.protocol.sealed.messages import NONCE
 from rmb_peer.protocol.twin import Twin
 
 CLOCK_SKEW_S_MAX = 600
-"""How far ahead a sender's clock may be: a machine without time service drifts minutes, not hours."""
+"""Maximum lead of a sender's clock. A machine without time synchronisation drifts by minutes, not hours."""
 
 LIFETIME_S_ACCEPTED = 24 * 3600
-"""Longest remaining life that is accepted, because repeats are remembered that long. Rust gateways give at most 1800 s;
-the Go SDK sets no limit (spec rmb 2.4)."""
+"""Maximum remaining lifetime accepted, because deduplication keys are kept that long.
+
+Rust gateways set at most 1800 s; the Go SDK sets no limit (spec rmb 2.4).
+"""
 
 _MARK_BYTES = 16
 _KINDS = ("request", "response", "error")
 
 
 def _nothing() -> None:
-    """For arrivals that no relay waits for."""
+    """Do nothing; the default acknowledgement callback, for messages that no relay is waiting on."""
 
 
 @dataclass(slots=True, eq=False)
 class Arrival:
-    """A message that came.
+    """A received message.
 
-    A handler gets it when its signature has been checked, and calls `settle` when it is safe. Until then the relay
-    keeps the message, and delivers it again if this process dies.
+    A handler gets it after signature verification, and acknowledges it with `settle`. Until then the relay keeps the
+    message, and redelivers it if this process dies.
 
     Attributes:
-        envelope: parsed; without its payload when that is large.
-        source: who sent it; twin 0 for a relay.
+        envelope: the parsed envelope, without its payload if that is large.
+        source: the sender's address; twin 0 for a relay.
         kind: "request", "response" or "error".
-        ttl_s: seconds it has left.
-        marks: names that make a repeat recognisable.
-        size_bytes: of the frame.
-        payload: in clear, once the message is verified.
-        sender: the record of the source twin; `None` for a relay.
-        large: where the payload is in the frame, when it is large.
-        done: tells the relay that the message is safe.
-        counted: tells the receiver that it may read more; `None` when it does not count.
-        epoch: under which it was sealed; `None` for format 1.
-        proof: the sender's checked signature of this request, if it gave one (spec sealed 7).
-        rechecked: whether its sender has been looked up a second time.
+        ttl_s: remaining lifetime in seconds.
+        marks: deduplication keys.
+        size_bytes: size of the frame.
+        payload: the plaintext, once the message is verified.
+        sender: the source twin's registry record; `None` for a relay.
+        large: the payload's position in the frame, if the payload is large.
+        done: acknowledges the message to the relay.
+        counted: releases the message's slot in the receiver's flow control; `None` if it holds none.
+        epoch: the epoch under which it was sealed; `None` for format 1.
+        proof: the sender's verified signature of this request, if there is one (spec sealed 7).
+        rechecked: whether the sender has been looked up a second time.
     """
 
     envelope: Envelope
@@ -74,7 +76,7 @@ class Arrival:
 
     @property
     def sealed(self) -> bool:
-        """Whether its payload was encrypted on the way."""
+        """Whether the payload was encrypted in transit."""
         if self.epoch is not None:
             return True
         if self.large is not None:
@@ -82,12 +84,12 @@ class Arrival:
         return bool(self.envelope.WhichOneof("payload") == "cipher")
 
     def become_error(self, error: PeerError) -> None:
-        """Stand for an error instead of an answer, so that whoever waits hears why it has none."""
+        """Turn this response into an error in place, so that the caller learns why the response was rejected."""
         self.envelope.error.code, self.envelope.error.message = error.code, str(error)
         self.kind, self.payload, self.large = "error", b"", None
 
     def settle(self) -> None:
-        """It is safe, or it is settled that it goes nowhere: the relay may forget it. Further calls do nothing."""
+        """Acknowledge the message, once it is stored or discarded, so that the relay can delete it. Idempotent."""
         if self.counted is not None:
             self.counted(self)
             self.counted = None
@@ -96,21 +98,21 @@ class Arrival:
 
 
 def examine(frame: bytes, own_twin: int, now_s: int, session: str | None = None) -> Arrival:
-    """Parse and check a frame.
+    """Parse a received frame and validate its kind, destination and lifetime. The signature is not checked.
 
     Args:
-        frame: as it came.
-        own_twin: who we are.
+        frame: the bytes as received.
+        own_twin: the local twin id.
         now_s: Unix time.
-        session: of our connection; gateways have none.
+        session: the local session name; gateways have none.
 
     Raises:
-        InvalidPayloadData: it is no envelope.
-        NotForUs: it is addressed to somebody else, answers nothing, or is of a kind that only relays handle.
-        UnsignedMessage: it claims to come from a relay, but is no error.
-        MessageExpired: it has no lifetime left.
-        ClockSkew: its time lies too far ahead.
-        The last two carry the envelope as `about`, so that a request can be answered.
+        InvalidPayloadData: the frame is not an envelope.
+        NotForUs: it has another destination, has no uid, or is of a kind that only relays handle.
+        UnsignedMessage: it claims to come from a relay, but is not an error.
+        MessageExpired: it has expired.
+        ClockSkew: its timestamp or expiry is too far in the future.
+        The last two carry the envelope as `about`, so that a request can get an error response.
     """
     envelope = parse_envelope(frame)
     kind = envelope.WhichOneof("message")
@@ -136,9 +138,10 @@ def examine(frame: bytes, own_twin: int, now_s: int, session: str | None = None)
 
 
 def _marks(envelope: Envelope, source: Address, frame: bytes) -> tuple[str, ...]:
-    """The signature refuses replays by anyone; `once` recognises an honest repeat that was signed anew.
+    """Return the deduplication keys of an envelope.
 
-    The uid is no mark: several messages may share it (spec rmb 10.3).
+    The signature key blocks replays by anyone; the `once` key detects a re-signed retransmission. The uid is not a key,
+    because several messages may share it (spec rmb 10.3).
     """
     if not source.twin:
         return (_digest(frame),)
@@ -149,7 +152,10 @@ def _marks(envelope: Envelope, source: Address, frame: bytes) -> tuple[str, ...]
 
 
 def mark_of_format_2(arrival: Arrival, once: bytes) -> str:
-    """One is enough, since nobody on the way can change `once` or the nonce. A copy in format 1 has it, too."""
+    """Return the deduplication key of a format 2 message, derived from `once` or else from the nonce.
+
+    One key is enough, since neither can be altered in transit. A format 1 copy has the same `once` key.
+    """
     return f"{arrival.source.twin}:{(once if len(once) == ONCE_BYTES else arrival.envelope.signature[NONCE]).hex()}"
 
 

@@ -1,7 +1,7 @@
-"""Sealing and opening of envelopes behind one door: in this process (`InlineCrypto`), or in others (`workers.pool`).
+"""The interface for format 1 sealing and opening, in this process (`InlineCrypto`) or in workers (`workers.pool`).
 
-Results come through callbacks, because those of workers come later. For one twin and direction they come in the order
-of the calls. This is format 1: a message of format 2 costs less than its way to a worker would.
+Results are passed to callbacks because workers are asynchronous; per twin and direction they come in call order. Format
+2 does not use workers, because its cryptography costs less than the transfer would.
 """
 
 from collections.abc import Callable
@@ -14,11 +14,11 @@ from rmb_peer.protocol.twin import Twin
 
 
 class Crypto(Protocol):
-    """The keys of one twin at work."""
+    """The interface that encrypts, signs, verifies and decrypts envelopes with one twin's keys."""
 
     @property
     def idle(self) -> bool:
-        """Whether every call has had its result."""
+        """Whether no operation is pending."""
         ...
 
     def seal(
@@ -29,31 +29,31 @@ class Crypto(Protocol):
         now_s: int,
         done: Callable[[Result], None],
     ) -> None:
-        """Encrypt, stamp and sign.
+        """Encrypt, timestamp and sign an envelope, and pass the result to `done`.
 
         Args:
-            lane: the receiver; results for one come in the order of the calls.
-            envelope, receiver_public_key, now_s: see `protocol.envelope.seal_and_sign`; the envelope is stamped here.
-            done: gets the serialised envelope, or what `seal_and_sign` raises.
+            lane: the receiver's twin id; results for one lane come in call order.
+            envelope, receiver_public_key, now_s: see `protocol.envelope.seal_and_sign`; `envelope` is stamped in place.
+            done: receives the serialised envelope, or the exception from `seal_and_sign`.
         """
         ...
 
     def open(self, envelope: Envelope, sender: Twin, done: Callable[[Result], None]) -> None:
-        """Verify the signature and decrypt; results for one sender come in the order of the calls.
+        """Verify and decrypt an envelope, and pass the result to `done`, in call order per sender.
 
         Args:
-            envelope: as it came.
-            sender: the record of its source.
-            done: gets the payload in clear, or what `verify_envelope` and `open_payload` raise.
+            envelope: as received.
+            sender: the registry record of its source.
+            done: receives the plaintext, or the exception from `verify_envelope` or `open_payload`.
         """
         ...
 
     def after_sealed(self, lane: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Give what was sealed elsewhere its place among the results of `seal`."""
+        """Pass an already sealed `result` to `done` after all earlier `seal` results of the lane, to preserve order."""
         done(result)
 
     def after_opened(self, twin: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Give what was opened elsewhere its place among the results of `open`."""
+        """Pass an already opened `result` to `done` after all earlier `open` results of the twin, to preserve order."""
         done(result)
 
     async def sealed(self, lane: int) -> None:
@@ -65,17 +65,16 @@ class Crypto(Protocol):
         ...
 
     async def room(self) -> None:
-        """Wait while too much waits to be opened."""
+        """Wait until the backlog of `open` calls is below its limit (backpressure)."""
         ...
 
 
 class InlineCrypto(Crypto):
-    """Does everything at once, in this process."""
+    """A `Crypto` implementation that works synchronously in this process."""
 
     idle = True
 
     def __init__(self, identity: Identity) -> None:
-        """Use these keys."""
         self._identity = identity
 
     def seal(

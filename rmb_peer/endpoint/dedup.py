@@ -1,4 +1,4 @@
-"""Recognises messages that came before, in memory: for handlers whose own store does not."""
+"""In-memory deduplication of received messages, for handlers that store no deduplication keys themselves."""
 
 from collections.abc import Callable
 
@@ -6,11 +6,11 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.runtime.lru import Lru
 
 MARKS_MAX = 10_000
-"""Marks that are remembered: as many messages as relays keep for a twin that is away."""
+"""Maximum deduplication keys kept: as many as the messages that relays hold for an offline twin."""
 
 
 class _First:
-    """The first message with its marks, and the repeats that came before it was settled."""
+    """The acknowledgement state of a message, with the duplicates that arrived before it was acknowledged."""
 
     __slots__ = ("done", "repeats", "settled")
 
@@ -28,17 +28,16 @@ class _First:
 
 
 class Deduplicator:
-    """The marks of messages that came."""
+    """An LRU cache of the deduplication keys of received messages."""
 
     def __init__(self, marks_max: int = MARKS_MAX) -> None:
-        """Begin with none."""
         self._seen: Lru[str, _First] = Lru(marks_max)
 
     def recognise(self, arrival: Arrival) -> bool:
-        """Whether this message came before; if not, it is remembered.
+        """Return whether a message is a duplicate; if not, record its keys.
 
-        A repeat is settled together with the first one: a relay that forgot it earlier could not deliver it again if
-        this process died with the first one in hand.
+        A duplicate is acknowledged together with the original. If it were acknowledged earlier, the relay could not
+        redeliver it after a crash during the handling of the original.
         """
         for mark in arrival.marks:
             first = self._seen.get(mark)

@@ -1,11 +1,11 @@
-"""One identity on its relays: the way into and out of the network for everything that travels in envelopes.
+"""The messaging endpoint of one twin: all envelopes are sent and received through it.
 
     endpoint = Endpoint(who, relays, registry, tasks)
     endpoint.on_request("clock.", tell_time)            # async def tell_time(request: Arrival) -> Answer
     tasks.create_task(endpoint.run())
     answer = await endpoint.ask(7, "clock.now", timeout_s=5)
 
-The gateway's Redis lists, the SDK's `DirectClient` and the probe stand on it. DESIGN.md says how to write a handler.
+The gateway, the SDK's `DirectClient` and the probe are built on it. DESIGN.md explains how to write a handler.
 """
 
 import asyncio
@@ -47,40 +47,44 @@ from rmb_peer.transport.relay_link import no_ticket
 from rmb_peer.transport.relay_pool import RelayPool
 
 ERRORS_MAX = 4096
-"""Errors that have not left yet: four windows of a link. Further ones are dropped and counted, because a relay that
-only sends could make any number of them."""
+"""Maximum unsent error responses: four link windows.
+
+Further errors are dropped and counted, because a relay that sends but never reads could cause any number of them.
+"""
 
 ERRORS_BYTES_MAX = 16 * 1024 * 1024
-"""Their bytes: an error holds the uid and the session that the requester chose."""
+"""Maximum bytes of unsent error responses; each contains the uid and session that the caller chose."""
 
 ANSWERS_MAX = 4096
-"""Answers of handlers that have not left yet. Then requesters get error 429 instead."""
+"""Maximum unsent handler responses. Above this, callers get error 429 instead."""
 
 ANSWERS_BYTES_MAX = 256 * 1024 * 1024
-"""Their bytes: sixteen of the largest messages."""
+"""Maximum bytes of unsent handler responses: sixteen messages of maximum size."""
 
 TOO_MANY = 429
-"""As in HTTP."""
+"""The error code for overload, as in HTTP."""
 
 ERROR_WITHHELD = "error withheld"
-"""Counts rejected requests whose error was not sent because its signature could be misused."""
+"""The counter name for rejected requests whose error was not sent because its signature could be misused."""
 
 REFRESHES_MAX = 64
-"""Records that are looked up anew at the same time because their twin could not use what we sent. Further ones expire
-by themselves."""
+"""Maximum concurrent refreshes of registry records after peers failed to verify or decrypt a message.
+
+Above this, stale records are left to expire from the cache.
+"""
 
 LATE_S = 60.0
-"""How long after `ask` has given up its answer is still recognised."""
+"""How long after `ask` times out a late response is still matched and silently discarded."""
 
 RENEW_EVERY_S = 5.0
-"""How often the keyring is told the time."""
+"""Interval between calls of `Keyring.renew`."""
 
 Handler = Callable[[Arrival], Coroutine[Any, Any, Answer | None] | None]
-"""Takes a verified message.
+"""A callback for verified messages.
 
-An `async` handler runs in a task of its own. What it returns is the answer; then the message is settled.
-A plain function is called in the order of the messages, must return quickly, and calls `Arrival.settle` itself, then or
-later. Both may raise: the requester gets the error.
+An `async` handler runs in its own task. Its return value is sent as the response, and the message is then acknowledged.
+A plain function is called in message order, must return quickly, and calls `Arrival.settle` itself, at once or later.
+If either kind raises, the caller gets an error.
 """
 
 _LOG = get_logger("gateway")
@@ -88,13 +92,13 @@ _LOG = get_logger("gateway")
 
 @dataclass(frozen=True, slots=True)
 class Relays:
-    """How an endpoint connects.
+    """The relay connection settings of an endpoint.
 
     Attributes:
         urls: 1 to 4 relays, the preferred one first.
-        offers: what is offered to them besides rmb.1.
-        ticket_of: the ticket for a relay, by its URL.
-        message_bytes_max: largest envelope, in both directions.
+        offers: subprotocols offered besides rmb.1.
+        ticket_of: returns the ticket for a relay URL.
+        message_bytes_max: size limit of an envelope, in both directions.
     """
 
     urls: Sequence[str]
@@ -104,20 +108,20 @@ class Relays:
 
 
 class _Route(NamedTuple):
-    """A handler, and whether its own store recognises repeats."""
+    """A registered handler, and whether it does its own deduplication."""
 
     handler: Handler
     keeps_marks: bool
 
 
 class Endpoint:
-    """Sends and receives in the name of one twin.
+    """A twin's connection to the network: sends messages and dispatches received ones to handlers.
 
     Attributes:
-        who: our twin.
+        who: the local twin.
         pool: the links to the relays.
-        message_bytes_max: largest serialised envelope that it sends.
-        counts: how arrivals ended, by a short name; handlers may add theirs.
+        message_bytes_max: size limit of an outgoing serialised envelope.
+        counts: received messages by outcome; handlers may add their own counters.
     """
 
     def __init__(
@@ -131,16 +135,16 @@ class Endpoint:
         journal: Journal | None = None,
         keyring: Keyring | None = None,
     ) -> None:
-        """Set up; `run` connects.
+        """Create the endpoint; `run` connects it.
 
         Args:
-            who: our twin.
-            relays: where it is connected.
-            registry: where other twins are looked up.
-            tasks: owner of look-ups and `async` handlers.
+            who: the local twin.
+            relays: the relays to connect to.
+            registry: looks up other twins.
+            tasks: owns the lookup tasks and `async` handlers.
             crypto: seals and opens; by default in this process.
-            journal: is told what happens to messages.
-            keyring: one that outlives this process (`sealing.keeper`); by default a new one.
+            journal: records message events.
+            keyring: a persisted keyring (`sealing.prekey_store`); by default a new one.
         """
         self.who = who
         self.message_bytes_max = relays.message_bytes_max
@@ -188,16 +192,16 @@ class Endpoint:
 
     @property
     def idle(self) -> bool:
-        """Whether everything that was sent has ended, and everything that arrived is settled."""
+        """Whether every sent message has an outcome and every received message is acknowledged."""
         return self.pool.idle and self._receiver.idle and self._crypto.idle
 
     @property
     def postponed(self) -> int:
-        """Answers that a relay has refused for the moment. They go out again, and `idle` does not count them."""
+        """The number of responses that a relay has deferred and that are being retried. `idle` ignores them."""
         return self._sender.retries.count
 
     async def run(self) -> None:
-        """Stay connected and receive, until cancelled."""
+        """Maintain the relay connections and receive messages until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.pool.run())
             tasks.create_task(self._receiver.run())
@@ -208,9 +212,9 @@ class Endpoint:
     # --- sending ------------------------------------------------------------------------------------------------------
 
     def send(self, draft: Draft) -> None:
-        """Seal, sign and send; for each receiver in the order of the calls. The draft's callbacks hear how it ended.
+        """Seal, sign and send a draft, in call order per receiver. The draft's callbacks report the outcome.
 
-        There is no limit here: the caller bounds what it has under way.
+        There is no backpressure: the caller must limit its messages in flight.
         """
         self._sender.submit(draft)
 
@@ -226,20 +230,20 @@ class Endpoint:
         tags: str | None = None,
         uid: str | None = None,
     ) -> Arrival:
-        """Send a request and wait for the first answer of that twin, which is settled already.
+        """Call a remote command (RPC) and return the twin's first response, already acknowledged.
 
         Args:
-            twin, session: who is asked.
-            command: what is asked.
-            payload, schema: the bytes and their content type.
-            timeout_s: how long to wait, and how long the request lives.
-            tags: for relays and the other side.
-            uid: of the request; by default a random one.
+            twin, session: the destination.
+            command: the command to call.
+            payload, schema: the request body and its content type.
+            timeout_s: the timeout, which is also the request's lifetime.
+            tags: tags for relays and the receiver.
+            uid: the request id; random by default.
 
         Raises:
-            ErrorAnswer: the other side, or a relay, answered with an error.
-            NoAnswer: nothing came in time.
-            RmbError: it could not be sent.
+            ErrorAnswer: the peer or a relay responded with an error.
+            NoAnswer: the request timed out.
+            RmbError: the request could not be sent.
         """
         uid = uid or os.urandom(16).hex()
         request = Envelope(uid=uid, expiration=math.ceil(timeout_s), schema=schema, tags=tags, plain=payload)
@@ -251,11 +255,11 @@ class Endpoint:
         return answer
 
     async def _exchange(self, request: Envelope, timeout_s: float) -> Arrival:
-        """As `ask`, but an error is an answer like any other."""
+        """Send a request envelope and return the first response or error envelope; raise `NoAnswer` on timeout."""
         uid, twin = request.uid, request.destination.twin
         answered: asyncio.Future[Arrival] = asyncio.get_running_loop().create_future()
 
-        # Several endings may come before the asker runs again; the first one counts.
+        # Several outcomes may arrive before the caller resumes; the first one wins.
         def came(answer: Arrival) -> None:
             answer.settle()
             if answer.source.twin in (0, twin) and not answered.done():
@@ -275,47 +279,47 @@ class Endpoint:
         finally:
             if answered.done() and not answered.cancelled():
                 self.expect_no_more(uid)
-            else:  # `came` settles what comes late, so that it counts as nothing else
+            else:  # keep the handler for a while, so that a late response is not routed elsewhere
                 asyncio.get_running_loop().call_later(LATE_S, self.expect_no_more, uid)
             answered.cancel()
         return answer
 
-    # --- who gets what arrives ----------------------------------------------------------------------------------------
+    # --- routing ------------------------------------------------------------------------------------------------------
 
     def on_request(self, prefix: str, handler: Handler, *, keeps_marks: bool = False) -> None:
-        """Hand requests to `handler` whose command begins with `prefix`; of several prefixes the longest counts.
+        """Register a handler for requests whose command starts with `prefix`. The longest matching prefix wins.
 
         Args:
-            prefix: such as "bridge.", which "bridge" alone belongs to, too; "" is for what nobody else handles.
+            prefix: such as "bridge.", which also matches "bridge"; "" matches all otherwise unhandled commands.
             handler: see `Handler`.
-            keeps_marks: the handler recognises repeats by `Arrival.marks` in a store of its own. Otherwise each message
-                is handed over once, as long as this process lives.
+            keeps_marks: the handler deduplicates by storing `Arrival.marks` itself. Otherwise the endpoint deduplicates
+                in memory, for the life of this process.
         """
         self._requests.append((prefix, _Route(handler, keeps_marks)))
         self._requests.sort(key=lambda entry: len(entry[0]), reverse=True)
 
     def admit_by(self, check: Callable[[Arrival], None]) -> None:
-        """Have each verified request checked before a handler gets it; `check` raises to refuse."""
+        """Set an access check that runs on each verified request before its handler; `check` raises to reject."""
         self._admission = check
 
     def on_answer(self, handler: Handler, *, keeps_marks: bool = False) -> None:
-        """Hand over responses and errors that nobody `expect`s; as `on_request`."""
+        """Register the handler for responses and errors whose uid has no `expect` handler; see also `on_request`."""
         self._answers = _Route(handler, keeps_marks)
 
     def expect(self, uid: str, handler: Handler) -> None:
-        """Hand over all responses and errors with this uid, until `expect_no_more`.
+        """Route all responses and errors with this uid to `handler`, until `expect_no_more` is called.
 
-        Any twin that knows the uid can answer: the handler checks `Arrival.source`. Source twin 0 is a relay, whose
-        errors are not signed.
+        Any twin that knows the uid can respond, so the handler must check `Arrival.source`. Source twin 0 is a relay,
+        whose errors are not signed.
         """
         self._expected[uid] = _Route(handler, False)
 
     def expect_no_more(self, uid: str) -> None:
-        """Nobody waits for this uid any more."""
+        """Remove the handler that `expect` registered for a uid."""
         self._expected.pop(uid, None)
 
     def on_unverified(self, keep: Callable[[Arrival, str], None]) -> None:
-        """Hand over messages whose sender could not be looked up, and why. They are settled afterwards."""
+        """Register a callback for messages whose sender lookup failed. They are acknowledged after the call."""
         self._keep_unverified = keep
 
     def _route(self, arrival: Arrival) -> _Route | None:
@@ -328,18 +332,18 @@ class Endpoint:
         raise UnknownCommand(command[:-1])
 
     def _admit(self, arrival: Arrival) -> None:
-        """Refuse a request, or turn an answer into an error, that this twin does not take."""
+        """Apply the format 1 policy and the access check: raise for a bad request, turn a bad response into an error."""
         if arrival.epoch is None and arrival.kind != "error" and (refusal := self._format_1.rejection(arrival)):
             if arrival.kind == "request":
                 raise refusal
             self.counts[type(refusal).__name__] += 1
             arrival.become_error(refusal)
-        # Whom we ask has to get our keys, even if it may ask for nothing else.
+        # A twin that we call must be able to fetch our keys, even if it may call nothing else.
         if self._admission and arrival.kind == "request" and arrival.envelope.request.command != PREKEY_COMMAND:
             self._admission(arrival)
 
     def _handle(self, arrival: Arrival) -> bool:
-        """Give a message to its handler; see `Receivers.genuine`."""
+        """Dispatch a verified message to its handler; return true if a plain handler will acknowledge it."""
         try:
             self._admit(arrival)
             route = self._route(arrival)
@@ -351,7 +355,7 @@ class Endpoint:
                 event(_LOG, logging.DEBUG, "repeat recognised", uid=arrival.envelope.uid, source=str(arrival.source))
                 return False
             answering = route.handler(arrival)
-        except Exception as error:  # noqa: BLE001 - the requester hears of it, and it is logged
+        except Exception as error:  # noqa: BLE001  # logged, and reported to the caller
             self._failed(arrival, error)
             return False
         if answering is None:
@@ -366,13 +370,13 @@ class Endpoint:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 raise
-            self._failed(arrival, error)  # something that the handler waited for was cancelled, not we
+            self._failed(arrival, error)  # an awaited task was cancelled, not this one
         except Exception as error:  # noqa: BLE001 - as in `_handle`
             self._failed(arrival, error)
         else:
             if answer is not None and arrival.kind == "request":
                 self._send_answer(answer, arrival.envelope)
-            # Not when the answer has arrived: a requester that takes no answers could fill our window at the relay.
+            # Do not wait for delivery: a caller that accepts no responses could fill our window at the relay.
             arrival.settle()
 
     @property
@@ -389,14 +393,16 @@ class Endpoint:
         event(_LOG, logging.DEBUG, text, uid=arrival.envelope.uid, source=str(arrival.source))
         arrival.settle()
 
-    # --- what goes wrong ----------------------------------------------------------------------------------------------
+    # --- failures -----------------------------------------------------------------------------------------------------
 
     def refuse(self, error: PeerError, about: Envelope | None, *, verified: bool = True) -> None:
-        """Count a failure, and answer it when it concerns a request (spec rmb 5.9). The caller settles the message.
+        """Count a rejected message and, if it is a request, send an error response (spec rmb 5.9).
+
+        This does not acknowledge the message.
 
         Args:
-            error: its code and text are the answer.
-            about: the message that failed.
+            error: supplies the code and text of the error response.
+            about: the rejected message.
             verified: whether its source is authenticated.
         """
         self.counts[type(error).__name__] += 1
@@ -414,9 +420,9 @@ class Endpoint:
             self.counts["answer dropped"] += 1
 
     def renew_record(self, twin_id: int) -> None:
-        """A twin could not verify or open our message: perhaps it has another key by now (spec rmb 10.10).
+        """Refresh a twin's cached record in the background, after it failed to verify or decrypt a message.
 
-        That message is gone; the next one to this twin is sealed with the key that it has then.
+        The twin may have a new key (spec rmb 10.10). The failed message is not resent; the next one uses the new key.
         """
         if twin_id and len(self._renewals) < REFRESHES_MAX and twin_id not in self._renewals:
             self._renewals.add(twin_id)
@@ -431,7 +437,10 @@ class Endpoint:
             self._renewals.discard(twin_id)
 
     def _failed(self, arrival: Arrival, error: BaseException) -> None:
-        """A handler raised: an `RmbError` is its answer; anything else is our fault, and its text stays here."""
+        """Reject and acknowledge a message whose handler raised.
+
+        An `RmbError` is sent to the caller. Any other exception is logged, and its text is not disclosed.
+        """
         if isinstance(error, PeerError):
             reason = error
         elif isinstance(error, RmbError):
@@ -451,7 +460,7 @@ class Endpoint:
             event(_LOG, logging.WARNING, "a message was dropped", uid=arrival.envelope.uid, reason=reason)
 
     def _send_back(self, envelope: Envelope, left: Allowance, *, any_format: bool = False) -> bool:
-        """Send an answer, unless too much of its kind is on its way."""
+        """Send a response or error; return false without sending if the in-flight limit `left` is exhausted."""
         size_bytes = envelope.ByteSize()
         if not left.enter(size_bytes):
             return False

@@ -1,4 +1,4 @@
-"""Decides which format 1 messages an endpoint accepts, and which rejections it signs (spec sealed 9)."""
+"""The policy for which format 1 messages an endpoint accepts, and which rejections it signs (spec sealed 9)."""
 
 import logging
 
@@ -13,13 +13,13 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 
 WARNED_MAX = 1024
-"""Twins that are remembered so that each causes one warning, not one per message."""
+"""Capacity of the cache that limits forgery warnings to one per twin."""
 
 _LOG = get_logger("gateway")
 
 
 class Format1Policy:
-    """The format 1 rules of one endpoint."""
+    """An endpoint's rules for accepting format 1 messages and for signing errors in response to them."""
 
     def __init__(self, who: LocalTwin, keyring: Keyring) -> None:
         self._who = who
@@ -54,7 +54,10 @@ class Format1Policy:
         return (verified or is_simple_session(source.session)) and self._who.may_sign_reply(request.uid, source)
 
     def _always_encrypts(self, arrival: Arrival) -> bool:
-        """Every release of this project encrypts for a twin that publishes a key."""
+        """Return whether the sender is known to encrypt always, so that plaintext from it is suspect.
+
+        Every release of this project encrypts for a twin that publishes a key.
+        """
         who, sender = self._who, arrival.sender
         if sender is None or not who.publishes_key or sender.id in who.legacy_twins:
             return False

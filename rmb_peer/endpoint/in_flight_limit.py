@@ -1,8 +1,8 @@
-"""A limit on what is under way."""
+"""A non-blocking limit on the number and total size of items in flight."""
 
 
 class Allowance:
-    """How much of something may be under way."""
+    """A non-blocking semaphore that counts both items and bytes in flight."""
 
     def __init__(self, items_max: int, bytes_max: int) -> None:
         self._items, self._bytes = items_max, bytes_max
@@ -14,7 +14,7 @@ class Allowance:
         return self._bytes_max - self._bytes
 
     def enter(self, size_bytes: int) -> bool:
-        """Whether one more may begin; the last one may exceed the bytes."""
+        """Reserve capacity for one item; return false if none is left. The last item may exceed the byte limit."""
         if self._items <= 0 or self._bytes <= 0:
             return False
         self._items -= 1
@@ -22,6 +22,6 @@ class Allowance:
         return True
 
     def leave(self, size_bytes: int) -> None:
-        """One that was let in has ended."""
+        """Release the capacity that `enter` reserved for one item."""
         self._items += 1
         self._bytes += size_bytes

@@ -1,7 +1,7 @@
-"""Large messages beside the others: one at a time, in order within a conversation, and others go past.
+"""Processing of large messages without head-of-line blocking.
 
-What takes long about one is done in pieces on the event loop, or in a thread where the library releases the
-interpreter's lock. Messages of the same conversation wait behind it; all others are passed on at once.
+Slow steps run in chunks on the event loop, or in a thread where the library releases the GIL. Later messages of the
+same conversation (twin) wait behind a large one; all others pass immediately.
 """
 
 import asyncio
@@ -18,39 +18,41 @@ from rmb_peer.protocol.large_fields import Cut
 from rmb_peer.protocol.twin import Twin
 
 AT_ONCE = 1
-"""Large messages that one direction works on at a time. Each takes two to four times its size of memory meanwhile; a
-second one would make neither faster, as the work in pieces has one core."""
+"""Large messages processed concurrently per direction.
+
+Each needs two to four times its size in memory. Concurrency would not help, as the chunked work uses one core.
+"""
 
 ITEMS_MAX = 2048
 BYTES_MAX = 64 * 1024 * 1024
-"""What may wait here before `room` waits: as much as handlers may have unsettled (`receiver`)."""
+"""Queue size at which `LargeQueue.room` blocks; equal to the limit on unacknowledged messages in `receiver`."""
 
 YIELD_EVERY = 16
-"""Followers that are passed on before other work gets its turn."""
+"""Number of queued small messages that are forwarded before yielding to the event loop."""
 
 Item = TypeVar("Item")
 Piece = TypeVar("Piece")
 
 
 class LargePayload(Protocol):
-    """A payload to send that is produced in pieces."""
+    """An outgoing payload that is decoded in chunks."""
 
     @property
     def payload_bytes(self) -> int:
-        """Its size."""
+        """The size of the decoded payload."""
         ...
 
     def decoded(self, into: bytearray) -> Iterator[None]:
-        """Write it into an empty `bytearray`, a piece with each step of about a millisecond.
+        """Decode the payload into an empty `bytearray`, yielding after each chunk of about a millisecond.
 
         Raises:
-            BadRequest: it cannot be read; says why.
+            BadRequest: the payload cannot be decoded.
         """
         ...
 
 
 class LargeQueue(Generic[Item]):
-    """Passes messages on, large ones by a way of their own."""
+    """A queue that processes large messages in background tasks while preserving order per conversation."""
 
     def __init__(
         self,
@@ -58,12 +60,12 @@ class LargeQueue(Generic[Item]):
         large: Callable[[Item], Awaitable[None]],
         pass_on: Callable[[Item], None],
     ) -> None:
-        """Begin with nothing.
+        """Create an empty queue.
 
         Args:
-            spawn: runs a task for each conversation that has a large one.
-            large: works on a large one; must not raise.
-            pass_on: gets all others, in order within a conversation; must not raise.
+            spawn: starts a task for each conversation that has a large message.
+            large: processes a large message; must not raise.
+            pass_on: receives all other messages, in order per conversation; must not raise.
         """
         self._spawn = spawn
         self._large = large
@@ -75,15 +77,15 @@ class LargeQueue(Generic[Item]):
 
     @property
     def busy(self) -> bool:
-        """Whether anything waits here, or is worked on."""
+        """Whether any message is queued or being processed."""
         return bool(self._waiting)
 
     def holds(self, conversation: Hashable) -> bool:
-        """Whether messages of this conversation wait behind a large one."""
+        """Return whether a conversation is blocked by a large message."""
         return conversation in self._waiting
 
     def put(self, conversation: Hashable, item: Item, size_bytes: int, *, is_large: bool) -> None:
-        """Pass a message on, at once unless it is large or has to wait behind a large one."""
+        """Forward a message immediately, or queue it if it is large or its conversation is blocked by a large one."""
         waiting = self._waiting.get(conversation)
         if waiting is None:
             if not is_large:
@@ -96,11 +98,11 @@ class LargeQueue(Generic[Item]):
 
     @property
     def has_room(self) -> bool:
-        """Whether `room` would not wait."""
+        """Whether the queue is below its item and byte limits."""
         return self._items < ITEMS_MAX and self._bytes < BYTES_MAX
 
     async def room(self) -> None:
-        """Wait while too much waits; for an owner that can make its senders wait."""
+        """Wait until the queue is below its limits; for callers that can apply backpressure."""
         while not self.has_room:
             self._roomy.clear()
             await self._roomy.wait()
@@ -128,7 +130,7 @@ class LargeQueue(Generic[Item]):
 
 
 async def in_pieces(pieces: Iterable[Piece]) -> list[Piece]:
-    """Everything that an iterator yields; others have their turn between two steps."""
+    """Collect an iterable into a list, yielding to the event loop after each item."""
     done = []
     for piece in pieces:
         done.append(piece)
@@ -137,22 +139,22 @@ async def in_pieces(pieces: Iterable[Piece]) -> list[Piece]:
 
 
 async def seal(envelope: Envelope, payload: LargePayload, receiver: Twin, identity: Identity, now_s: int) -> bytes:
-    """Encrypt and sign, as `seal_and_sign` does: the payload is decoded in pieces, the rest is done in a thread.
+    """Encrypt and sign a large message like `seal_and_sign`, decoding in chunks and encrypting in a thread.
 
     Args:
-        envelope: with everything but the payload; is changed in place.
-        payload: in clear.
-        receiver: the destination.
-        identity: our keys.
+        envelope: complete except for the payload; modified in place.
+        payload: the plaintext.
+        receiver: the destination's record.
+        identity: the local twin's keys.
         now_s: Unix seconds.
 
     Returns:
         the serialised envelope.
 
     Raises:
-        BadRequest: the payload cannot be read.
-        CannotEncrypt: the receiver's key is no key.
-        MessageExpired: no lifetime is left.
+        BadRequest: the payload cannot be decoded.
+        CannotEncrypt: the receiver's key is invalid.
+        MessageExpired: the message has expired.
     """
     encryption = identity.encryption
     cipher = None if receiver.public_key is None else encryption.cipher_to_seal(receiver.public_key)
@@ -164,17 +166,17 @@ async def seal(envelope: Envelope, payload: LargePayload, receiver: Twin, identi
 
 
 async def verify_and_open(envelope: Envelope, payload: Cut, sender: Twin, encryption: EncryptionKey) -> bytes:
-    """Check the signature and decrypt, as `verify_envelope` and `open_payload` do, in a thread.
+    """Verify and decrypt a large message in a thread, like `verify_envelope` and `open_payload`; return the plaintext.
 
     Args:
-        envelope: without its payload.
-        payload: as it was cut out.
-        sender: its source.
-        encryption: our key.
+        envelope: the envelope without its payload.
+        payload: the payload field that was cut out of the frame.
+        sender: the source's record.
+        encryption: the local twin's key.
 
     Raises:
         InvalidSignature: with the text of spec rmb 2.7.
-        SenderHasNoPublicKey: it is encrypted, but the sender publishes no key.
+        SenderHasNoPublicKey: the payload is encrypted, but the sender publishes no key.
         CannotDecrypt: with the text of spec rmb 3.6.
     """
     await asyncio.to_thread(verify_large, envelope, payload.content, sender.account)

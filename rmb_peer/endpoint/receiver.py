@@ -1,7 +1,7 @@
-"""Is an arrival genuine? Frame -> checks -> look up the sender -> verify, decrypt -> handler (spec rmb 2.5, 5.6).
+"""The receive pipeline: validate a frame, look up its sender, verify, decrypt, dispatch (spec rmb 2.5, 5.6).
 
-Nothing from the wire is believed before its signature is checked. A sender that is unknown, or whose message does not
-verify or open, is looked up once more, because it may have new keys.
+No input is trusted before its signature is verified. If the sender is unknown, or verification or decryption fails, the
+sender is looked up once more, because it may have new keys.
 """
 
 import asyncio
@@ -42,49 +42,53 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.inbox import Inbox, Received
 
 BATCH_FRAMES = 256
-"""Frames examined before the handlers get the rest: as many as one take of the other direction."""
+"""Maximum frames read from the inbox per batch; equal to the outbound dequeue batch size."""
 
 YIELD_EVERY = 32
-"""Frames after which other work gets its turn: verifying this many takes two to three milliseconds."""
+"""Number of frames after which the receiver yields to the event loop; verifying them takes 2 to 3 ms."""
 
 HAND_OVER_AT = 128
-"""Verified messages that the handlers get although more frames wait to be verified. The gateway asks its store once for
-each of these groups; with an eighth of this, that took a tenth of a busy gateway's time."""
+"""Number of verified messages at which they are dispatched even though more frames are waiting.
+
+Each group costs the gateway one Redis call; with groups an eighth this size, that took 10% of a busy gateway's time.
+"""
 
 UNSETTLED_MAX = 2048
-"""Messages that handlers may have unsettled before reading stops: several batches, and twice a link's window."""
+"""Maximum unacknowledged messages before reading pauses: several batches, and twice a link's window."""
 
 UNSETTLED_BYTES_MAX = 64 * 1024 * 1024
-"""Their bytes: four of the largest messages."""
+"""Maximum bytes of unacknowledged messages: four messages of maximum size."""
 
 RECHECKS_MAX = 1024
-"""Messages that wait for a fresh record of their sender; further ones are refused by the record at hand. Estimate."""
+"""Maximum messages waiting for a second lookup of their sender; further ones are rejected. An estimate."""
 
 RECHECKS_BYTES_MAX = 64 * 1024 * 1024
-"""Their bytes: four of the largest messages."""
+"""Maximum bytes of messages waiting for a second lookup: four messages of maximum size."""
 
 LOOKUP_PATIENCE_S = 20.0
-"""How long a message waits for a registry that is away; a restart takes less. Together with one last look-up it is well
-below the 40 s in which a relay wants its ping answered (spec rmb 5.7, `protocol/held_pongs.py`)."""
+"""How long a sender lookup is retried while the registry is unavailable; a restart takes less.
+
+Even with one last attempt, this is well below a relay's 40 s ping timeout (spec rmb 5.7, `protocol/held_pongs.py`).
+"""
 
 LOOKUP_ITEMS_MAX = 10_000
-"""Messages that wait for look-ups of their senders: as many as one service list may hold."""
+"""Maximum messages waiting for a sender lookup; equal to the capacity of a service list."""
 
 LOOKUP_BYTES_MAX = 64 * 1024 * 1024
-"""Their bytes: four of the largest messages."""
+"""Maximum bytes of messages waiting for a sender lookup: four messages of maximum size."""
 
 _LOG = get_logger("gateway")
 
 
 @dataclass(frozen=True, slots=True)
 class Receivers:
-    """Who hears what becomes of arrivals; none of these may raise.
+    """The callbacks through which a `Receiver` reports each message. None of them may raise.
 
     Attributes:
-        genuine: gets each verified message. When the result is true, the rest of the conversation waits until a large
-            message is settled.
-        refused: an arrival failed, and the envelope, where its sender may have to be told.
-        unverified: nobody could look up the sender; the text says why. The arrival is settled afterwards.
+        genuine: receives each verified message. If it returns true for a large message, the sender's later messages
+            wait until that one is acknowledged.
+        refused: receives the error of a rejected message, and its envelope if the sender may need an error response.
+        unverified: receives a message whose sender lookup failed, and the reason. The message is then acknowledged.
     """
 
     genuine: Callable[[Arrival], bool]
@@ -93,7 +97,7 @@ class Receivers:
 
 
 class Receiver:
-    """Reads what the relays deliver, and hands on what is genuine."""
+    """The pipeline that verifies and decrypts frames from the relays and dispatches the authentic messages."""
 
     def __init__(
         self,
@@ -106,17 +110,17 @@ class Receiver:
         to: Receivers,
         negotiation: Negotiation | None = None,
     ) -> None:
-        """Set up.
+        """Create the receiver; `run` starts it.
 
         Args:
-            who: our twin.
-            registry: where senders are looked up.
+            who: the local twin.
+            registry: looks up senders.
             inbox: frames from the relays.
-            crypto: verifies and opens.
-            tasks: owner of the look-ups.
-            journal: is told what is received.
-            to: who gets the messages.
-            negotiation: without it only format 1 is understood.
+            crypto: verifies and decrypts.
+            tasks: owns the lookup tasks.
+            journal: records received messages.
+            to: the callbacks that receive the results.
+            negotiation: enables format 2; without it only format 1 is accepted.
         """
         self._who = who
         self._registry = registry
@@ -144,19 +148,19 @@ class Receiver:
 
     @property
     def idle(self) -> bool:
-        """Whether everything that arrived has been settled."""
+        """Whether every received message has been acknowledged."""
         if self._negotiation is not None and self._negotiation.locked:
             return False
         return not (len(self._inbox) or self._verified or self._lookups.waiting or self._queue.busy or self._unsettled)
 
     async def run(self) -> None:
-        """Receive until cancelled."""
+        """Process frames from the inbox until cancelled."""
         while True:
             await self._inbox.wait_filled()
             await self._room.wait()
             await self._crypto.room()
             await self._queue.room()
-            self._more_comes = True  # the handlers get many at a time
+            self._more_comes = True  # dispatch in batches
             for count, frame in enumerate(self._inbox.take(BATCH_FRAMES), 1):
                 self._arrived(frame)
                 if count % YIELD_EVERY == 0:
@@ -191,7 +195,7 @@ class Receiver:
             )
         if arrival.source.twin:
             self._lookups.submit(arrival.source.twin, arrival, arrival.size_bytes)
-        else:  # an error of the relay: counts only if somebody waits for its uid
+        else:  # a relay's error, which counts only if its uid is pending
             self._add(arrival)
 
     def _looked_up(self, arrival: Arrival, sender: LookupResult) -> None:
@@ -209,7 +213,7 @@ class Receiver:
                 self._enqueue(arrival)
 
     def _accept(self, arrival: Arrival, epoch: bytes, sender: Twin) -> None:
-        """Find the key of a message of format 2."""
+        """Resolve the epoch key of a format 2 message, then queue the message for decryption or reject it."""
         negotiation = self._negotiation
         if negotiation is None:
             self._refuse(arrival, InvalidSignature("this twin speaks format 1 only"))
@@ -250,7 +254,7 @@ class Receiver:
             self._look_up_again(arrival, _of_peer(result))
 
     async def _open_large(self, arrival: Arrival) -> None:
-        """As `_open`, in a thread. What belongs to the conversation waits until the message is in its place."""
+        """Verify, decrypt and dispatch a large message, using a thread. The sender's later messages wait meanwhile."""
         assert arrival.large is not None
         assert arrival.sender is not None
         try:
@@ -264,7 +268,7 @@ class Receiver:
         except PeerError as error:
             self._look_up_again(arrival, error)
             return
-        await self._crypto.opened(arrival.sender.id)  # earlier ones of the conversation
+        await self._crypto.opened(arrival.sender.id)  # the sender's earlier messages go first
         self._hand_over()
         settled = asyncio.Event()
         done = arrival.done
@@ -278,7 +282,10 @@ class Receiver:
             await settled.wait()
 
     def _look_up_again(self, arrival: Arrival, error: PeerError) -> None:
-        """A twin may be new, or have changed its keys: ask once more before giving up (spec rmb 10.10)."""
+        """Retry a failed format 1 message once with a fresh sender record, or else reject it.
+
+        The sender may be new or may have changed its keys (spec rmb 10.10).
+        """
         if arrival.epoch is None and not arrival.rechecked and self._rechecks.enter(arrival.size_bytes):
             self._tasks.create_task(self._try_with_fresh_record(arrival, error))
         else:
@@ -308,7 +315,7 @@ class Receiver:
             self._hand_over()
 
     def _hand_over(self) -> None:
-        """Give the handlers what has been verified, all in one turn of the event loop, so that they can gather it."""
+        """Dispatch all verified messages in one event loop iteration, so that handlers can batch them."""
         verified, self._verified = self._verified, []
         for arrival in verified:
             self._pass_on(arrival)
@@ -334,7 +341,7 @@ class Receiver:
 
 
 def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:
-    """The payload; the arrival gets what was hidden of its envelope, its mark and its proof."""
+    """Decrypt and return a format 2 payload; set the arrival's hidden envelope fields, deduplication key and proof."""
     assert arrival.epoch is not None
     box = open_box(arrival.envelope, arrival.kind, arrival.epoch)
     payload = payload_of(box, body)
@@ -345,6 +352,6 @@ def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:
 
 
 def _of_peer(error: RmbError) -> PeerError:
-    """What `Crypto.open` fails with is the sender's mistake."""
+    """Narrow an error from `Crypto.open` to `PeerError`; all such errors are the sender's fault."""
     assert isinstance(error, PeerError), error
     return error

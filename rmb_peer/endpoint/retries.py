@@ -1,6 +1,7 @@
-"""Sends answers again that a relay has refused for the moment, such as "try again in 2 s".
+"""Retries of responses that a relay has rejected temporarily ("try again in 2 s").
 
-A refused request is told to its sender, who decides. A service has finished with its answer, and its asker waits.
+A rejected request is reported to its caller, which can retry. A response must be retried here, because its service has
+finished and the caller is still waiting.
 """
 
 import asyncio
@@ -14,28 +15,28 @@ from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 
 RETRIES_MAX = 10_000
-"""Answers that a relay has refused for the moment. Further ones fail: it may be the askers that take nothing."""
+"""Maximum responses being retried. Further ones fail, since the cause may be callers that accept nothing."""
 
 RETRIES_BYTES_MAX = 64 * 1024 * 1024
-"""Their bytes."""
+"""Maximum bytes of responses being retried."""
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 0.5, 10.0
-"""Pauses beyond what the relay asks for: so answers come back one after another, and seldom to a relay in trouble."""
+"""Backoff range, added to the delay that the relay requests, to spread retries and spare an overloaded relay."""
 
 
 class Retries:
-    """Answers that go out again.
+    """The retry scheduler for responses that a relay has rejected temporarily.
 
     Attributes:
-        count: how many there are, until they end.
+        count: the number of responses being retried.
     """
 
     def __init__(self, send: Callable[[OutgoingEnvelope], None], random: Callable[[], float]) -> None:
-        """Begin with none.
+        """Create the scheduler.
 
         Args:
-            send: sends one.
-            random: numbers in [0, 1).
+            send: sends one envelope.
+            random: returns numbers in [0, 1), for jitter.
         """
         self.count = 0
         self._send = send
@@ -43,7 +44,10 @@ class Retries:
         self._left = Allowance(RETRIES_MAX, RETRIES_BYTES_MAX)
 
     def take(self, answer: OutgoingEnvelope, why: LinkOutcome) -> bool:
-        """Send a refused answer again, until one of its callbacks is called; `False` if that is pointless now."""
+        """Schedule retries of a rejected response until it has an outcome.
+
+        Return false if the rejection is permanent, the response would expire first, or the retry limit is reached.
+        """
         if not _has_time(answer, why) or not self._left.enter(len(answer.data)):
             return False
         self.count += 1
@@ -80,5 +84,5 @@ class Retries:
 
 
 def _has_time(answer: OutgoingEnvelope, why: LinkOutcome) -> bool:
-    """Whether it is still valid when the relay wants to see it again."""
+    """Return whether the relay allows a retry and the response will not have expired by then."""
     return why.retry_after_ms > 0 and time.time() + why.retry_after_ms / 1000 < answer.expires_at_s

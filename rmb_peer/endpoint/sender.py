@@ -1,4 +1,4 @@
-"""Sends envelopes: look up the receiver, seal, sign, hand to the relays (spec rmb 5.5)."""
+"""The send pipeline: look up the receiver, seal, sign, submit to the relays (spec rmb 5.5)."""
 
 import asyncio
 import os
@@ -45,31 +45,31 @@ from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
 from rmb_peer.transport.relay_pool import RelayPool
 
 EXPIRED_TEXT = "response has expired before sending!"
-"""For requests too: existing clients know this text (spec rmb 5.4)."""
+"""The error for a message that expired unsent. Also used for requests, as existing clients match it (spec rmb 5.4)."""
 
 MAYBE_ARRIVED_TEXT = "message has expired before a relay acknowledged it: it may have arrived"
-"""When a connection that then died had carried it."""
+"""The error for a message that expired after it was written to a connection that then failed."""
 
 LOOKUP_ITEMS_MAX = 10_000
-"""Drafts that wait for look-ups: more than a gateway has under way at once."""
+"""Maximum drafts waiting for a receiver lookup; above a gateway's in-flight limit."""
 
 LOOKUP_BYTES_MAX = 128 * 1024 * 1024
-"""Their payloads, likewise."""
+"""Maximum payload bytes waiting for a receiver lookup; above a gateway's in-flight limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class LocalTwin:
-    """In whose name an endpoint sends and receives.
+    """The identity and security policy with which an endpoint sends and receives.
 
     Attributes:
-        twin_id: our own twin.
-        identity: its keys.
-        session: of our connections; gateways have none.
-        publishes_key: whether our own record shows our encryption key. If it does not, nobody could open what we seal,
-            and nothing is sent to twins that want sealed payloads: plain text to them never happens.
-        sealed_only: send and take no payload in clear.
-        any_schema: take requests whose content type is none.
-        least_format, most_format: the sealed formats that it sends and takes, 1 or 2.
+        twin_id: the local twin id.
+        identity: the twin's keys.
+        session: the session name of the connections; gateways have none.
+        publishes_key: whether the twin's record shows its encryption key. If not, peers could not decrypt its messages,
+            so sending to twins that want sealed payloads fails; there is no fallback to plaintext.
+        sealed_only: neither send nor accept unencrypted payloads.
+        any_schema: accept requests whose schema is not a valid content type.
+        least_format, most_format: the lowest and highest sealed format to send and accept, 1 or 2.
         legacy_twins: twins that may use another RMB implementation; the checks against forgery are relaxed for them.
     """
 
@@ -85,15 +85,15 @@ class LocalTwin:
 
     @property
     def address(self) -> Address:
-        """Twin and session."""
+        """The local address: twin id and session."""
         return Address(self.twin_id, self.session)
 
     def under(self, record: Twin) -> "LocalTwin":
-        """The same within what its key can do: format 1 knows no working keys."""
+        """Return these settings, restricted to format 2 if the key is a working key, which format 1 does not support."""
         return self if self.identity.account == record.account else replace(self, least_format=2, most_format=2)
 
     def new_keyring(self) -> Keyring:
-        """An empty one."""
+        """Create an empty keyring for this twin."""
         return Keyring(self.address, self.identity.signer, self.least_format, os.urandom, self.legacy_twins)
 
     def may_sign_reply(self, uid: str, caller: Address) -> bool:
@@ -104,55 +104,54 @@ class LocalTwin:
 
 @dataclass(slots=True, repr=False)
 class SharedPayload:
-    """Stands in all drafts that have the same payload and the same `signed`, so that it is sealed once.
+    """A cache shared by drafts with the same payload and `signed` flag, so that the payload is encrypted only once.
 
     Attributes:
-        sealed: its body, and its digest if the drafts are signed.
+        sealed: the encrypted body, and its digest if the drafts are signed.
     """
 
     sealed: tuple[Body, bytes] | None = None
 
 
 class SendBarrier:
-    """Holds back steps until it is released; then they happen in order."""
+    """A one-shot barrier that defers callbacks until `release`, and then runs them in order."""
 
     __slots__ = ("_steps",)
 
     def __init__(self) -> None:
-        """Begin holding."""
         self._steps: list[Callable[[], None]] | None = []
 
     def then(self, step: Callable[[], None]) -> None:
-        """Do this after the release; at once if that has been."""
+        """Run `step` when the barrier is released, or immediately if it already is."""
         if self._steps is None:
             step()
         else:
             self._steps.append(step)
 
     def release(self) -> None:
-        """Hold no longer."""
+        """Release the barrier and run the deferred callbacks in order."""
         steps, self._steps = self._steps, None
         for step in steps or ():
             step()
 
 
 def _ignore(_: object) -> None:
-    """For senders that do not ask how it ended."""
+    """Do nothing; the default outcome callback of a `Draft`."""
 
 
 class Draft(NamedTuple):
-    """An envelope with everything but source, cipher, stamp and signature.
+    """An outgoing envelope before it is sealed, stamped and signed, with callbacks for the outcome.
 
     Attributes:
-        envelope: changed in place when it is sent.
-        arrived: called once it is known where it is, with how far that is.
-        failed: called instead, with the reason.
-        large: the payload, when it is large: then the envelope has none.
-        hold: until its release the message does not leave and nothing is called, though it is made ready.
-        postponed: called before the other two, with the reason, when a relay wants an answer later; see `Retries`.
+        envelope: modified in place when it is sent.
+        arrived: called on success, with the delivery stage that was reached.
+        failed: called on failure, with the reason.
+        large: the payload if it is large; the envelope then has none.
+        hold: until this barrier is released, the message is prepared but not sent, and no callback runs.
+        postponed: called before the outcome, with the reason, if a relay defers a response; see `Retries`.
         shared: see `SharedPayload`.
-        signed: give the receiver a proof of this request for third parties; it needs format 2.
-        any_format: it only refuses a message of format 1, so it may go in that format whatever is pinned.
+        signed: attach a proof of this request that third parties can verify; requires format 2.
+        any_format: the draft only rejects a format 1 message, so it may use format 1 regardless of pins.
     """
 
     envelope: Envelope
@@ -167,15 +166,15 @@ class Draft(NamedTuple):
 
     @property
     def payload_bytes(self) -> int:
-        """How much of it is payload."""
+        """The size of the payload in bytes."""
         return len(self.envelope.plain) if self.large is None else self.large.payload_bytes
 
     def expired(self, tried: bool) -> None:
-        """Its time has run out; `tried`: after a connection had carried it."""
+        """Fail the draft because it expired; `tried` means that it had been written to a connection."""
         self.failed(OtherError(MAYBE_ARRIVED_TEXT if tried else EXPIRED_TEXT))
 
     def step(self, what: Callable[[], None]) -> None:
-        """Do something that others notice: now, or when it is held no longer."""
+        """Run `what` now, or when the draft's `hold` barrier is released."""
         if self.hold is None:
             what()
         else:
@@ -183,14 +182,14 @@ class Draft(NamedTuple):
 
 
 _Ready = tuple[Draft, Twin | RmbError, Contact | None]
-"""A draft, its receiver or why it cannot go, and for format 2 what is known of that receiver."""
+"""A draft, its receiver or the reason why it cannot be sent, and the receiver's contact if format 2 is used."""
 
 
 class Sender:
-    """Sends in the name of one twin.
+    """The pipeline that seals, signs and sends the drafts of one twin.
 
     Attributes:
-        retries: answers that a relay has refused for the moment.
+        retries: responses that a relay has rejected temporarily.
     """
 
     def __init__(
@@ -204,17 +203,17 @@ class Sender:
         journal: Journal,
         negotiation: Negotiation | None = None,
     ) -> None:
-        """Set up.
+        """Create the sender.
 
         Args:
-            who: our twin.
-            registry: where receivers are looked up.
-            pool: the relays.
+            who: the local twin.
+            registry: looks up receivers.
+            pool: the links to the relays.
             crypto: seals and signs.
-            tasks: owner of the look-ups.
-            message_bytes_max: largest serialised envelope.
-            journal: is told what is sealed.
-            negotiation: without it everything goes in format 1.
+            tasks: owns the lookup tasks.
+            message_bytes_max: size limit of a serialised envelope.
+            journal: records sealed messages.
+            negotiation: enables format 2; without it everything is sent in format 1.
         """
         self._who = who
         self._source = who.address
@@ -230,12 +229,12 @@ class Sender:
         self._queue: LargeQueue[_Ready] = LargeQueue(tasks.create_task, self._seal_large, self._seal)
 
     def submit(self, draft: Draft) -> None:
-        """Send a draft; for each receiver in the order of the calls."""
+        """Send a draft, in call order per receiver."""
         to = Address.from_message(draft.envelope.destination)
         if (receiver := self._lookups.known(to.twin)) is not None:
             self._looked_up(draft, receiver, to)
         else:
-            self._lookups.submit(to.twin, draft, draft.payload_bytes)  # to learn its size copies the payload
+            self._lookups.submit(to.twin, draft, draft.payload_bytes)  # only here: measuring copies the payload
 
     def _looked_up(self, draft: Draft, receiver: LookupResult, to: Address | None = None) -> None:
         negotiation = self._negotiation
@@ -257,7 +256,10 @@ class Sender:
             self._choose_format(draft, contact, "")
 
     def _choose_format(self, draft: Draft, contact: Contact, trouble: str) -> None:
-        """With what is known now; `trouble` says why a question has brought no prekey."""
+        """Queue a draft in format 2 if the contact has a prekey, else in format 1 if allowed, else fail it.
+
+        `trouble` is the reason why a prekey request failed, for the error message.
+        """
         assert self._negotiation is not None
         if contact.prekey is not None:
             self._enqueue(draft, contact.twin, contact)
@@ -305,7 +307,7 @@ class Sender:
                     result = self._in_format_2(draft, contact, *await _packed_large(draft, draft.large))
             except RmbError as error:
                 result = error
-            await self._crypto.sealed(receiver.id)  # earlier ones of the conversation
+            await self._crypto.sealed(receiver.id)  # earlier messages to this twin go first
             self._sealed(draft, receiver, contact, result)
 
     def _in_format_2(self, draft: Draft, contact: Contact, payload: bytes | Body, digest: bytes) -> Result:
@@ -392,7 +394,10 @@ def _needs_format_2(draft: Draft, contact: Contact) -> bool:
 
 
 def _packed(draft: Draft, payload: bytes | bytearray) -> tuple[bytes | Body, bytes]:
-    """A payload as `seal_message` takes it, and its digest if the draft is signed."""
+    """Prepare a payload for `seal_message`, encrypting it separately if it is too big for the box.
+
+    Return it with its digest, which is empty unless the draft is signed.
+    """
     digest = payload_digest(payload) if draft.signed else b""
     if len(payload) <= BOXED_BYTES_MAX:
         return payload if isinstance(payload, bytes) else bytes(payload), digest

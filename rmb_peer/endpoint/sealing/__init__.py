@@ -1,1 +1,1 @@
-"""Sealed format 2 at work: our prekeys, what is known of others, and the questions between both (spec sealed)."""
+"""Key management for sealed format 2: local prekeys, pins of peers, and prekey negotiation (spec sealed)."""

@@ -1,4 +1,7 @@
-"""Who has shown that it speaks format 2, and with which prekey (spec sealed 5). Pure; `keeper` stores it."""
+"""Format pins: the peers known to support format 2, with their prekeys (spec sealed 5).
+
+No I/O; `prekey_store` persists the pins.
+"""
 
 from collections.abc import Callable, Iterator
 
@@ -8,21 +11,20 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.sealed_pb2 import FormatPin
 
 LASTING_MAX = 50_000
-"""Gateways that are pinned for good, about 10 MB. Anybody can make twins, so later ones do not push out these."""
+"""Maximum permanent gateway pins, about 10 MB. They are never evicted, because anyone can create new twins."""
 
 PASSING_MAX = 5_000
-"""Sessions, and further gateways: the one that has not changed for longest makes room."""
+"""Maximum evictable pins, for sessions and further gateways. The least recently changed one is evicted first."""
 
 
 class FormatPins:
-    """Pins by address.
+    """A bounded map from peer addresses to their format pins.
 
     Attributes:
-        on_change: gets name and value of each pin that changes; an empty value for one that is gone.
+        on_change: called with the name and value of each changed pin; the value is empty for an evicted pin.
     """
 
     def __init__(self, lasting_max: int = LASTING_MAX, passing_max: int = PASSING_MAX) -> None:
-        """Begin with none."""
         self.on_change: Callable[[bytes, bytes], None] = lambda name, value: None
         self._lasting_max, self._passing_max = lasting_max, passing_max
         self._lasting: dict[bytes, bytes] = {}
@@ -30,7 +32,7 @@ class FormatPins:
         self._names_of_twin: dict[bytes, set[bytes]] = {}
 
     def get(self, address: Address) -> FormatPin | None:
-        """The pin of an address, unless there is none or it is damaged."""
+        """Return the pin of an address; `None` if it is missing or corrupt."""
         return self._read(str(address).encode())
 
     def of_twin(self, twin: int) -> Iterator[FormatPin]:
@@ -57,7 +59,7 @@ class FormatPins:
         self.on_change(name, value)
 
     def restore(self, name: bytes, value: bytes) -> None:
-        """Take what `on_change` got in an earlier run."""
+        """Load a serialised pin that `on_change` reported earlier, evicting the oldest evictable pin if necessary."""
         if name in self._lasting or (name.isdigit() and len(self._lasting) < self._lasting_max):
             self._lasting[name] = value
             return

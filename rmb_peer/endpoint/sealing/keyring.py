@@ -1,4 +1,7 @@
-"""Which format and which key is used with whom (spec sealed 3, 5). Pure: time and randomness are arguments."""
+"""Selection of the sealed format and key for each peer (spec sealed 3, 5).
+
+No I/O: time and randomness are passed in.
+"""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,38 +21,38 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.lru import Lru
 
 CONTACTS_MAX = 16_384
-"""Addresses, and epochs of others, that are at hand: more than one request may name; about 2 kB each."""
+"""Cache capacity for contacts and for received epochs, about 2 kB each; more than a request's destination limit."""
 
 SESSION_CHARS_MAX = 256
-"""Nothing is remembered of sessions with longer names, which strangers choose: they are served in format 1."""
+"""Maximum session name length for which state is cached. Names are untrusted input; longer ones get format 1."""
 
 KEYS_KEPT_S = EPOCH_S + LIFETIME_S_MAX
-"""How long the key of an epoch stays in memory: until the last message of a gateway under it has expired."""
+"""How long an epoch key stays in memory: until the last message that a gateway sealed with it has expired."""
 
 OLD_FORMAT_S = 3600
-"""How long our prekey is not offered again to somebody who has ignored it."""
+"""Delay before the local prekey is offered again to a peer that ignored it."""
 
 ASK_AGAIN_S = 60
-"""Pause after a question for a newer prekey that brought none."""
+"""Retry delay after a request for a newer prekey returned none."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class Contact:
-    """What is known of one session of another twin.
+    """The sealing state for one address (twin and session) of a peer.
 
     Attributes:
-        address: which one.
-        twin: the record that the rest was checked with.
-        pin: what it has shown of format 2.
-        prekey: to seal to; `None` when there is none whose signer counts.
-        needs_format_2: whether format 1 is out of the question.
-        ask_at_s: from when on it is asked for a newer prekey before anything is sent.
-        pause_until_s: before this time `ask_at_s` is not brought forward.
-        epoch: ours for it.
-        offered: whether our prekey went to it beside a message of format 1.
-        offer_at_s: from when on that is done again.
-        offer: its own, as it last came in that way.
-        in_doubt: whether it has written in format 1 without one since it was last asked.
+        address: the peer's address.
+        twin: the registry record against which the other fields were verified.
+        pin: the peer's format 2 pin.
+        prekey: the prekey to seal to; `None` if there is none with a valid signer.
+        needs_format_2: whether format 1 is ruled out.
+        ask_at_s: from this time on, a newer prekey is requested before anything is sent.
+        pause_until_s: the earliest time to which `ask_at_s` may be advanced.
+        epoch: the current sending epoch for this peer.
+        offered: whether the local prekey was attached to a format 1 message to this peer.
+        offer_at_s: the time from which the local prekey is offered again.
+        offer: the signed prekey that the peer last attached to a format 1 message.
+        in_doubt: whether the peer has sent format 1 without a prekey since the last prekey request.
     """
 
     address: Address
@@ -74,11 +77,11 @@ class _SentKey(NamedTuple):
 
 
 class Keyring:
-    """The short-lived keys of one endpoint. Call `renew` before the first use, and then every few seconds.
+    """The prekeys, epoch keys and pins of one endpoint. Call `renew` before first use and then every few seconds.
 
     Attributes:
-        own: our prekeys.
-        pins: those of others.
+        own: the local prekeys.
+        pins: the format pins of peers.
     """
 
     def __init__(
@@ -103,9 +106,9 @@ class Keyring:
         self._swept_at_s = self._renewed_at_s = 0
 
     def renew(self, now_s: int, published: Prekey | None = None) -> None:
-        """Make the prekey that is due, and forget keys whose time is over; see `OwnPrekeys.renew`."""
+        """Rotate the local prekey if due, and drop expired epoch keys; see `OwnPrekeys.renew`."""
         self.own.renew(now_s, published)
-        if now_s < self._renewed_at_s - ASK_AGAIN_S:  # the clock was set back: their pauses would last too long
+        if now_s < self._renewed_at_s - ASK_AGAIN_S:  # the clock was set back: retry delays would be too long
             self._contacts.drop_where(lambda known: True)
         self._renewed_at_s = now_s
         if abs(now_s - self._swept_at_s) >= EPOCH_S:
@@ -117,7 +120,7 @@ class Keyring:
     # --- sending ------------------------------------------------------------------------------------------------------
 
     def contact(self, address: Address, twin: Twin, now_s: int) -> Contact:
-        """What is known of an address, in the light of its twin's record."""
+        """Return the sealing state for an address, creating it or revalidating it against the twin's record."""
         contact = self._contacts.get(address)
         if contact is None:
             contact = Contact(address, twin, self.pins.get(address))
@@ -127,7 +130,7 @@ class Keyring:
             return contact
         contact.twin = twin
         if contact.pin is not None and not twin.descends_from(contact.pin.account):
-            contact.pin = None  # the id is somebody else's now, and the operator has accepted that
+            contact.pin = None  # the id has a new owner, whom the operator has accepted
         self._apply_pin(contact, now_s)
         if twin.prekey and address.session is None:
             with suppress(InvalidSignature):
@@ -135,10 +138,10 @@ class Keyring:
         return contact
 
     def epoch_for(self, contact: Contact, now_s: int) -> SendingEpoch:
-        """The epoch for a message of this second.
+        """Return the sending epoch for a contact, starting a new one if the current one is expired or used up.
 
         Raises:
-            CannotEncrypt: its prekey is no key.
+            CannotEncrypt: the contact's prekey is invalid.
         """
         epoch = contact.epoch
         if epoch is None or not 0 <= now_s - epoch.from_s < EPOCH_S or epoch.messages_left <= 0:
@@ -150,25 +153,25 @@ class Keyring:
         return epoch
 
     def offer_for(self, contact: Contact, now_s: int) -> bytes:
-        """What goes beside a message of format 1: our signed prekey, or nothing."""
+        """Return the signed local prekey to attach to a format 1 message; empty if the contact recently ignored it."""
         if now_s < contact.offer_at_s:
             return b""
         contact.offered = True
         return self.own.signed
 
     def sent_key(self, epoch_id: bytes, asker: Address, twin: Twin) -> bytes | None:
-        """The key of an epoch of ours, for nobody but its receiver."""
+        """Return the key of a sending epoch, but only if `asker` was its destination; otherwise `None`."""
         sent = self._sent.get(epoch_id)
         return sent.key if sent and sent.destination == asker and twin.descends_from(sent.account) else None
 
     # --- receiving ----------------------------------------------------------------------------------------------------
 
     def accept(self, data: bytes, source: Address, sender: Twin, now_s: int) -> ReceivingEpoch:
-        """The epoch that a message names; without its key if we do not have the prekey.
+        """Verify and return the epoch of a received message. It has no key if the matching local prekey is lost.
 
         Raises:
-            InvalidSignature: it is not of this source, or its signer counts no longer.
-            CannotDecrypt: its key does not open.
+            InvalidSignature: the epoch is not from this source, or its signer is no longer valid.
+            CannotDecrypt: the epoch key cannot be decrypted.
         """
         epoch = self._received.get(data)
         if epoch is not None and epoch.source == source:
@@ -185,14 +188,14 @@ class Keyring:
         return epoch
 
     def heard_format_1(self, source: Address, sender: Twin, offer: bytes, now_s: int) -> None:
-        """A genuine message of format 1 has come, with a signed prekey beside it or without."""
+        """Update the sender's contact after a verified format 1 message; `offer` is its attached prekey, or empty."""
         contact = self.contact(source, sender, now_s)
         if offer:
             if offer != contact.offer:
                 with suppress(InvalidSignature):
                     self._learn_unless_older(contact, read_prekey(offer, sender, source.session, now_s), now_s)
                     contact.offer = offer
-        elif contact.prekey is not None:  # it may have gone back to an older program
+        elif contact.prekey is not None:  # the peer may have been downgraded
             contact.in_doubt, contact.ask_at_s = True, contact.pause_until_s
         elif contact.offered:
             contact.offered, contact.offer_at_s = False, now_s + OLD_FORMAT_S
@@ -212,12 +215,12 @@ class Keyring:
         return any(not pin.lifted and twin.descends_from(pin.account) for pin in self.pins.of_twin(twin.id))
 
     def learn(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        """Use this prekey from now on."""
+        """Pin `prekey` as the key to seal to for this contact."""
         if prekey != contact.prekey and _is_remembered(contact.address):
             self._pin(contact, FormatPin(account=contact.twin.account, prekey=prekey), now_s)
 
     def asked(self, contact: Contact, now_s: int, *, answered: bool) -> None:
-        """A question for its prekey has ended."""
+        """Record the outcome of a prekey request and schedule the next one. Silence may unpin a legacy twin."""
         if contact.prekey is None:
             return
         is_over = now_s >= contact.prekey.until_s
@@ -232,7 +235,7 @@ class Keyring:
         contact.ask_at_s = max(contact.prekey.until_s, contact.pause_until_s)
 
     def lift_pin(self, contact: Contact, now_s: int) -> bool:
-        """It speaks format 1 only; whether that counts. A valid prekey may forbid it."""
+        """Let a contact fall back to format 1; return false if it is not pinned or its unexpired prekey forbids that."""
         pin = contact.pin
         if pin is None or pin.lifted or (pin.prekey.least_format > 1 and now_s < pin.prekey.until_s):
             return False
@@ -246,7 +249,7 @@ class Keyring:
             self.learn(contact, prekey, now_s)
 
     def _learn_from_record(self, contact: Contact, prekey: Prekey, now_s: int) -> None:
-        """Only what is newer counts: a record goes on showing the prekey of a program that has been replaced."""
+        """Pin a prekey from a registry record only if it is newer: a record may show that of a replaced program."""
         known = contact.pin.prekey if contact.pin is not None and contact.pin.lifted else contact.prekey
         if known is None or _replaces(prekey, known, now_s):
             self.learn(contact, prekey, now_s)
@@ -268,7 +271,10 @@ class Keyring:
 
 
 def _replaces(new: Prekey, known: Prekey, now_s: int) -> bool:
-    """A prekey with an earlier date may be a replay, so it must not lower the least format."""
+    """Return whether `new` may replace `known`.
+
+    An earlier-dated prekey may be a replay and must not lower the format.
+    """
     return supersedes(new, known, now_s) and (new.from_s > known.from_s or new.least_format >= known.least_format)
 
 

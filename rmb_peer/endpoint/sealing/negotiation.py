@@ -1,7 +1,7 @@
-"""The request `rmb.prekey`, asked and answered, and the messages that wait for it (spec sealed 5).
+"""Client and server of the `rmb.prekey` request, and the queues of messages that wait for it (spec sealed 5).
 
-It is seldom needed, since prekeys come with records and with messages. A sender asks when it has no valid prekey and
-may not use format 1. A receiver asks for the key of an epoch whose prekey it has lost.
+The request is rare, since prekeys come with registry records and messages. A sender uses it when it has no valid prekey
+and may not use format 1. A receiver uses it to get the key of an epoch whose prekey it has lost.
 """
 
 import asyncio
@@ -24,43 +24,45 @@ from rmb_peer.runtime.logs import event, get_logger
 PREKEY_COMMAND = "rmb.prekey"
 
 QUESTION_UID_PREFIX = "rmb-prekey-"
-"""Messages with such a uid wait for nothing, and we never sign one in format 1. So a signed answer in format 1 proves
-that its sender knows no other."""
+"""The uid prefix of prekey requests and their responses, which never wait for a prekey themselves.
+
+This implementation never signs one in format 1, so a signed format 1 response proves that the peer lacks format 2.
+"""
 
 ANSWER_S_MAX = 10.0
-"""Longest wait for an answer: well below the 40 s for which a relay lets us hold a message."""
+"""Timeout of a prekey request; well below the 40 s for which a relay lets a message stay unacknowledged."""
 
 LIFETIME_S = 660
-"""Of question and answer, so that they pass between clocks that are ten minutes apart."""
+"""Lifetime of prekey requests and responses; tolerates ten minutes of clock skew."""
 
 LOCKED_MAX, LOCKED_BYTES_MAX = 512, 16 * 1024 * 1024
-"""Arrivals that wait for the key of their epoch: half of a link's window, through which the answer has to come."""
+"""Limits on received messages waiting for an epoch key: half a link's window, which the response also needs."""
 
 LOCKED_OF_ONE_MAX = 256
-"""Those of one sender."""
+"""Maximum messages from one sender that wait for an epoch key."""
 
 HELD_MAX, HELD_BYTES_MAX = 1024, 16 * 1024 * 1024
-"""Answers that wait for a prekey. Strangers can cause them, so they get a quarter of what a gateway has under way."""
+"""Limits on responses waiting for a prekey: a quarter of a gateway's in-flight limit, as untrusted peers cause them."""
 
 _LOG = get_logger("gateway")
 
 Exchange = Callable[[Envelope, float], Awaitable[Arrival]]
-"""Sends a request, and waits so many seconds for its response or error."""
+"""A function that sends a request and returns its response or error, with a timeout in seconds."""
 
 
 class Negotiation:
-    """The questions of one endpoint.
+    """An endpoint's prekey exchange: requests missing keys from peers and serves their requests.
 
     Attributes:
-        keyring: what they are about.
-        held: by destination, what is done when the question to it has ended; each step is told what went wrong.
-        locked: arrivals that wait for a key, and those behind them.
+        keyring: the keys and pins.
+        held: callbacks by destination, run when its prekey request finishes; each receives the failure reason.
+        locked: received messages that wait for an epoch key, and those queued behind them.
     """
 
     def __init__(
         self, keyring: Keyring, exchange: Exchange, connected: asyncio.Event, tasks: asyncio.TaskGroup
     ) -> None:
-        """Set up; `connected` is set while a relay is."""
+        """Create the prekey exchange; `connected` is set while a relay is connected."""
         self.keyring = keyring
         self.held: dict[Address, list[tuple[Callable[[str], None], int | None]]] = {}
         self.locked: dict[Hashable, deque[Arrival]] = {}
@@ -71,10 +73,10 @@ class Negotiation:
         self._room = Allowance(LOCKED_MAX, LOCKED_BYTES_MAX)
 
     async def answer(self, request: Arrival) -> Answer:
-        """Our signed prekey; or the key of the epoch whose id is the payload.
+        """Handle `rmb.prekey`: return the signed local prekey, or the key of the epoch whose id is the payload.
 
         Raises:
-            ErrorAnswer: we have no such key for the asker.
+            ErrorAnswer: there is no such epoch key for this caller.
         """
         self._learn(request)
         if not request.payload:
@@ -86,12 +88,12 @@ class Negotiation:
         raise ErrorAnswer(404, "no such epoch is known here")
 
     def ask_prekey(self, contact: Contact, then: Callable[[str], None], answer_bytes: int | None) -> None:
-        """Ask, unless a question is under way; steps for one address are done in the order of the calls.
+        """Request a contact's prekey, unless a request is in flight, and call `then` afterwards, in call order.
 
         Args:
-            contact: who is asked.
-            then: sends a message with what is known by then.
-            answer_bytes: its size, unless it is a request.
+            contact: the peer to query.
+            then: sends the waiting message; receives the failure reason, if any.
+            answer_bytes: the size of the waiting message if it is a response; `None` for a request.
         """
         if contact.address not in self.held:
             self.held[contact.address] = []
@@ -132,9 +134,12 @@ class Negotiation:
         self._release(self.held.pop(contact.address), trouble)
 
     def unlock(self, arrival: Arrival, then: Callable[[Arrival], None]) -> None:
-        """Pass an arrival on after earlier ones of its source, when its epoch has a key or there is no hope of one."""
+        """Fetch a message's missing epoch key, then pass the message to `then`, in order per source.
+
+        `then` is also called if the key cannot be obtained or the queue is full.
+        """
         assert arrival.epoch is not None
-        is_question = arrival.envelope.uid.startswith(QUESTION_UID_PREFIX)  # others may wait for this very one
+        is_question = arrival.envelope.uid.startswith(QUESTION_UID_PREFIX)  # others may be waiting for this message
         name = arrival.epoch if is_question else arrival.source
         lane = self.locked.get(name, ())
         waits = bool(lane) or arrival.epoch.cipher is None
@@ -176,7 +181,7 @@ class Negotiation:
         return answer
 
     def _learn(self, arrival: Arrival) -> None:
-        """The prekey in a question or answer counts even if it looks older: its owner's clock may have gone back."""
+        """Pin the prekey of an `rmb.prekey` message even if it looks older: the peer's clock may have been set back."""
         if (epoch := arrival.epoch) is not None:
             now_s = int(time.time())
             self.keyring.learn(self.keyring.contact(epoch.source, epoch.sender, now_s), epoch.head.sender, now_s)

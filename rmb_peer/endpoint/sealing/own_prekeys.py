@@ -1,4 +1,4 @@
-"""The prekeys of one endpoint: a new one each day, the one before for another day (spec sealed 2). Pure."""
+"""Rotation of an endpoint's prekeys: a new one daily, the previous one kept for another day (spec sealed 2). No I/O."""
 
 import struct
 from collections.abc import Callable, Iterable, Sequence
@@ -17,14 +17,16 @@ from rmb_peer.protocol.sealed.prekeys import (
 from rmb_peer.protocol.signatures import Signer
 
 RENEW_S = 24 * 3600
-"""Age at which a prekey gets a successor."""
+"""Age at which a prekey is rotated."""
 
 VALID_S = 36 * 3600
-"""Age from which senders ask for that successor."""
+"""Age of a prekey from which senders request its successor."""
 
 KEPT_S = 23 * 3600
-"""How long a prekey outlives the making of its successor. Counted from then, so that a gateway that was away opens what
-has waited for it; together with `RENEW_S` less than two days."""
+"""How long a prekey is kept after its successor was created.
+
+Counting from then lets a gateway that was offline decrypt queued messages. With `RENEW_S` it is less than two days.
+"""
 
 _STORED = struct.Struct(">Q32s32sB")
 
@@ -50,15 +52,14 @@ def _is_kept(secret: _Secret, successors: Sequence[_Secret], now_s: int) -> bool
 
 
 class OwnPrekeys:
-    """Makes and deletes them.
+    """The local prekeys of an endpoint, with their secret keys and rotation.
 
     Attributes:
-        current: the newest, after the first `renew`.
-        signed: the same with its signature.
+        current: the newest prekey, after the first `renew`.
+        signed: `current`, serialised and signed.
     """
 
     def __init__(self, owner: Address, signer: Signer, least_format: int, random_bytes: Callable[[int], bytes]) -> None:
-        """Begin with none."""
         self._owner = owner
         self._signer = signer
         self._terms = (signer.account, least_format)
@@ -73,25 +74,25 @@ class OwnPrekeys:
         return next(reversed(self._secrets.values()), _NONE).from_s
 
     def secret_of(self, wanted_id: bytes) -> bytes | None:
-        """The secret half of a prekey, if it is still here."""
+        """Return the secret key of the prekey with this id; `None` if it is unknown or deleted."""
         secret = self._secrets.get(wanted_id)
         return None if secret is None else secret.key
 
     def stored(self) -> bytes:
-        """All secrets in the order in which they were made, for `restore`."""
+        """Serialise all secret keys in creation order, for `restore`."""
         return b"".join(_STORED.pack(*secret) for secret in self._secrets.values())
 
     def restore(self, stored: bytes) -> None:
-        """Take those of an earlier run. What is damaged counts as lost."""
+        """Load the secret keys that `stored` serialised. Data of an invalid length is ignored."""
         if len(stored) % _STORED.size == 0:
             self._keep(_Secret(*fields) for fields in _STORED.iter_unpack(stored))
 
     def renew(self, now_s: int, published: Prekey | None = None) -> None:
-        """Make what is due, and delete what is over.
+        """Create a new prekey if one is due, and delete expired ones.
 
         Args:
             now_s: Unix seconds.
-            published: what our record shows. If we have lost it, ours has to supersede it.
+            published: the prekey in the registry record. If its secret is lost, the new prekey must supersede it.
         """
         secrets = list(self._secrets.values())
         least_s = 0

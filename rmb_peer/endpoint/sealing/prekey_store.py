@@ -1,6 +1,6 @@
-"""Keeps a gateway's prekeys and pins in its store, and its newest prekey in its record.
+"""Persistence of a gateway's prekeys and pins in Redis, and publication of its newest prekey in the registry.
 
-No message waits for either: what is missing there is asked for (`negotiation`).
+Messages wait for neither: missing keys are requested from the peer (`negotiation`).
 """
 
 import asyncio
@@ -22,22 +22,22 @@ from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_S = 5.0
-"""How often our prekeys are compared with what was written."""
+"""Interval between checks for prekeys that have not been written or published yet."""
 
 WRITE_AGAIN_S = 60.0
-"""After this time they are written although they have not changed: the store may have lost them."""
+"""Interval at which unchanged prekeys are rewritten, in case Redis has lost them."""
 
 PUBLISH_S_MAX = 2.0
-"""Longest wait for the registry at the start."""
+"""Timeout for publishing the prekey at startup."""
 
 PUBLISH_AGAIN_S = 3600.0
-"""Pause when the registry holds no prekeys: its host may be upgraded."""
+"""Retry delay if the registry does not support prekeys; its host may be upgraded later."""
 
 REJECTED_AGAIN_S = 60.0
-"""Pause when the registry keeps another prekey, because hosts limit the writes per address."""
+"""Retry delay if the registry keeps a different prekey, because hosts rate-limit writes per address."""
 
 WARN_DAYS = 14
-"""From so long before the end of our working key the log says so, once a day."""
+"""Days before the working key expires from which a daily warning is logged."""
 
 _DAY_S = 24 * 3600
 _RETRY_S = 1.0
@@ -47,16 +47,16 @@ _LOG = get_logger("gateway")
 
 
 class Keeper:
-    """Looks after one keyring."""
+    """A background task that persists a keyring in Redis and publishes its prekey in the registry."""
 
     def __init__(self, keyring: Keyring, call: Call, twin: Twin, registry: Registry | None) -> None:
-        """Set up.
+        """Attach to a keyring; `start` loads it.
 
         Args:
-            keyring: not yet in use.
-            call: sends one command to the store.
-            twin: our record.
-            registry: where it is; `None` when we may not write there.
+            keyring: a keyring that is not in use yet.
+            call: sends one Redis command.
+            twin: the gateway's registry record.
+            registry: where to publish the prekey; `None` disables publishing.
         """
         self._keyring = keyring
         self._call = call
@@ -71,8 +71,8 @@ class Keeper:
         keyring.pins.on_change = self._note
 
     async def start(self) -> None:
-        """Fill the keyring from the store, however long that is away; then make, store and publish what is due."""
-        while not await self._read():  # noqa: ASYNC110 - the store tells nobody that it is back
+        """Load the keyring from Redis, retrying while that is unavailable; then renew, store and publish the prekey."""
+        while not await self._read():  # noqa: ASYNC110  # no event signals that Redis is back
             await asyncio.sleep(_RETRY_S)
         self._dated_s = self._keyring.own.last_from_s
         self._keyring.renew(int(time.time()), _prekey_of(self._twin))
@@ -83,7 +83,7 @@ class Keeper:
                 await self._publish()
 
     async def run(self) -> None:
-        """Write what changes, until cancelled."""
+        """Persist and publish keyring changes until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_written())
             while True:
@@ -94,7 +94,7 @@ class Keeper:
                 self._warn_of_clock()
 
     def write_all(self) -> None:
-        """Write prekeys and pins again, because the store has lost data."""
+        """Schedule a rewrite of all prekeys and pins, after Redis has lost data."""
         self._written = b""
         self._unwritten |= self._keyring.pins.stored()
         self._changed.set()
@@ -121,7 +121,7 @@ class Keeper:
 
     def _note(self, name: bytes, value: bytes) -> None:
         if self._failing and not value:
-            self._unwritten.pop(name, None)  # so that this stays bounded; the next start deletes what is too much
+            self._unwritten.pop(name, None)  # keeps the dict bounded; the next start evicts the excess
         else:
             self._unwritten[name] = value
         self._changed.set()
@@ -132,7 +132,7 @@ class Keeper:
             pins = await self._call("HGETALL", FORMAT_PINS)
         except _FAILURES as error:
             self._warn(error)
-            return isinstance(error, NoPermissionError) or "WRONGTYPE" in str(error)  # waiting does not mend these
+            return isinstance(error, NoPermissionError) or "WRONGTYPE" in str(error)  # a retry cannot fix these
         for name, value in zip(pins[::2], pins[1::2], strict=True):
             self._keyring.pins.restore(name, value)
         return True
@@ -165,7 +165,10 @@ class Keeper:
         self._failing = True
 
     async def _publish(self) -> None:
-        """A newer prekey than ours is left there: two gateways with one key must not take turns for ever."""
+        """Publish the current prekey in the registry record, unless a newer one is there.
+
+        The exception keeps two gateways with the same key from overwriting each other forever.
+        """
         if self._registry is None or time.monotonic() < self._publish_at_s:
             return
         own = self._keyring.own

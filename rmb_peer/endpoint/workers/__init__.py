@@ -1,11 +1,11 @@
-"""Signing, sealing, verifying and opening in other processes (`--workers`), for hosts where one core is full.
+"""Worker processes for signing, sealing, verifying and opening (`--workers`), for gateways that saturate one core.
 
-`jobs` defines the work and its results, `frames` their form in a pipe, `stage` their order and limits; these three are
-pure. `worker` is the process, `pool` starts, feeds and replaces several of them.
+`jobs` defines jobs and results, `frames` their wire format, `stage` their ordering and limits; these three do no I/O.
+`worker` is the worker process, and `pool` starts, feeds and replaces the workers.
 
-Processes and not threads, because py-sr25519-bindings holds the interpreter's lock during every call. Nothing is
-imported here, so that a worker starts without what only the gateway needs.
+They are processes because py-sr25519-bindings holds the GIL during every call. This module imports nothing, so that a
+worker does not load the gateway's dependencies.
 """
 
 WORKERS_MAX = 64
-"""More than one event loop can feed: what stays in it costs more than what a worker does."""
+"""Maximum worker processes. One event loop cannot keep this many busy: its share of the work exceeds a worker's."""

@@ -1,6 +1,6 @@
-"""Frames in the pipe between a gateway and its workers: length, number, kind, body.
+"""The framing on the pipe between a gateway and its workers: length, job number, kind, body.
 
-Both ends are ours, and lengths are checked nevertheless. What the body means is defined in `jobs`.
+Lengths are validated even though both ends are trusted. `jobs` defines the bodies.
 """
 
 import struct
@@ -8,22 +8,22 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 HEAD = struct.Struct("<IQB")
-"""Bytes of the body, number of the job, kind of the job or of its result."""
+"""The frame header: body length, job number, and the kind of job or result."""
 
 BODY_BYTES_MAX = 64 * 1024
-"""Largest body: far above what the gateway gives to workers (`pool.JOB_BYTES_MAX`)."""
+"""Maximum body size; far above the largest job that is sent to a worker (`pool.JOB_BYTES_MAX`)."""
 
 
 EXIT_NOISE = 3
-"""Exit code of a worker that cannot read what it is sent, for example because the gateway has another version."""
+"""Exit code of a worker that cannot parse its input, for example because the gateway has another version."""
 
 
 class BrokenPipeData(Exception):
-    """What came is no frame: the other end cannot be relied on."""
+    """The data on a worker pipe is not a valid frame, so the other end is unreliable."""
 
 
 class Frame(NamedTuple):
-    """One job or one result."""
+    """A message on a worker pipe: one job or one result."""
 
     number: int
     kind: int
@@ -31,12 +31,12 @@ class Frame(NamedTuple):
 
 
 def encode(number: int, kind: int, body: bytes) -> bytes:
-    """The bytes of one frame."""
+    """Serialise one frame."""
     return HEAD.pack(len(body), number, kind) + body
 
 
 def encode_all(frames: Iterable[Frame]) -> bytes:
-    """The bytes of several frames; each body is copied once."""
+    """Serialise several frames into one buffer, copying each body once."""
     parts: list[bytes] = []
     for number, kind, body in frames:
         parts += (HEAD.pack(len(body), number, kind), body)
@@ -44,27 +44,23 @@ def encode_all(frames: Iterable[Frame]) -> bytes:
 
 
 class FrameReader:
-    """Cuts what arrives into frames."""
+    """An incremental parser that splits a byte stream into frames."""
 
     def __init__(self, body_bytes_max: int = BODY_BYTES_MAX) -> None:
-        """Start with nothing read; `body_bytes_max` is the largest body that is accepted."""
         self._body_bytes_max = body_bytes_max
         self._buffer = bytearray()
         self._needed = HEAD.size
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Take what arrived.
-
-        Returns:
-            the frames that are complete now.
+        """Append received bytes to the buffer and return the frames that are complete.
 
         Raises:
-            BrokenPipeData: a body would be too large. The reader is of no use afterwards.
+            BrokenPipeData: a body exceeds the size limit. The reader is unusable afterwards.
         """
         buffer = self._buffer
         buffer += data
         if len(buffer) < self._needed:
-            return []  # a large body is looked at when all of it is here
+            return []  # the next frame is still incomplete
         frames: list[Frame] = []
         begin, end = 0, len(buffer)
         self._needed = HEAD.size

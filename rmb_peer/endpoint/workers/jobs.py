@@ -1,6 +1,6 @@
-"""Jobs of workers and their results: bytes in, bytes out, and the same exceptions as without workers.
+"""Serialisation and execution of worker jobs. Results carry the same exceptions as in-process execution.
 
-The work itself is done by `protocol.envelope`, with workers and without.
+`protocol.envelope` does the cryptography in both cases.
 """
 
 import struct
@@ -23,18 +23,18 @@ from rmb_peer.protocol.secret import MINI_SECRET_BYTES
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 
 KEYS, READY, SEAL, OPEN = 1, 2, 3, 4
-"""Kinds of what is said: our keys (the first frame), the answer to that, and the two sorts of jobs."""
+"""Frame kinds: the twin's keys (the first frame), the worker's reply to them, and the two job types."""
 
 DONE, INVALID_SIGNATURE, CANNOT_DECRYPT, NO_PUBLIC_KEY, CANNOT_ENCRYPT, EXPIRED = range(16, 22)
-"""Kinds of results."""
+"""Frame kinds of results: success, or one of five errors."""
 
 Result = bytes | RmbError
-"""Of a seal job the serialised envelope, of an open job the payload in clear; or why there is none."""
+"""The result of a job: the serialised envelope (seal), the plaintext (open), or an error."""
 
 _SEAL_HEAD = struct.Struct("<Q?I")
-"""Unix seconds, whether the receiver publishes a key, its length."""
+"""Header of a seal job: Unix seconds, whether the receiver publishes a key, and the key's length."""
 _OPEN_HEAD = struct.Struct("<I?I")
-"""Length of the account, whether the sender publishes a key, its length."""
+"""Header of an open job: the account's length, whether the sender publishes a key, and the key's length."""
 _ERRORS_WITH_TEXT: dict[int, Callable[[str], RmbError]] = {
     INVALID_SIGNATURE: InvalidSignature,
     CANNOT_DECRYPT: CannotDecrypt,
@@ -53,42 +53,39 @@ _PREFIXES = {
     CANNOT_DECRYPT: "e2e error: ",
     CANNOT_ENCRYPT: "e2e error: ",
 }
-"""What the texts begin with that these exceptions make of the detail they are given."""
+"""The prefix that each exception adds to its message; stripped for transfer so that it is not added twice."""
 
 
 class UnknownJob(Exception):
-    """Bytes that are no job, or no result."""
+    """A frame on a worker pipe is not a valid job or result."""
 
 
 class Job(NamedTuple):
-    """Something to do: `SEAL` or `OPEN`, and on what."""
+    """A job for a worker: its kind (`SEAL` or `OPEN`) and its serialised arguments."""
 
     kind: int
     body: bytes
 
 
 def seal_job(envelope: Envelope, receiver_public_key: bytes | None, now_s: int) -> Job:
-    """`seal_and_sign` for a worker; the arguments are those of that function."""
+    """Build a job that runs `seal_and_sign` with these arguments."""
     key = receiver_public_key or b""
     head = _SEAL_HEAD.pack(now_s, receiver_public_key is not None, len(key))
     return Job(SEAL, b"".join((head, key, envelope.SerializeToString())))
 
 
 def open_job(envelope: Envelope, account: bytes, sender_public_key: bytes | None) -> Job:
-    """`verify_envelope` and then `open_payload` for a worker; the arguments are those of these functions."""
+    """Build a job that runs `verify_envelope` and then `open_payload` with these arguments."""
     key = sender_public_key or b""
     head = _OPEN_HEAD.pack(len(account), sender_public_key is not None, len(key))
     return Job(OPEN, b"".join((head, account, key, envelope.SerializeToString())))
 
 
 def carry_out(identity: Identity, job: Job) -> tuple[int, bytes]:
-    """Do a job.
-
-    Returns:
-        kind and body of the result.
+    """Execute a job and return the kind and body of its result frame.
 
     Raises:
-        UnknownJob: it is none of ours.
+        UnknownJob: the job is malformed or of an unknown kind.
     """
     try:
         if job.kind == SEAL:
@@ -101,7 +98,7 @@ def carry_out(identity: Identity, job: Job) -> tuple[int, bytes]:
 
 
 def seal_here(identity: Identity, envelope: Envelope, receiver_public_key: bytes | None, now_s: int) -> Result:
-    """What a seal job results in, done at once; changes the envelope."""
+    """Seal and sign an envelope in place, in this process; return it serialised, or return the error."""
     try:
         seal_and_sign(envelope, identity.signer, identity.encryption, receiver_public_key, now_s)
     except (CannotEncrypt, MessageExpired) as error:
@@ -110,7 +107,7 @@ def seal_here(identity: Identity, envelope: Envelope, receiver_public_key: bytes
 
 
 def open_here(identity: Identity, envelope: Envelope, account: bytes, sender_public_key: bytes | None) -> Result:
-    """What an open job results in, done at once."""
+    """Verify and decrypt an envelope in this process; return the plaintext or the error."""
     try:
         verify_envelope(envelope, account)
         return open_payload(envelope, identity.encryption, sender_public_key)
@@ -126,10 +123,10 @@ def _encoded(result: Result) -> tuple[int, bytes]:
 
 
 def result_of(kind: int, body: bytes) -> Result:
-    """Read a result.
+    """Decode a result frame into bytes or an error object.
 
     Raises:
-        UnknownJob: it is none.
+        UnknownJob: the frame is not a valid result.
     """
     if kind == DONE:
         return body
@@ -145,15 +142,15 @@ def result_of(kind: int, body: bytes) -> Result:
 
 
 def encode_keys(identity: Identity) -> bytes:
-    """What a worker needs to act in a twin's name. Secret: for the pipe only."""
+    """Serialise a twin's key type and secret for a worker. The result must be written only to the worker's pipe."""
     return bytes([KEY_TYPES.index(identity.signer.key_type)]) + identity.mini
 
 
 def decode_keys(body: bytes) -> tuple[bytes, KeyType]:
-    """Mini-secret and key type.
+    """Parse the output of `encode_keys` into the mini-secret and the key type.
 
     Raises:
-        UnknownJob: the bytes are no keys; the text does not repeat them.
+        UnknownJob: the bytes are invalid; the message does not disclose them.
     """
     if len(body) != 1 + MINI_SECRET_BYTES or body[0] >= len(KEY_TYPES):
         raise UnknownJob("these are no keys")

@@ -1,7 +1,7 @@
-"""Worker processes: starts, feeds, watches and replaces them. `stage` decides which one does what, and in which order.
+"""The worker pool: starts, feeds, monitors and replaces worker processes. `stage` assigns and orders the jobs.
 
-The keys reach a worker through its socket only. A worker that ends, hangs or writes noise is replaced, and its jobs go
-to the others; while there is none the jobs are done here, so that messages move on, if slower.
+A worker receives the keys only through its socket. A worker that exits, hangs or writes garbage is replaced, and its
+jobs are reassigned. While no worker is running, jobs run in the gateway process.
 """
 
 import asyncio
@@ -44,39 +44,40 @@ from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.logs import event, get_logger
 
 JOB_BYTES_MAX = 16 * 1024
-"""Larger envelopes are sealed or opened here, in their order. Measured: to copy 16 KiB to a worker and back costs the
-gateway about as much as the work (for 100 bytes it is a third, for 64 KiB more than all of it)."""
+"""Size above which envelopes are sealed or opened in the gateway process, still in order.
+
+Measured: copying 16 KiB to a worker and back costs about as much as the work (100 bytes: a third; 64 KiB: more).
+"""
 
 START_S_MAX = 60.0
-"""Longest wait for a new worker to take the keys. It needs 0.1 s; a loaded machine more."""
+"""Startup timeout of a worker, until it confirms the keys. It usually needs 0.1 s, more on a loaded machine."""
 
 SILENT_S_MAX = 10.0
-"""How long a worker that has jobs may answer none of them. The largest message takes about 0.1 s."""
+"""Time without a result after which a worker with jobs counts as hung. The largest message takes about 0.1 s."""
 
 LOOK_EVERY_S = 1.0
-"""How often the pool checks whether workers answer. It counts checks, not seconds, so that a machine that was asleep
-does not take its workers for dead."""
+"""Interval of the watchdog for hung workers. It counts checks, not seconds, so a system suspend kills no worker."""
 
 RESTART_S_FIRST, RESTART_S_MAX = 0.1, 15.0
-"""Pauses before a worker is replaced. They start again with the shortest when a worker has answered. Estimate."""
+"""Backoff range for restarting a worker; reset once a worker has returned a result. An estimate."""
 
 END_S_MAX = 1.0
-"""How long to wait for the exit code of a process whose pipe has closed, before it is killed. Estimate."""
+"""How long a process whose pipe has closed may take to exit before it is killed. An estimate."""
 
 READ_BYTES = 256 * 1024
-"""As in `worker`."""
+"""Maximum bytes per read from a worker's pipe, as in `worker`."""
 
 COMMAND = (*PYTHON, "-m", "rmb_peer.endpoint.workers.worker")
 
 _OUR_VARIABLES = "RMB_"
-"""What they begin with. Some hold secrets, and a worker needs none of them."""
+"""Prefix of the environment variables that are withheld from workers, because some hold secrets."""
 
 _LOG = get_logger("workers")
 
 
 @dataclass
 class _Place:
-    """The place of one worker, and the process that has it now."""
+    """A slot in the worker pool, with the state of the process that currently fills it."""
 
     number: int
     process: asyncio.subprocess.Process | None = None
@@ -87,7 +88,7 @@ class _Place:
     seen_answers: int = 0
     silent_looks: int = 0
     why: str = ""
-    """Why we ended it, if we did."""
+    """The reason why the pool killed the process; empty if it did not."""
 
     @property
     def pid(self) -> int | None:
@@ -95,24 +96,27 @@ class _Place:
 
     @property
     def reachable(self) -> bool:
-        """Whether its end of the pipe is open, as far as the event loop knows."""
+        """Whether the pipe to the worker is open, as far as the event loop knows."""
         return self.writer is not None and not self.writer.transport.is_closing()
 
     def write(self, data: bytes) -> None:
-        """Send, if it is reachable: uvloop raises where asyncio forgets. What it does not get, it has not answered."""
+        """Write to the worker, or drop the data if the pipe is closed, where uvloop would raise.
+
+        Dropped jobs stay pending and are reassigned.
+        """
         if self.writer is not None and self.reachable:
             self.writer.write(data)
 
 
 @dataclass(frozen=True, slots=True)
 class WorkersStatus:
-    """How the workers are doing.
+    """A snapshot of the worker pool's state.
 
     Attributes:
-        wanted: how many there should be.
-        running: how many take jobs.
-        jobs: waiting or being done.
-        replaced: workers that ended and should not have.
+        wanted: the configured number of workers.
+        running: workers that accept jobs.
+        jobs: jobs queued or in progress.
+        replaced: workers that exited unexpectedly.
     """
 
     wanted: int
@@ -122,7 +126,7 @@ class WorkersStatus:
 
 
 class Workers(Crypto):
-    """Several workers of one twin."""
+    """A `Crypto` implementation backed by a pool of worker processes."""
 
     def __init__(
         self,
@@ -134,14 +138,14 @@ class Workers(Crypto):
         silent_looks_max: int = int(SILENT_S_MAX / LOOK_EVERY_S),
         start_s_max: float = START_S_MAX,
     ) -> None:
-        """Start none yet; see `open_workers`.
+        """Create the pool without starting any process; see `open_workers`.
 
         Args:
-            count: how many.
-            identity: the keys that they get.
-            command: what starts one.
+            count: the number of workers.
+            identity: the keys that the workers receive.
+            command: the command line that starts a worker.
             look_every_s: see `LOOK_EVERY_S`.
-            silent_looks_max: looks without an answer after which a worker counts as hung.
+            silent_looks_max: watchdog checks without a result after which a worker counts as hung.
             start_s_max: see `START_S_MAX`.
         """
         self._identity = identity
@@ -161,11 +165,11 @@ class Workers(Crypto):
 
     @property
     def pids(self) -> list[int]:
-        """Processes that take jobs."""
+        """The process ids of the workers that accept jobs."""
         return [place.pid for place in self._places if place.up and place.pid is not None]
 
     def status(self) -> WorkersStatus:
-        """Counts for people."""
+        """Return the current worker and job counts."""
         running = sum(place.up for place in self._places)
         return WorkersStatus(len(self._places), running, self._stage.jobs, self._replaced)
 
@@ -222,19 +226,19 @@ class Workers(Crypto):
     # --- processes ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Start the processes, without waiting until they are ready.
+        """Start the worker processes without waiting until they are ready.
 
         Raises:
-            OSError: the operating system starts none.
+            OSError: a process cannot be started.
         """
         for place in self._places:
             await self._spawn(place)
 
     async def ready(self) -> None:
-        """Wait until each has taken the keys.
+        """Wait until every worker has confirmed the keys.
 
         Raises:
-            BadRequest: one did not; says why, and what to do.
+            BadRequest: a worker failed to start.
         """
         for place in self._places:
             try:
@@ -243,7 +247,7 @@ class Workers(Crypto):
                 raise cannot_start(len(self._places), str(error)) from None
 
     async def run(self) -> None:
-        """Give out jobs, replace what ends; until cancelled."""
+        """Dispatch jobs and replace failed workers until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._give())
             tasks.create_task(self._look())
@@ -251,7 +255,7 @@ class Workers(Crypto):
                 tasks.create_task(self._keep(place))
 
     async def close(self) -> None:
-        """End all processes. They hold nothing that would have to be saved."""
+        """Kill all worker processes; they hold no state that needs saving."""
         for place in self._places:
             await self._end(place)
 
@@ -267,7 +271,7 @@ class Workers(Crypto):
                     place = min(free, key=lambda place: stage.held_by(place.number))
                     place.write(encode_all(stage.take(place.number)))
                 elif up:
-                    break  # their answers wake us
+                    break  # the next result wakes this loop
                 else:
                     stage.do_here(BATCH_JOBS)
                     self._tell_room()
@@ -304,7 +308,7 @@ class Workers(Crypto):
                 await self._end(place)
 
     async def _lose(self, place: _Place, reason: str) -> None:
-        """A worker has ended, or must."""
+        """Kill and reap a failed worker, requeue its jobs, and log the reason."""
         pid = place.pid
         await self._end(place)
         self._replaced += 1
@@ -322,7 +326,7 @@ class Workers(Crypto):
         self._tell_room()
 
     async def _hear(self, place: _Place) -> str:
-        """Take results until there are no more; returns why there are none."""
+        """Read a worker's results until its pipe closes or it sends garbage; return the reason."""
         frames = FrameReader()
         while data := await _read(place):
             try:
@@ -349,7 +353,7 @@ class Workers(Crypto):
                     env=_environment(),
                     stdin=theirs.fileno(),
                     stdout=asyncio.subprocess.DEVNULL,
-                    start_new_session=True,  # Ctrl-C is for us
+                    start_new_session=True,  # only the gateway should receive Ctrl-C
                 )
             except BaseException:
                 ours.close()
@@ -358,10 +362,10 @@ class Workers(Crypto):
         place.write(encode(0, KEYS, encode_keys(self._identity)))
 
     async def _greet(self, place: _Place) -> None:
-        """Wait for the answer to the keys.
+        """Wait for a new worker to confirm the keys, and mark it as up.
 
         Raises:
-            OSError: it does not come; says why.
+            OSError: the worker exited, timed out or sent an invalid reply.
         """
         assert place.reader is not None
         try:
@@ -390,12 +394,12 @@ class Workers(Crypto):
 async def open_workers(
     count: int, identity: Identity, command: Sequence[str] = COMMAND
 ) -> AsyncIterator[Workers | None]:
-    """Start workers; they end with the context. `None` when none are wanted.
+    """Run a worker pool for the duration of the context; yield `None` if `count` is 0.
 
-    They need about 0.1 s, in which the caller can do something else: call `ready` later.
+    Workers need about 0.1 s to start, so the caller can do other work first and call `ready` later.
 
     Raises:
-        BadRequest: none can be started; says why, and what to do.
+        BadRequest: a worker process cannot be started.
     """
     if not count:
         yield None
@@ -412,24 +416,24 @@ async def open_workers(
 
 
 def cannot_start(count: int, why: str) -> BadRequest:
-    """The error of a gateway that was told to use workers and cannot."""
+    """Build the error for a gateway that cannot start its configured workers."""
     return BadRequest(f"workers is {count}, and a worker process cannot be started: {why}; 0 works without any")
 
 
 def _environment() -> dict[str, str]:
-    """Ours without what may hold secrets, and so that the worker's code is the one that runs here."""
+    """Return a worker's environment: no `RMB_` variables (they may hold secrets), and the gateway's own packages."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(_OUR_VARIABLES)}
     return with_own_packages(kept)
 
 
 def _kill(place: _Place) -> None:
     if place.process is not None and place.process.returncode is None:
-        with contextlib.suppress(ProcessLookupError):  # it has ended, and we are about to hear of it
+        with contextlib.suppress(ProcessLookupError):  # already exited, but not yet reaped
             place.process.kill()
 
 
 async def _read(place: _Place) -> bytes:
-    """What has come from a worker; nothing when it has ended, whatever it left unread."""
+    """Read the next bytes from a worker's pipe; empty if the pipe was closed or reset."""
     assert place.reader is not None
     try:
         return await place.reader.read(READ_BYTES)
@@ -438,13 +442,13 @@ async def _read(place: _Place) -> bytes:
 
 
 async def _ending_of(place: _Place) -> str:
-    """What the operating system says about a process whose pipe has closed."""
+    """Wait for a worker whose pipe has closed to exit, killing it if necessary, and describe its exit status."""
     assert place.process is not None
     try:
         async with asyncio.timeout(END_S_MAX):
             code = await place.process.wait()
     except TimeoutError:
-        _kill(place)  # it has closed its pipe and lives on: of no use
+        _kill(place)  # still running, but useless without its pipe
         code = await place.process.wait()
     if code == EXIT_NOISE:
         return "it could not read what it was sent"

@@ -1,7 +1,7 @@
-"""Shares jobs among workers, and puts the results in order. Pure.
+"""Assignment of jobs to workers, and reordering of their results. No I/O.
 
-Jobs of one lane (a twin and a direction) may be done by several workers at once; their results come out in the order in
-which the jobs came in. Unanswered jobs of a worker that ended are given to others: to sign or verify twice is harmless.
+Several workers may run jobs of one lane (a twin and a direction) in parallel; results are released in submission order.
+The pending jobs of a dead worker are reassigned, since signing or verifying twice is harmless.
 """
 
 from collections import deque
@@ -11,29 +11,29 @@ from rmb_peer.endpoint.workers.frames import Frame
 from rmb_peer.endpoint.workers.jobs import Job, Result, UnknownJob, result_of
 
 BATCH_JOBS = 16
-"""Jobs that one worker is given in one write. As many as sender and receiver make in one turn of the event loop: about
-a millisecond of work, so that a wake-up (30 to 80 us where it was measured) does not count."""
+"""Maximum jobs per write to a worker; as many as sender and receiver create in one event loop iteration.
+
+This is about a millisecond of work, which amortises a wake-up (measured: 30 to 80 us).
+"""
 
 WINDOW_JOBS = 64
-"""Jobs that one worker has at a time: it always finds the next batch when it has done one, and little has to be done
-again when it dies."""
+"""Maximum jobs in flight per worker: enough to keep the next batch ready, few enough to redo after a crash."""
 
 WINDOW_BYTES = 1024 * 1024
-"""Their bytes; one job is given whatever its size."""
+"""Maximum bytes in flight per worker; a single job may exceed this."""
 
 JOBS_MAX = 2048
-"""Jobs of one kind that wait or are being done, before `has_room` says no: as many messages as handlers may have
-unsettled."""
+"""Pending jobs of one kind at which `has_room` returns false; equal to the limit on unacknowledged messages."""
 
 JOBS_BYTES_MAX = 64 * 1024 * 1024
-"""Their bytes: four of the largest messages."""
+"""Pending bytes of one kind at which `has_room` returns false: four messages of maximum size."""
 
 LOSSES_MAX = 3
-"""Workers that may end, one after another, while they have a job; then the job is done in this process. Estimate."""
+"""Number of workers that may die while holding a job before it runs in the gateway process. An estimate."""
 
 
 class _Entry:
-    """A job on its way. `result` is set when it is done and waits for older ones of its lane."""
+    """A pending job. `result` is set once it is finished and waits for older jobs of its lane."""
 
     __slots__ = ("done", "job", "lane", "losses", "number", "result")
 
@@ -44,7 +44,7 @@ class _Entry:
 
 
 class _Share:
-    """What one worker has."""
+    """The jobs currently assigned to one worker, and their total size."""
 
     __slots__ = ("entries", "size_bytes")
 
@@ -54,10 +54,10 @@ class _Share:
 
 
 class Stage:
-    """The jobs between submission and result.
+    """A job scheduler that assigns jobs to workers and releases results in submission order per lane.
 
     Attributes:
-        jobs: how many there are: waiting, being done, or done and waiting for older ones of their lane.
+        jobs: the number of jobs that are queued, running, or finished and waiting for older ones of their lane.
     """
 
     def __init__(
@@ -67,12 +67,12 @@ class Stage:
         jobs_max: int = JOBS_MAX,
         bytes_max: int = JOBS_BYTES_MAX,
     ) -> None:
-        """Start without jobs and workers.
+        """Create an empty scheduler.
 
         Args:
-            here: does a job in this process.
-            jobs_max: see `has_room`; for each kind.
-            bytes_max: their bytes.
+            here: runs a job in this process.
+            jobs_max: the job limit per kind; see `has_room`.
+            bytes_max: the byte limit per kind.
         """
         self._here = here
         self._jobs_max = jobs_max
@@ -86,45 +86,45 @@ class Stage:
 
     @property
     def waiting(self) -> int:
-        """Jobs that nobody has begun."""
+        """The number of jobs not yet assigned to a worker."""
         return len(self._waiting)
 
     def has_room(self, kind: int) -> bool:
-        """Whether callers that can wait may submit a job of this kind. The others are limited elsewhere."""
+        """Return whether jobs of this kind are below their limits. Callers that cannot wait are limited elsewhere."""
         jobs, size_bytes = self._load.get(kind, (0, 0))
         return jobs < self._jobs_max and size_bytes < self._bytes_max
 
     def count_of(self, kind: int) -> int:
-        """Jobs of one kind."""
+        """Return the number of pending jobs of one kind."""
         return self._load.get(kind, (0, 0))[0]
 
     def held_by(self, worker: int) -> int:
-        """Jobs that a worker has."""
+        """Return the number of jobs assigned to a worker."""
         share = self._shares.get(worker)
         return len(share.entries) if share else 0
 
     def can_take(self, worker: int) -> bool:
-        """Whether `take` would give it something, were there enough."""
+        """Return whether a worker's window has capacity for another job."""
         share = self._shares.get(worker)
         return share is None or (len(share.entries) < WINDOW_JOBS and share.size_bytes < WINDOW_BYTES)
 
     def submit(self, lane: Hashable, job: Job, done: Callable[[Result], None]) -> None:
-        """Add a job.
+        """Queue a job.
 
         Args:
-            lane: results of one lane come in the order of the calls.
-            job: what to do.
-            done: called with the result, once; may submit. Not called from here.
+            lane: results of one lane are released in submission order.
+            job: the job to run.
+            done: called once with the result, never from within this call; may submit further jobs.
         """
         self._waiting.append(self._enter(lane, job, done))
 
     def put_result(self, lane: Hashable, kind: int, result: Result, done: Callable[[Result], None]) -> None:
-        """Add what was done without a job; it comes out in its place, at once if nothing of its lane is older."""
+        """Add a result computed elsewhere to a lane; `done` is called as soon as all older jobs of the lane finish."""
         size = result if isinstance(result, bytes) else b""
         self._finish(self._enter(lane, Job(kind, size), done), result)
 
     def take(self, worker: int) -> list[Frame]:
-        """The oldest jobs that wait, as many as this worker may have now; it is to answer each."""
+        """Assign a batch of the oldest queued jobs to a worker, within its window, and return their frames."""
         share = self._shares.setdefault(worker, _Share())
         batch: list[Frame] = []
         while self._waiting and len(batch) < BATCH_JOBS and self.can_take(worker):
@@ -135,10 +135,10 @@ class Stage:
         return batch
 
     def answered(self, worker: int, frame: Frame) -> None:
-        """A worker has sent a result; calls `done` of what can come out now.
+        """Record a worker's result, and call `done` for every job of the lane that can now be released.
 
         Raises:
-            UnknownJob: this worker does not have that job, or the frame is no result.
+            UnknownJob: the job is not assigned to this worker, or the frame is not a result.
         """
         share = self._shares.get(worker)
         if share is None or frame.number not in share.entries:
@@ -149,15 +149,14 @@ class Stage:
         self._finish(entry, result)
 
     def lost(self, worker: int) -> int:
-        """A worker has ended: its jobs go to the others, before younger ones.
+        """Requeue a dead worker's jobs ahead of newer ones, and return their number.
 
-        Returns:
-            how many there were.
+        A job that has reached `LOSSES_MAX` runs in this process instead.
         """
         share = self._shares.pop(worker, None)
         if share is None:
             return 0
-        entries = list(share.entries.values())  # in the order in which they were given
+        entries = list(share.entries.values())  # in assignment order
         for entry in entries:
             entry.losses += 1
         self._waiting.extendleft(reversed([entry for entry in entries if entry.losses < LOSSES_MAX]))
@@ -167,7 +166,7 @@ class Stage:
         return len(entries)
 
     def do_here(self, count_max: int) -> None:
-        """Do the oldest jobs that wait without workers; calls `done`."""
+        """Run up to `count_max` of the oldest queued jobs in this process, and release their results."""
         for _ in range(min(count_max, len(self._waiting))):
             entry = self._waiting.popleft()
             self._finish(entry, self._here(entry.job))
@@ -185,7 +184,7 @@ class Stage:
         while lane and lane[0].result is not None:
             first = lane.popleft()
             if not lane:
-                del self._lanes[entry.lane]  # before `done`, which may begin the lane anew
+                del self._lanes[entry.lane]  # before `done`, which may recreate the lane
             self._count(first, -1)
             assert first.result is not None
             first.done(first.result)

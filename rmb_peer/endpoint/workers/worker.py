@@ -1,7 +1,7 @@
-"""One worker process: `python -m rmb_peer.endpoint.workers.worker`, started by `pool` with a socket as standard input.
+"""The worker process: `python -m rmb_peer.endpoint.workers.worker`, started by `pool` with a socket as stdin.
 
-The first frame holds the keys; then jobs come in and results go out, until the other end closes. It imports only what
-the work needs, reads no settings, and writes nothing but results.
+The first frame holds the keys. The worker then reads jobs and writes results until the socket closes. It imports as
+little as possible, reads no settings, and writes nothing else.
 """
 
 import os
@@ -16,24 +16,24 @@ from rmb_peer.endpoint.workers.stage import BATCH_JOBS
 from rmb_peer.protocol.identity import Identity
 
 NAME = b"rmb-peer-crypto"
-"""What `ps` and `top` call the process; 15 bytes is the most that Linux keeps."""
+"""The process name shown by `ps` and `top`; Linux keeps at most 15 bytes."""
 
 READ_BYTES = 256 * 1024
-"""More than a batch of usual jobs."""
+"""Maximum bytes per read from the pipe; more than a typical batch of jobs."""
 
 _PR_SET_PDEATHSIG, _PR_SET_NAME = 1, 15  # prctl(2), Linux
 
 
 def serve(read: Callable[[int], bytes], write: Callable[[bytes], object]) -> None:
-    """Answer until there is nothing more to read.
+    """Read the keys, then execute jobs and write their results until end of input.
 
     Args:
-        read: at most this many bytes, empty at the end.
-        write: writes all of it.
+        read: returns up to the given number of bytes; empty at end of input.
+        write: writes all the given bytes.
 
     Raises:
-        BrokenPipeData: what came is no frame.
-        UnknownJob: a frame is no job.
+        BrokenPipeData: the input is not a valid frame.
+        UnknownJob: a frame is not a valid job.
     """
     reader = FrameReader()
     identity: Identity | None = None
@@ -55,24 +55,24 @@ def serve(read: Callable[[int], bytes], write: Callable[[bytes], object]) -> Non
 
 
 def main() -> int:
-    """Serve standard input, a socket; returns the exit code."""
+    """Run the worker on the socket that is its standard input, and return the exit code."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)  # they are meant for the gateway, which still needs us while it stops
+        signal.signal(number, signal.SIG_IGN)  # the gateway still needs its workers during shutdown
     _prepare()
     pipe = socket.socket(fileno=0)
     try:
         serve(pipe.recv, pipe.sendall)
     except (BrokenPipeData, UnknownJob):
-        return EXIT_NOISE  # the gateway says so in its log
+        return EXIT_NOISE  # the gateway logs this
     except OSError:
-        return 0  # the gateway has gone while we answered
+        return 0  # the gateway has exited
     finally:
         pipe.close()
     return 0
 
 
 def _prepare() -> None:
-    """Take a name, and end with the gateway even when busy. Other systems than Linux do without: the pipe closes."""
+    """Set the process name and a parent-death signal on Linux. Elsewhere the worker exits when its pipe closes."""
     if sys.platform == "linux":
         import ctypes
 
