@@ -1,1 +1,1 @@
-"""The side that local programs see: Redis lists and the JSON on them (spec rmb 5)."""
+"""The gateway's Redis API for local programs: the lists, and the JSON messages in them (spec rmb 5)."""

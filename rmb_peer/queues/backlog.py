@@ -1,7 +1,7 @@
-"""The stored form of a request that waits for answers (spec rmb 5.6, vector A.7; schemas/backlog.proto).
+"""Serialisation of pending-request records (spec rmb 5.6, vector A.7; schemas/backlog.proto).
 
-Disks and memory flip bits, and a record with one flipped bit mostly still parses: it would send an answer to another
-list. So ours carry a checksum; records of the Rust gateway have none and are believed.
+A record with a flipped bit usually still parses and would route a response to the wrong list, so records carry a
+checksum. Those of the Rust gateway have none and are trusted.
 """
 
 import zlib
@@ -13,7 +13,7 @@ from rmb_peer.queues.base import PendingRequest
 
 
 def encode(waiting: PendingRequest) -> bytes:
-    """Serialise."""
+    """Serialise a pending request, with a checksum."""
     record = Backlog()
     record.uid, reference, record.reply_to, record.ttl, destinations, _, _ = waiting
     if reference is not None:
@@ -24,7 +24,7 @@ def encode(waiting: PendingRequest) -> bytes:
 
 
 def decode(data: bytes) -> PendingRequest | None:
-    """Read; `None` when the bytes are damaged, or none of ours."""
+    """Parse a pending-request record; return `None` if it is corrupt or not such a record."""
     try:
         record = Backlog.FromString(data)
     except DecodeError:
@@ -43,5 +43,5 @@ def decode(data: bytes) -> PendingRequest | None:
 
 
 def _checksum(data: bytes) -> int:
-    """Never 0: that means none."""
+    """Return the CRC-32 of `data`, mapping 0 to 1 because 0 means "no checksum"."""
     return zlib.crc32(data) or 1

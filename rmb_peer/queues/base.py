@@ -1,8 +1,8 @@
-"""The contract of the queues between gateway and local programs.
+"""The interface and value types of the queues between a gateway and its local programs.
 
-A call returns when it has taken effect, however long the store is away; repeating it after a lost connection is safe.
-`tests/contracts` checks the promises of each method. Types that are made for every message are tuples: a frozen
-dataclass takes four times as long to make.
+A call returns once it has taken effect, however long Redis is unavailable, and is safe to retry after a lost
+connection. `tests/contracts` checks each method's guarantees. Per-message types are tuples, because creating a frozen
+dataclass takes four times as long.
 """
 
 from collections.abc import Sequence
@@ -15,14 +15,15 @@ LetterKind = Literal["request", "response", "received", "record"]
 
 
 class TakenItem(NamedTuple):
-    """One item moved from an input list into the outbox.
+    """An item that was moved from an input list into the outbox.
 
     Attributes:
-        entry: its id there; never used twice, the same after a restart. kind: which list it came from. raw: what the
-        program pushed. found_since_s: for an entry that an earlier run left in the outbox, when it was taken (Unix
-        seconds of the store),
-            because its lifetime began then; `None` for an item that was just taken.
-        remembered: whether an earlier run got as far as `remember` with it.
+        entry: its outbox id; unique, and stable across restarts.
+        kind: the list that it came from.
+        raw: the bytes that the program pushed.
+        found_since_s: for an entry recovered from the outbox, its dequeue time (Unix seconds of Redis), when its
+            lifetime began; `None` for an item that was just dequeued.
+        remembered: whether an earlier run stored its pending-request record.
     """
 
     entry: str
@@ -33,16 +34,16 @@ class TakenItem(NamedTuple):
 
 
 class PendingRequest(NamedTuple):
-    """A request that waits for answers.
+    """A request that is waiting for responses.
 
     Attributes:
-        uid: of the request on the wire.
+        uid: the request's id on the wire.
         reference: the client's own `ref`.
         reply_to: the client's `ret` list.
-        ttl_s: its lifetime in seconds.
-        destinations: twins that were asked, as often as they were asked; empty when not known.
-        deadline_s: Unix second at which those that are silent become errors; 0 in what `recall` returns.
-        entry: outbox id it was made from; empty in what `recall` returns.
+        ttl_s: the request's lifetime in seconds.
+        destinations: the destination twins, including duplicates; empty if unknown.
+        deadline_s: Unix time at which open destinations time out; 0 in results of `recall`.
+        entry: the id of its outbox entry; empty in results of `recall`.
     """
 
     uid: str
@@ -56,10 +57,10 @@ class PendingRequest(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Damaged:
-    """Stands for a `PendingRequest` whose record is damaged.
+    """A placeholder for a `PendingRequest` whose stored record is corrupt.
 
     Attributes:
-        record: what is stored.
+        record: the stored bytes.
     """
 
     record: bytes
@@ -70,9 +71,9 @@ class Overdue:
     """A request whose deadline has passed.
 
     Attributes:
-        uid: of the request.
-        waiting: its record.
-        silent: twins that have not ended, as often as they were asked.
+        uid: the request's id.
+        waiting: its pending-request record.
+        silent: the destinations without an outcome, including duplicates.
     """
 
     uid: str
@@ -81,16 +82,16 @@ class Overdue:
 
 
 class RequestEnding(NamedTuple):
-    """How a delivery ends one destination of a request.
+    """The destination of a pending request that a delivery completes.
 
-    Each destination ends once: by its own answers, or by one error of ours, whichever the store gets first.
+    Each destination completes once: by its own responses or by one local error, whichever reaches Redis first.
 
     Attributes:
-        uid: of the request.
+        uid: the request's id.
         twin: the destination.
-        alone: whether it is the only one.
-        ours: whether this is an error of ours, or means the same as one, and no answer.
-        kept_s: how long further answers are accepted after all have ended.
+        alone: whether it is the only destination.
+        ours: whether the delivery is a local error, or equivalent to one, rather than a response.
+        kept_s: how long further responses are accepted after all destinations have completed.
     """
 
     uid: str
@@ -101,22 +102,22 @@ class RequestEnding(NamedTuple):
 
     @classmethod
     def of(cls, waiting: PendingRequest, twin: int, *, ours: bool, kept_s: int | None = None) -> "RequestEnding":
-        """The ending of `twin`'s part in a request."""
+        """Build the completion of destination `twin` of a pending request; `kept_s` defaults to its lifetime."""
         alone = len(waiting.destinations) <= 1
         return cls(waiting.uid, twin, alone, ours, waiting.ttl_s if kept_s is None else kept_s)
 
 
 class Delivery(NamedTuple):
-    """A value for a list of a local program.
+    """A message to push to a local program's Redis list.
 
     Attributes:
-        list_name: Redis list.
-        value: JSON.
-        marks: names that detect a repeat, two at most; if one is set already, the value is not pushed.
-        ttl_s: how long the marks are kept; those of an answer only as long as its request can take answers.
-        ending: the destination that ends with it, if one does.
-        sender: the twin in whose share it waits, as long as `ttl_s`; 0 for nobody's.
-        stays: whether it waits until it is taken instead, as answers do.
+        list_name: the Redis list.
+        value: the JSON message.
+        marks: up to two deduplication keys; if one exists already, the value is not pushed.
+        ttl_s: lifetime of the keys; for a response, capped at the time for which its request accepts responses.
+        ending: the request destination that this delivery completes, if any.
+        sender: the twin whose quota is charged, for `ttl_s`; 0 for none.
+        stays: whether the message stays until it is popped instead of expiring, as responses do.
     """
 
     list_name: str
@@ -129,33 +130,33 @@ class Delivery(NamedTuple):
 
 
 class DeliveryResult(Enum):
-    """How a delivery ended."""
+    """The outcome of pushing a message to a local program's list."""
 
     DELIVERED = "delivered"
     REPEATED = "repeated"
     FULL = "full"
     SHARE_USED = "share used"
-    """The sending twin has its share of what may wait for services."""
+    """The sender has exhausted its per-sender quota."""
     NO_ROOM = "no room"
-    """All senders together have as much waiting as may wait."""
+    """The total limit on messages queued for services is reached."""
     LATE = "late"
-    """An answer from a destination that had ended with an error."""
+    """The response came after its destination had already failed with an error."""
     GONE = "gone"
-    """The program no longer waits (`keys.CALLER_GONE`)."""
+    """The caller has stopped waiting (`keys.CALLER_GONE`)."""
     FAILED = "failed"
-    """The store refuses, for example because the key is no list."""
+    """Redis rejected the push, for example because the key is not a list."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """Something that could not be delivered.
+    """An undeliverable message and the reason for the failure.
 
     Attributes:
-        kind: "request" or "response" as taken here, "received" from a relay, "record" of our own that is damaged.
-        raw: the bytes as they came.
-        reason: one sentence for people.
-        uid: of the message, where it is known.
-        list_name: the list that could not take `raw`, where that is what went wrong.
+        kind: "request" or "response" from a local program, "received" from a relay, or a corrupt internal "record".
+        raw: the original bytes.
+        reason: a human-readable sentence.
+        uid: the message's id, if known.
+        list_name: the list that rejected `raw`, if that was the failure.
     """
 
     kind: LetterKind
@@ -167,11 +168,11 @@ class DeadLetter:
 
 @dataclass(frozen=True, slots=True)
 class JournalLimits:
-    """How much of the journal is kept.
+    """The retention limits of the journal.
 
     Attributes:
-        bytes_max: of packed chunks, roughly; 0 keeps no journal.
-        age_s_max: seconds.
+        bytes_max: approximate size limit of the compressed chunks; 0 disables the journal.
+        age_s_max: maximum age in seconds.
     """
 
     bytes_max: int
@@ -179,105 +180,105 @@ class JournalLimits:
 
 
 class JournalFailed(Exception):
-    """The store did not take a chunk of the journal."""
+    """A journal chunk could not be written to Redis."""
 
 
 class LocalQueues(Protocol):
-    """Input lists, outbox, records of pending requests, service and `ret` lists, dead letters."""
+    """The gateway's storage interface: input lists, outbox, pending requests, output lists and dead letters."""
 
     async def take(self, count_max: int) -> list[TakenItem]:
-        """Move items from the two input lists into the outbox, oldest first, in turns between the lists.
+        """Move up to `count_max` items from the two input lists into the outbox, and return them.
 
-        Waits until there is at least one. Entries that an earlier run left in the outbox come first. One caller at a
-        time.
+        Items are dequeued oldest first, alternating between the lists; entries left in the outbox by an earlier run
+        come first. Blocks until there is at least one item. Not safe for concurrent callers.
         """
         ...
 
     async def settle(self, entries: Sequence[str]) -> None:
-        """Remove outbox entries that have safely left."""
+        """Delete outbox entries whose messages have been acknowledged."""
         ...
 
     async def bury(self, letters: Sequence[DeadLetter]) -> None:
-        """Keep dead letters, up to `keys.DEAD_ENTRIES_MAX`; then the oldest go."""
+        """Store dead letters, evicting the oldest above `keys.DEAD_ENTRIES_MAX`."""
         ...
 
     async def remember(self, waiting: Sequence[PendingRequest]) -> None:
-        """Store who waits for which uid, and until when, in the order of the outbox; atomic."""
+        """Atomically store pending-request records and their deadlines. `waiting` must be in outbox order."""
         ...
 
     async def still_open(self, waiting: Sequence[PendingRequest]) -> list[frozenset[int]]:
-        """The destinations that have not ended, for each request that an earlier run remembered."""
+        """Return the destinations without an outcome, for each request that an earlier run recorded."""
         ...
 
     async def overdue(self, now_s: float, count_max: int) -> list[Overdue]:
-        """Requests whose deadline has passed, up to a number, oldest first. They stay until their endings are
-        delivered."""
+        """Return up to `count_max` requests past their deadline, oldest first, without removing them."""
         ...
 
     async def due_after(self, at_s: float, count_max: int) -> list[Overdue]:
-        """Requests whose deadline is later than `at_s`, the earliest first; none if the store cannot tell."""
+        """Return requests whose deadline is after `at_s`, earliest first; empty if the backend cannot query that."""
         return []
 
     async def forget(self, uids: Sequence[str]) -> None:
-        """Remove all records of these requests."""
+        """Delete all records of the given requests."""
         ...
 
     async def recall(self, uids: Sequence[str]) -> list[PendingRequest | Damaged | None]:
-        """Who waits for each uid; `None` for a uid that has no record."""
+        """Return the pending-request record for each uid; `None` for a uid that has none."""
         ...
 
     async def deliver(self, deliveries: Sequence[Delivery]) -> list[DeliveryResult]:
-        """Push each value at the head of its list and set its marks, atomically for each, in this order.
+        """Push each value to the head of its list and set its deduplication keys, in order and atomically per value.
 
-        Nothing is pushed, and no mark set, when one of the marks is set already, the list is full, the sender may have
-        nothing more waiting, or the push fails. A service's list lives as long as the youngest request in it.
+        Nothing is written if one of the keys exists, the list is full, the sender's quota is exhausted, or the push
+        fails. A service's list expires with its newest request.
 
-        With an `ending` of ours: the destination ends even if the push fails, and nothing is pushed if it had ended
-        before. With an answer's: nothing is pushed if an error of ours came first.
+        If the `ending` is a local error, the destination completes even if the push fails, and nothing is pushed if it
+        had already completed. If it is a response, nothing is pushed if a local error came first.
         """
         ...
 
     async def conclude(
         self, errors: Sequence[Delivery], letters: Sequence[DeadLetter], entries: Sequence[str]
     ) -> list[DeliveryResult]:
-        """`deliver`, `bury` and `settle` in one atomic step, so no entry is removed before its sender is told.
+        """Atomically deliver errors, store dead letters and delete outbox entries.
 
-        An error that its list cannot take becomes a dead letter.
+        No entry is therefore deleted before its error is reported. An error that cannot be pushed becomes a dead
+        letter.
         """
         ...
 
     async def announced(self, commands: Sequence[str]) -> list[bool]:
-        """Whether a service announced each command."""
+        """Return, for each command, whether a service has announced it."""
         ...
 
     async def uid_key(self) -> bytes:
-        """32 random bytes, made once for this store."""
+        """Return the 32-byte random key from which request uids are derived, creating it once per database."""
         ...
 
     async def announce(self, status: dict[str, str]) -> None:
-        """Publish the identity of this gateway, for commands that read only the store."""
+        """Store the gateway's identity, for CLI commands that read only Redis."""
         ...
 
     async def publish(self, live: bytes) -> None:
-        """Publish the current state of the gateway, in place of the earlier one."""
+        """Store the gateway's current status, replacing the previous one."""
         ...
 
     async def append_journal(self, chunk: bytes, limits: JournalLimits, now_s: float) -> None:
-        """Add a packed chunk to the journal, and trim the journal to its limits. One attempt.
+        """Append a compressed chunk to the journal and trim the journal to its limits, without retrying.
 
         Raises:
-            JournalFailed: the store did not take it.
+            JournalFailed: the write failed.
         """
         ...
 
     async def keep_own_record(self, record: bytes) -> None:
-        """Store our record of the registry; its form is up to the caller."""
+        """Cache the gateway's serialised registry record; the caller chooses the format."""
         ...
 
     async def own_record(self) -> bytes | None:
-        """The record that was stored last; `None` when there is none."""
+        """Return the gateway's cached registry record; `None` if there is none."""
         ...
 
     async def close(self) -> None:
-        """Release connections."""
+        """Close the connections."""
         ...

@@ -1,6 +1,7 @@
-"""Payloads as text: standard base64, as strict on input as the Rust gateway (spec rmb 5.2).
+"""Standard base64 for payloads, with input validation as strict as the Rust gateway's (spec rmb 5.2).
 
-Padding may be absent. Excess padding, white space, foreign characters and bits left over are errors. Output is padded.
+Padding may be absent. Excess padding, whitespace, other characters and non-zero trailing bits are errors. Output is
+padded.
 """
 
 import binascii
@@ -9,20 +10,20 @@ import re
 import pybase64
 
 _NO_BITS_OF_2 = "AEIMQUYcgkosw048"
-"""Characters whose last two bits are zero: what may come before one padding character (RFC 4648, 3.5)."""
+"""Characters whose last two bits are zero; only these may precede one padding character (RFC 4648, 3.5)."""
 
 _NO_BITS_OF_4 = "AQgw"
-"""Characters whose last four bits are zero: what may come before two."""
+"""Characters whose last four bits are zero; only these may precede two padding characters."""
 
 _FOREIGN = re.compile(r"[^A-Za-z0-9+/=]")
 _STANDARD = bytes.maketrans(b"-_", b"+/")
 
 
 def decode(text: str) -> bytes:
-    """Read base64.
+    """Decode standard base64 strictly; padding is optional.
 
     Raises:
-        ValueError: the text is not base64; says in which way.
+        ValueError: the string is not valid base64.
     """
     if not text.isascii():
         raise ValueError(_foreign(text))
@@ -40,21 +41,20 @@ def decode(text: str) -> bytes:
 
 
 def tidied(text: bytes) -> bytes:
-    """Base64 of other writers in the form that `decode` reads: without line ends and tabs (RFC 2045, 6.8), and in the
-    standard alphabet instead of that for URLs (RFC 4648, 5).
+    """Normalise MIME (RFC 2045, 6.8) and URL-safe (RFC 4648, 5) base64 to the standard form that `decode` accepts.
 
-    A blank within the text stays: it may have been a `+` that a form or URL has changed.
+    Line breaks and tabs are removed. An inner space is kept, because it may be a `+` that URL decoding has corrupted.
     """
     return text.strip().translate(_STANDARD, b"\r\n\t")
 
 
 def encode(data: bytes) -> str:
-    """Write base64, padded, on one line."""
+    """Encode bytes as padded standard base64 on one line."""
     return pybase64.b64encode_as_string(data)
 
 
 def _foreign(text: str) -> str:
-    """What to say of the first character that no base64 has; nothing if there is none."""
+    """Return an error message about the first non-base64 character; empty if there is none."""
     found = _FOREIGN.search(text)
     if found is None:
         return ""

@@ -1,4 +1,4 @@
-"""Keeps the dead letters within their bytes and their age. Scripts that add some bound only their number."""
+"""Enforcement of the size and age limits on dead letters. The scripts that add them limit only their number."""
 
 import asyncio
 import time
@@ -13,22 +13,22 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.script import Script
 
 BYTES_DEFAULT = 256 * 1024 * 1024
-"""Unless the operator sets a limit. Letters that were stored before this default applied do not count, and stay."""
+"""Default size limit of dead letters. Those stored before this default applied are neither counted nor deleted."""
 
 TRIM_EVERY_S = 60.0
-"""Pause between two looks at their age, and at what other programs added."""
+"""Interval between periodic trims, which enforce the age limit and cover letters added by other programs."""
 
 CHECKS = 16
-"""They are measured at once when they grew by this fraction of their limit."""
+"""Dead letters are trimmed immediately after growing by 1/CHECKS of their size limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterLimits:
-    """How many dead letters are kept, besides `keys.DEAD_ENTRIES_MAX`.
+    """The retention limits of dead letters, in addition to `keys.DEAD_ENTRIES_MAX`.
 
     Attributes:
-        bytes_max: in the store; 0: no limit, `None`: see `BYTES_DEFAULT`.
-        age_s_max: seconds; 0: no limit.
+        bytes_max: memory used in Redis; 0: no limit, `None`: see `BYTES_DEFAULT`.
+        age_s_max: maximum age in seconds; 0: no limit.
     """
 
     bytes_max: int | None = None
@@ -36,15 +36,14 @@ class DeadLetterLimits:
 
     @property
     def bytes_in_force(self) -> int:
-        """`bytes_max`, or its default."""
+        """The effective size limit: `bytes_max`, or `BYTES_DEFAULT` if that is `None`."""
         return BYTES_DEFAULT if self.bytes_max is None else self.bytes_max
 
 
 class DeadLetterTrimmer:
-    """Removes the oldest ones above the limits; a store that is away or refuses is asked again later."""
+    """A background task that deletes the oldest dead letters above the limits, retrying after Redis errors."""
 
     def __init__(self, store: StoreClient, limits: DeadLetterLimits) -> None:
-        """Trim in this store."""
         self._store = store
         self._limits = limits
         self._grown_bytes = 0
@@ -53,18 +52,18 @@ class DeadLetterTrimmer:
         self._trim_later = Script(script_source("trim_later.lua"), (keys.DEAD,))
 
     async def note_earlier(self) -> None:
-        """Write `keys.EARLIER` if the store has none; if the store rejects that, `trim` does it later."""
+        """Write `keys.EARLIER` if it is missing, to exempt existing data from default limits; `trim` retries this."""
         with suppress(exceptions.RedisError, TimeoutError):
             await self._store.run(self._earlier, ("",))
 
     def added(self, size_bytes: int) -> None:
-        """Take note of new letters."""
+        """Account for newly added dead letters, and trigger a trim once they have grown enough."""
         self._grown_bytes += size_bytes
         if 0 < self._limits.bytes_in_force <= self._grown_bytes * CHECKS:
             self._grew.set()
 
     async def run(self) -> None:
-        """Trim until cancelled."""
+        """Trim the dead letters periodically and after growth, until cancelled."""
         while True:
             self._grown_bytes = 0
             self._grew.clear()
@@ -75,10 +74,10 @@ class DeadLetterTrimmer:
                     await self._grew.wait()
 
     async def trim(self) -> None:
-        """Trim once.
+        """Delete the oldest dead letters until the age and size limits are met.
 
         Raises:
-            exceptions.RedisError: the store does not answer, or refuses.
+            exceptions.RedisError: Redis is unavailable or rejects a command.
         """
         age_s_max, bytes_max = self._limits.age_s_max, self._limits.bytes_in_force
         if age_s_max:
@@ -97,6 +96,6 @@ class DeadLetterTrimmer:
                 if not await self._store.run(self._trim_later, (until_ms + 1, excess_bytes)):
                     return
                 continue
-            # They differ in size, so it may take several rounds; each removes one at least.
+            # Letters differ in size, so this may take several rounds; each deletes at least one.
             kept = min(entries - 1, entries * bytes_max // used_bytes)
             await self._store.call(("XTRIM", keys.DEAD, "MAXLEN", max(1, kept)))

@@ -1,23 +1,23 @@
-"""Moves what programs push from the two input lists into the outbox, and returns it.
+"""Reliable dequeuing from the two input lists into the outbox stream.
 
     program --LPUSH--> msgbus.system.local --BLMOVE--> rmb:taking:local --+
                                                                           +--take.lua--> rmb:outbox
     service --LPUSH--> msgbus.system.reply --BLMOVE--> rmb:taking:reply --+
 
-1. While both input lists are empty, a blocking move waits at each, on a connection of its own.
-2. When one of them has fetched an item, `take.lua` moves all items of these four lists into the outbox, and returns
-   them. It was sent behind the move, so this costs no further round trip.
-3. At every instant an item is in exactly one of these places. After a crash the next run finds it there.
+1. While both input lists are empty, a BLMOVE waits on each, on its own connection.
+2. When a BLMOVE returns an item, `take.lua` moves the items of these four lists into the outbox and returns them (a
+*take*). The script is pipelined behind the BLMOVE, so it costs no extra round trip.
+3. An item is always in exactly one of these places, where the next run finds it after a crash.
 
-The answer to a take can get lost with its connection, and the store may run a take after its connection was given up.
-Then the outbox holds items that were not returned. Therefore each take that moves something gets the next number
-(`rmb:outbox:takes`). If a number is not the expected one, everything behind the last entry is read from the outbox.
+The reply to a take can be lost with its connection, and Redis may run a take after its connection was abandoned. The
+outbox then holds items that were never returned. Each take that moves items therefore gets a sequence number
+(`rmb:outbox:takes`); after a gap, the outbox is read from the last known entry.
 
-A take behind a move does nothing if another take has come first since it was sent; an ordinary one follows then. So at
-most one of them takes, and it comes before an ordinary one that is under way: items come in the order of the outbox.
+A pipelined take does nothing if another take has run since it was sent; an ordinary take then follows. So at most one
+pipelined take succeeds, it precedes any ordinary take in flight, and items are returned in outbox order.
 
-A number below the last one shows that the store has gone back. The outbox is then read from its start, without the
-entries that are still in flight.
+A sequence number below the last one shows that Redis was rolled back. The outbox is then reread from its start,
+skipping entries that are still in flight.
 """
 
 import asyncio
@@ -38,13 +38,13 @@ from rmb_peer.store.connection import Packed, pack
 from rmb_peer.store.script import Script
 
 TAKE_BYTES_MAX = 8 * 1024 * 1024
-"""Bytes after which one take stops: large enough for full batches, small enough to hold in memory twice."""
+"""Byte limit of one dequeue: large enough for full batches, small enough to hold in memory twice."""
 
 WAIT_S = 5.0
-"""How long one blocking move waits before it is repeated; bounds how late a dead connection is noticed."""
+"""Timeout of one BLMOVE, after which it is reissued; bounds the time to detect a dead connection."""
 
 _SEQUENCE_MAX = 2**52
-"""Of an outbox id: Lua's numbers are exact up to twice this."""
+"""Maximum sequence part of an outbox id; Lua numbers are exact up to twice this value."""
 
 _KEYS = [
     keys.TAKING_REQUESTS,
@@ -61,34 +61,34 @@ _LOG = get_logger("queues")
 
 
 class _ListWatch:
-    """Waits for an item of one input list, and moves it to a list that the next take empties first."""
+    """A dedicated connection that waits with BLMOVE for an item of one input list and moves it to a staging list."""
 
     def __init__(self, address: StoreAddress, source: str, target: str, kind: bytes, answer_s_max: float) -> None:
         self._client = StoreClient(address, answer_s_max=WAIT_S + answer_s_max)
         self._move = pack(("BLMOVE", source, target, "RIGHT", "LEFT", WAIT_S))
         self.kind = kind
-        self.counts = False  # whether the answer of its take can hold anything that was not found otherwise
+        self.counts = False  # whether the reply of its take may hold items not already read from the outbox
         self.moving: asyncio.Future[list[Any]] | None = None
 
     def begin(self, take: Packed, done: SingleWaiterEvent) -> None:
-        """Send a move, and a take behind it."""
+        """Send a BLMOVE with `take` pipelined behind it; set `done` when both have replied."""
         self.moving, self.counts = self._client.begin([self._move, take]), True
         self.moving.add_done_callback(lambda _: done.set())
 
     async def close(self) -> None:
-        """Release the connection."""
+        """Close the connection."""
         await self._client.close()
         if self.moving is not None:
             await asyncio.gather(self.moving, return_exceptions=True)
 
 
 class Taker:
-    """Takes items from the input lists. One caller at a time.
+    """The consumer that dequeues items from the input lists into the outbox. Not safe for concurrent callers.
 
     Attributes:
-        large: entries whose content has a key of its own. Remove them from here when they are settled.
-        in_flight: entries that were returned. Remove them likewise.
-        on_rollback: called when the store is found to have gone back.
+        large: entries whose content is stored under a separate key. The caller removes acknowledged ones.
+        in_flight: entries that were returned. The caller removes acknowledged ones.
+        on_rollback: called when a rollback of Redis is detected.
     """
 
     def __init__(
@@ -100,14 +100,14 @@ class Taker:
         *,
         answer_s_max: float,
     ) -> None:
-        """Nothing is connected yet.
+        """Create the consumer without connecting.
 
         Args:
-            address: where the store is.
-            store: client for takes.
+            address: the Redis server.
+            store: the client that runs `take.lua`.
             large_values: reads large items.
-            bury: replaces an outbox entry, given by its id, by a dead letter.
-            answer_s_max: longest wait for an answer.
+            bury: replaces the outbox entry with the given id by a dead letter.
+            answer_s_max: timeout for a Redis reply.
         """
         self._store = store
         self._large_values = large_values
@@ -120,19 +120,19 @@ class Taker:
         self.large: set[str] = set()
         self.in_flight: set[str] = set()
         self.on_rollback: Callable[[], None] = lambda: None
-        self._highest = (0, 0)  # of all outbox ids seen
-        self._found: list[TakenItem] = []  # in the outbox, not returned yet; large ones have no content yet
-        self._last_entry = b"0-0"  # of the outbox, up to which all were found
-        self._takes = 0  # number of the last take whose items were found
-        self._outbox_is_read = False  # whether no entry is behind `_last_entry`
-        self._is_quiet = False  # whether every item that is left will end a move
+        self._highest = (0, 0)  # the highest outbox id seen
+        self._found: list[TakenItem] = []  # in the outbox but not yet returned; large ones lack their content
+        self._last_entry = b"0-0"  # the outbox has been read up to this id
+        self._takes = 0  # sequence number of the last take whose items are known
+        self._outbox_is_read = False  # whether the outbox has no entry after `_last_entry`
+        self._is_quiet = False  # whether any remaining item will wake a BLMOVE
         self._moved = SingleWaiterEvent()
 
     async def take(self, count_max: int) -> list[TakenItem]:
-        """The next items, at least one. One attempt: a later one returns what this one could not.
+        """Wait for at least one item and return up to `count_max`. After an error, the next call recovers the items.
 
         Raises:
-            exceptions.RedisError: the store does not answer, or refuses.
+            exceptions.RedisError: Redis is unavailable or rejects a command.
         """
         while True:
             if self._found:
@@ -147,12 +147,12 @@ class Taker:
                 await self._take(count_max)
 
     async def close(self) -> None:
-        """Release the connections. An item that a move fetches meanwhile is in its own list."""
+        """Close the connections. An item that a BLMOVE fetches meanwhile stays in its staging list."""
         for watch in self._watches:
             await watch.close()
 
     async def _wait(self, count_max: int) -> None:
-        """Wait until a move has fetched an item, or `WAIT_S` are over."""
+        """Wait until a BLMOVE returns an item or times out after `WAIT_S`, and collect the result."""
         for watch in self._watches:
             if watch.moving is None:
                 arguments: Command = (*self._arguments(count_max), self._takes + 1, watch.kind)
@@ -162,20 +162,23 @@ class Taker:
         self._collect_moves()
 
     def _arguments(self, count_max: int) -> tuple[int, ...]:
-        """The arguments of `take.lua` for one take."""
+        """Return the arguments for one call of `take.lua`."""
         ms, sequence = self._highest = max(self._highest, entry_order(self._last_entry))
         if sequence > _SEQUENCE_MAX:
             ms, sequence = ms + 1, 0
         return count_max, TAKE_BYTES_MAX, ms, sequence, int.from_bytes(os.urandom(3))
 
     def _rewind(self) -> None:
-        """The store has gone back: its outbox may hold entries again that were settled."""
+        """Restart reading the outbox from its beginning, since a Redis rollback may have restored deleted entries."""
         self._highest = max(self._highest, entry_order(self._last_entry))
         self._last_entry, self._takes = b"0-0", 0
         self.on_rollback()
 
     def _collect_moves(self) -> None:
-        """Accept what was taken behind moves that have ended. Where that is nothing, an ordinary take has to follow."""
+        """Collect the items of finished BLMOVE pipelines.
+
+        If a pipeline's take did nothing, an ordinary take follows.
+        """
         for watch in self._watches:
             moving = watch.moving
             if moving is None or not moving.done():
@@ -189,7 +192,7 @@ class Taker:
                 self._is_quiet = self._accept(taken) and was_quiet
 
     async def _take(self, count_max: int) -> None:
-        self._outbox_is_read = False  # if the answer gets lost, the items are there
+        self._outbox_is_read = False  # if the reply is lost, the items must be read from the outbox
         takes = self._takes
         taken = await self._store.run(self._script, self._arguments(count_max))
         if taken[0] < takes + (len(taken) > 2):
@@ -197,16 +200,16 @@ class Taker:
             return
         self._is_quiet = True
         self._collect_moves()
-        # If it is not the next one, an earlier answer is missing: its items are in the outbox, in front of these.
+        # A gap means that an earlier reply is missing; its items precede these in the outbox.
         self._outbox_is_read = self._is_next(taken)
         self._is_quiet = self._outbox_is_read and self._accept(taken) and self._is_quiet
 
     def _is_next(self, taken: list[Any]) -> bool:
-        """Whether this answer follows the last one without a gap."""
+        """Return whether a `take.lua` reply has the expected sequence number, so that no reply was lost."""
         return bool(taken[0] == self._takes + (len(taken) > 2))
 
     def _accept(self, taken: list[Any]) -> bool:
-        """Keep the items of the next answer; whether it has emptied the lists."""
+        """Buffer the items of a `take.lua` reply; return whether that call emptied the input lists."""
         self._takes = taken[0]
         for at in range(2, len(taken), 3):
             self._last_entry = taken[at]
@@ -214,10 +217,10 @@ class Taker:
         return not taken[1]
 
     async def _read_outbox(self, count_max: int) -> None:
-        """Find entries behind the last one: those of an earlier run, and those of a take without an answer."""
+        """Read outbox entries after the last known one: those of an earlier run or of a take whose reply was lost."""
         for watch in self._watches:
             watch.counts = False
-        # The number is read first, so the entries of all takes up to it are among those that are read.
+        # Read the sequence number first, so that the range covers all takes up to that number.
         (takes, remembered), rows = await self._store.call_many(
             [
                 ("MGET", keys.TAKES, keys.REMEMBERED),
@@ -256,7 +259,7 @@ class Taker:
         return TakenItem(name, _LARGE_KINDS[kind], raw)
 
     async def _next_found(self, count_max: int) -> list[TakenItem]:
-        """The next items, large ones with their content. After a failure, content that was fetched stays."""
+        """Return the next buffered items, fetching the content of large ones. Fetched content survives a failure."""
         count, size_bytes = min(count_max, len(self._found)), 0
         if self.large:
             at = 0
@@ -281,7 +284,7 @@ class Taker:
 
 
 def entry_order(entry: bytes) -> tuple[int, int]:
-    """Stream ids in the order of the stream; what is no id comes before all."""
+    """Return a sort key for a Redis stream id; an invalid id sorts first."""
     milliseconds, _, number = entry.partition(b"-")
     try:
         return int(milliseconds), int(number)

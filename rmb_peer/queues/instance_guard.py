@@ -1,7 +1,7 @@
-"""Lets only one gateway use a store: a second one would send the same messages again.
+"""A guard against two gateways sharing one Redis database, which would send messages twice.
 
-The connections of a gateway have a name in CLIENT LIST. They end with their process, so no lock delays a restart. If
-two gateways see each other, the one that connected later ends.
+Gateways recognise each other by their connection names in CLIENT LIST. Connections close with their process, so no
+stale lock delays a restart. If two gateways see each other, the one that connected later exits.
 """
 
 import asyncio
@@ -16,18 +16,20 @@ from rmb_peer.queues.keys import GATEWAY_CLIENT_PREFIX
 from rmb_peer.runtime.logs import event, get_logger
 
 PATIENCE_S = 5.0
-"""Longest wait for the connections of a killed predecessor to end; usually that takes milliseconds."""
+"""Timeout for the connections of a killed predecessor to close; usually that takes milliseconds."""
 
 DEAD_IDLE_S = 60
-"""A gateway uses its store every five seconds. One that was silent for this long has lost its machine or its network;
-its connections are closed, so that it cannot go on later."""
+"""Idle time after which another gateway counts as dead; a live one uses Redis every five seconds.
+
+Its connections are then closed, so that it cannot resume later.
+"""
 
 _POLL_S = 0.1
 _LOG = get_logger("gateway")
 
 
 class AnotherGateway(OtherError):
-    """Another gateway uses this store."""
+    """Another gateway uses the same Redis database."""
 
     def __init__(self, detail: str) -> None:
         super().__init__(
@@ -37,18 +39,18 @@ class AnotherGateway(OtherError):
 
 
 def gateway_client_name(random_bytes: bytes) -> str:
-    """The name of all connections of one gateway."""
+    """Return the Redis client name for all connections of one gateway instance."""
     return GATEWAY_CLIENT_PREFIX + random_bytes.hex()
 
 
 class InstanceGuard:
-    """Other gateways on the store of this one."""
+    """A detector of other gateways connected to the same Redis database."""
 
     def __init__(self, redis: Redis, own_name: str) -> None:
-        """Nothing is asked yet.
+        """Create the guard without querying Redis.
 
         Args:
-            redis: a client whose connections are called `own_name`.
+            redis: a client whose connections are named `own_name`.
             own_name: see `gateway_client_name`.
         """
         self._redis = redis
@@ -56,18 +58,18 @@ class InstanceGuard:
         self._may_look = True
 
     async def wait_until_gone(self, patience_s: float = PATIENCE_S) -> None:
-        """Return when no older gateway is connected to this database.
+        """Wait until no older gateway is connected to this database, closing the connections of a dead one.
 
         Args:
-            patience_s: how long an older one may take to vanish.
+            patience_s: how long an older gateway may take to disconnect.
 
         Raises:
-            AnotherGateway: it stayed.
-            exceptions.RedisError: the store is away.
+            AnotherGateway: an older gateway is still active.
+            exceptions.RedisError: Redis is unavailable.
         """
         clock = asyncio.get_running_loop().time
         until_s = clock() + patience_s
-        while (rivals := await self.older()) and clock() < until_s:  # noqa: ASYNC110 - the store tells
+        while (rivals := await self.older()) and clock() < until_s:  # noqa: ASYNC110  # Redis must be polled
             await asyncio.sleep(_POLL_S)
         if not rivals:
             return
@@ -81,12 +83,12 @@ class InstanceGuard:
             event(_LOG, logging.WARNING, "could not close them", reason=str(error))
 
     async def older(self) -> list[dict[str, str]]:
-        """Connections of other gateways to this database, if one of them is older than all of ours.
+        """Return the connections of other gateways to this database, if any of them is older than all of ours.
 
-        Where CLIENT LIST is refused none is seen; a warning says so once.
+        If Redis denies CLIENT LIST, return an empty list and warn once.
 
         Raises:
-            exceptions.RedisError: the store is away.
+            exceptions.RedisError: Redis is unavailable.
         """
         if not self._may_look:
             return []
@@ -104,21 +106,21 @@ class InstanceGuard:
         clients: list[dict[str, str]] = answer
         own = [client for client in clients if client.get("name") == self._own_name]
         if not own:
-            return []  # just disconnected: the next look will tell
+            return []  # just disconnected; the next check decides
         asking = next((client for client in own if client.get("cmd", "").startswith("client")), own[0])
         rivals = [
             client
             for client in clients
             if client.get("name", "").startswith(GATEWAY_CLIENT_PREFIX)
             and client["name"] != self._own_name
-            and client.get("db") == asking.get("db")  # others of ours may not have selected theirs yet
+            and client.get("db") == asking.get("db")  # our other connections may not have run SELECT yet
         ]
         oldest = min(int(client["id"]) for client in own)
         return rivals if any(int(rival["id"]) < oldest for rival in rivals) else []
 
 
 def describe(rivals: list[dict[str, str]]) -> str:
-    """Where they connect from, for how long, and when they were last heard."""
+    """Describe another gateway's connections for a message: address, age and idle time."""
     oldest = max(rivals, key=lambda rival: int(rival["age"]))
     idle_s = min(int(rival["idle"]) for rival in rivals)
     return f"connected from {oldest['addr']} for {oldest['age']} s, last heard {idle_s} s ago"

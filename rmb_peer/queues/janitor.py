@@ -1,7 +1,7 @@
-"""Returns the work of dead workers to its queue, or ends it with an error: carries out what `leases.py` decides.
+"""Recovery of requests leased by dead workers: requeues or dead-letters them, as `leases.py` decides.
 
-Any number of janitors may run on one store, in gateways and in workers: each step is one atomic script that does
-nothing when another was faster. What a sweep reads and holds in memory is bounded.
+Any number of janitors may run against one Redis, in gateways and in workers: each step is an atomic script that does
+nothing if another janitor was first. A sweep's reads and memory use are bounded.
 """
 
 import asyncio
@@ -24,26 +24,25 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.library import AWAY
 
 PERIOD_S = 5.0
-"""Pause between two sweeps: a sixth of the default lease. An idle sweep is three short commands."""
+"""Interval between sweeps: a sixth of the default lease. An idle sweep costs three short commands."""
 
 LEASES_MAX = 10_000
-"""Lease lists that one sweep checks."""
+"""Maximum lease lists checked per sweep."""
 
 SCAN_COUNT = 1000
-"""Keys that one sweep scans for lease lists that were not announced: a millisecond of the store's time. A store of a
-million keys is scanned once in an hour and a half."""
+"""Keys scanned per sweep for unregistered lease lists, about 1 ms in Redis. A million keys take 90 minutes."""
 
 ROUNDS_MAX = 100
-"""Entries that one sweep takes from one lease list. Workers of the SDK hold one."""
+"""Maximum entries reclaimed from one lease list per sweep. SDK workers hold only one."""
 
 LATER_ENTRIES_MAX = 10_000
-"""Entries that may wait for their next try, as many as a service list holds; further ones go back at once."""
+"""Maximum entries waiting for a delayed retry, as many as a service list holds. Further ones are requeued at once."""
 
 LATER_BATCH = 8
-"""Waiting entries that are read at once; each may be as large as a message."""
+"""Delayed entries read per call; each may be as large as a message."""
 
 SWEEP_S_MAX = 60.0
-"""Longest sweep. The next one goes on where it stopped."""
+"""Timeout of one sweep. The next sweep continues where it stopped."""
 
 _NO_SUCH_KEY = -2
 _MEMBER = re.compile(rb"(\d+):(\d+):")
@@ -52,7 +51,7 @@ _LOG = get_logger("leases")
 
 @dataclass(frozen=True, slots=True)
 class _Abandoned:
-    """The newest entry in the lease list of a dead worker, what to do with it, and how long it lives."""
+    """The newest entry in a dead worker's lease list, with the decision on it and its remaining lifetime."""
 
     lease: LeaseList
     digest: str
@@ -61,16 +60,16 @@ class _Abandoned:
 
 
 class Janitor:
-    """Finds unfinished work of dead workers in one store."""
+    """A background task that finds requests leased by dead workers and requeues or dead-letters them."""
 
     def __init__(
         self, redis: Redis, *, tell: Callable[[LeaseEvent], None] = report, period_s: float = PERIOD_S
     ) -> None:
-        """Set up.
+        """Create the janitor; `run` starts it.
 
         Args:
-            redis: client without response decoding and without socket timeout; not closed here.
-            tell: called for every entry that was returned or given up.
+            redis: a client without response decoding and without a socket timeout; the caller closes it.
+            tell: called for every entry that is requeued or given up.
             period_s: see `PERIOD_S`.
         """
         self._redis = redis
@@ -81,7 +80,7 @@ class Janitor:
         self._cursor = 0
 
     async def run(self) -> None:
-        """Sweep every `period_s` until cancelled, also after errors of the store."""
+        """Sweep every `period_s` until cancelled, continuing after Redis errors."""
         failed = False
         while True:
             try:
@@ -95,13 +94,13 @@ class Janitor:
             await asyncio.sleep(self._period_s)
 
     async def sweep(self) -> int:
-        """Check all leases once.
+        """Requeue due retries and reclaim the leases of dead workers, once.
 
         Returns:
-            how many entries were returned to their queue, put off, or given up.
+            the number of entries that were requeued, delayed or given up.
 
         Raises:
-            RedisError: the store is away or refuses.
+            RedisError: Redis is unavailable or rejects a command.
         """
         now_s = int((await self._redis.time())[0])
         count = await self._release_due(now_s, now_s, "-inf")
@@ -110,7 +109,7 @@ class Janitor:
         dead = await self._dead_leases()
         for _ in range(ROUNDS_MAX):
             found = [item for lease in dead if (item := await self._look_into(lease, now_s)) is not None]
-            # Each goes to the end where workers take: the oldest last, so that it is the next one.
+            # Entries are pushed to the end that workers pop from, so the oldest goes last.
             dead = []
             for item in sorted(found, key=lambda item: item.fate.sent_at_s, reverse=True):
                 if await self._end_lease(item, now_s):
@@ -121,7 +120,10 @@ class Janitor:
         return count
 
     async def _find_unannounced(self) -> None:
-        """Add lease lists that were not announced, or whose worker was thought dead when it took work."""
+        """Scan one page of keys for lease lists, and register them in `keys.LEASES`.
+
+        This finds lists that were never registered, or whose worker was presumed dead when it took a request.
+        """
         self._cursor, names = await self._redis.scan(
             self._cursor, match=keys.LEASE_PREFIX + "*", count=SCAN_COUNT, _type="LIST"
         )
@@ -183,7 +185,7 @@ class Janitor:
         return bool(done)
 
     async def _release_due(self, now_s: int, latest: float | str, earliest: float | str) -> int:
-        """Put entries due in this span back into their queue, the newest first, so that the oldest is the next."""
+        """Requeue delayed entries that are due in a time range, newest first so that the oldest is popped next."""
         count = stuck = 0
         while True:
             members = await self._redis.zrevrangebyscore(keys.LATER, latest, earliest, start=stuck, num=LATER_BATCH)
@@ -224,9 +226,9 @@ class Janitor:
         life_s: int,
         begin: int = 0,
     ) -> int | None:
-        """One run of `reclaim.lua`; `fate` is `None` for an entry that just goes back to its queue.
+        """Run `reclaim.lua` to requeue, delay or dead-letter one entry; a `fate` of `None` just requeues it.
 
-        The answer is that of the script; `None` when the store refuses: a list's name belongs to something else.
+        Return the script's result, or `None` if Redis rejects the call because a key has the wrong type.
         """
         again = fate if isinstance(fate, TryAgain) else None
         end = fate if isinstance(fate, GiveUp) else None
@@ -259,7 +261,7 @@ class Janitor:
 
 
 def _number(value: bytes | None, default: int) -> int:
-    """A number that any program may have written; another value counts as absent."""
+    """Parse a small integer that any program may have written; return `default` if it is missing or invalid."""
     if value is None or not value.isdigit() or len(value) > 6:
         return default
     return int(value)

@@ -1,7 +1,7 @@
-"""The journal: records events of messages in memory, counts them, and writes them to the store in packed chunks.
+"""The journal: buffers and counts message events, and writes them to Redis in compressed chunks.
 
-It is advisory. Recording never waits; a crash loses the last quarter of a second; a chunk that the store does not take
-is dropped. Outbox, backlog and deadlines hold what must not be lost, and `rmb-peer where` reads them, too.
+It is best effort. Recording never blocks, a crash loses the last quarter of a second, and a chunk that Redis rejects is
+dropped. Durable state is in the outbox, backlog and deadlines, which `rmb-peer where` also reads.
 """
 
 import asyncio
@@ -39,71 +39,71 @@ CODES = {
     "expired": "no answer in time",
     "not-queued": "its list could not take it",
 }
-"""Every code, and its text for people. Only an acknowledged link (rmb.2) reports `stored-at-…`."""
+"""The description of each event code. Only an acknowledged link (rmb.2) reports `stored-at-…`."""
 
 WRITE_EVERY_S = 0.25
-"""Longest time until an event is written; a crash loses as much."""
+"""Maximum delay before an event is written, and so the window that a crash loses."""
 
 CHUNK_EVENTS_MAX = 2000
-"""Events of one chunk: about 100 kB before compression."""
+"""Maximum events per chunk: about 100 kB before compression."""
 
 PENDING_EVENTS_MAX = 20_000
-"""Events that wait while the store is slow, some megabytes; then the oldest are dropped and counted."""
+"""Maximum events buffered while Redis is slow, a few megabytes. Above this the oldest are dropped and counted."""
 
 TEXT_CHARS_MAX = 300
-"""Longest text of a note: uids, sessions and references are chosen by others."""
+"""Length at which strings in an event are truncated; uids, sessions and references are untrusted input."""
 
 NAMED_MAX = 20
-"""Destinations of one request that are named; the rest is a number."""
+"""Maximum destinations listed in an event; the rest are only counted."""
 
 BYTES_DEFAULT = 32 * 1024 * 1024
-"""About a million events of 30 compressed bytes."""
+"""Default size limit of the journal: about a million events of 30 compressed bytes."""
 
 AGE_S_DEFAULT = 24 * 3600
-"""A day: failures are often looked for on the day after."""
+"""Default retention of the journal: one day, since failures are often investigated the day after."""
 
 _LOG = get_logger("journal")
 
 
 class Journal:
-    """The events of one gateway.
+    """The best-effort log of one gateway's message events.
 
     Attributes:
-        dropped: events that were never written.
-        last_error: Unix seconds and text of the last note that told of a failure, or `None`.
+        dropped: the number of events that were never written.
+        last_error: Unix time and text of the last failure event, or `None`.
     """
 
     def __init__(self, limits: JournalLimits | None = None, wall_clock: Callable[[], float] = time.time) -> None:
-        """Begin without notes.
+        """Create an empty journal.
 
         Args:
-            limits: how much the store keeps; `None`, or 0 bytes, means that notes are only counted.
+            limits: retention in Redis; with `None` or 0 bytes, events are only counted.
             wall_clock: Unix seconds.
         """
-        self._counts: defaultdict[str, int] = defaultdict(int)  # counts at three times the speed of a `Counter`
+        self._counts: defaultdict[str, int] = defaultdict(int)  # three times as fast as a `Counter`
         self.dropped = 0
         self.last_error: tuple[float, str] | None = None
         self._limits = limits or JournalLimits(0, 0)
         self._keeps = self._limits.bytes_max > 0
         self._wall_clock = wall_clock
         self._lines = bytearray()
-        """Events that are not written yet, each a line of JSON: as objects they would crowd the processor's caches."""
+        """Unwritten events as JSON lines, which use less CPU cache than objects would."""
         self._pending = 0
         self._something = asyncio.Event()
         self._failing = False
 
     @property
     def counts(self) -> Counter[str]:
-        """How often each code was noted since the start."""
+        """The number of events recorded since startup, by code."""
         return Counter(self._counts)
 
     def note(self, uid: str, code: str, /, **fields: Any) -> None:
-        """Record an event of a message.
+        """Record an event for a message, without blocking.
 
         Args:
-            uid: of the message.
+            uid: the message's id.
             code: one of `CODES`.
-            fields: details; no payloads.
+            fields: details; never payloads.
         """
         self._counts[code] += 1
         if "why" in fields:
@@ -125,15 +125,15 @@ class Journal:
             self.dropped += 1
 
     async def run(self, queues: LocalQueues) -> None:
-        """Write notes until cancelled."""
+        """Flush recorded events to Redis periodically, until cancelled."""
         while True:
             await self._something.wait()
             await asyncio.sleep(WRITE_EVERY_S)
             await self.flush(queues)
 
     async def flush(self, queues: LocalQueues) -> None:
-        """Write all events so far; a chunk that the store does not take is dropped."""
-        for _ in range(0, self._pending, CHUNK_EVENTS_MAX):  # what comes meanwhile waits for company
+        """Write all buffered events to Redis; a chunk that cannot be written is dropped."""
+        for _ in range(0, self._pending, CHUNK_EVENTS_MAX):  # later events wait for the next batch
             *events, rest = bytes(self._lines).split(b"\n", CHUNK_EVENTS_MAX)
             self._lines[:] = rest
             self._pending -= len(events)
@@ -151,6 +151,6 @@ class Journal:
 
 
 def named(destinations: tuple[int, ...]) -> list[int | str]:
-    """Destinations for a note: the first ones, and how many more there are."""
+    """Abbreviate a destination list for a journal event: the first `NAMED_MAX`, then "and N more"."""
     shown: list[int | str] = list(destinations[:NAMED_MAX])
     return [*shown, f"and {len(destinations) - NAMED_MAX} more"] if len(destinations) > NAMED_MAX else shown

@@ -1,7 +1,4 @@
-"""The stored form of the journal: many events in one compressed chunk, and what a stranger's chunk cannot do.
-
-Pure.
-"""
+"""The storage format of the journal: zlib-compressed JSON arrays of events. Decoding tolerates untrusted chunks."""
 
 import zlib
 from collections.abc import Sequence
@@ -11,20 +8,20 @@ from typing import Any
 import orjson
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
-"""Largest unpacked size of a chunk; several times what a gateway packs."""
+"""Maximum decompressed size of a chunk; several times the largest that a gateway writes."""
 
 _LEVEL = 1  # the fastest: uids do not compress, and everything else does at any level
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that happened to a message.
+    """One journal event of a message.
 
     Attributes:
         at_ms: Unix milliseconds.
-        uid: of the message.
-        code: what happened, one of `journal.CODES`.
-        fields: details, each a JSON value.
+        uid: the message's id.
+        code: the event type, one of `journal.CODES`.
+        fields: details, as JSON values.
     """
 
     at_ms: int
@@ -34,35 +31,35 @@ class Event:
 
 
 def pack(events: Sequence[tuple[int, str, str, dict[str, Any]]]) -> bytes:
-    """One chunk; each event as the tuple of the fields of `Event`."""
+    """Compress events, given as tuples of the fields of `Event`, into one chunk."""
     return pack_json([orjson.dumps(event) for event in events])
 
 
 def pack_json(events: Sequence[bytes]) -> bytes:
-    """The same for events that are JSON already."""
+    """Compress events that are already JSON-encoded into one chunk."""
     return zlib.compress(b"[%b]" % b",".join(events), _LEVEL)
 
 
 def unpack(chunk: bytes) -> list[Event] | None:
-    """The events of a chunk; `None` when it is none, or damaged."""
+    """Decode all events of a chunk; return `None` if it is invalid."""
     rows = _rows(_inflated(chunk))
     return None if rows is None or not all(map(_is_event, rows)) else [Event(*row) for row in rows]
 
 
 def events_about(chunk: bytes, names: Sequence[str]) -> list[Event]:
-    """The events of a chunk with one of these uids or references; none of a chunk that is damaged."""
+    """Return a chunk's events whose uid or `ref` is in `names`; empty if the chunk is corrupt."""
     text = _inflated(chunk)
     if not any(orjson.dumps(name) in text for name in names):
-        return []  # mostly so, and reading the JSON takes several times as long
+        return []  # the common case; parsing the JSON takes several times as long
     try:
         found = [row for row in _rows(text) or () if row[1] in names or row[3].get("ref") in names]
     except (AttributeError, LookupError, TypeError):
-        return []  # other JSON
+        return []  # JSON of another shape
     return [Event(*row) for row in found if _is_event(row)]
 
 
 def _inflated(chunk: bytes) -> bytes:
-    """Empty when it is damaged."""
+    """Decompress a chunk, up to `CHUNK_BYTES_MAX`; return empty bytes if it is corrupt."""
     try:
         return zlib.decompressobj().decompress(chunk, CHUNK_BYTES_MAX)
     except zlib.error:

@@ -1,6 +1,6 @@
-"""Reading JSON objects strictly: the right type or an error that names the field (spec rmb appendix B).
+"""Strict, typed access to the fields of JSON objects, with errors that name the field (spec rmb appendix B).
 
-Shared by both halves of the Redis API: what gateways read and what local programs read.
+Used by both sides of the Redis API: gateways and local programs.
 """
 
 from typing import Any
@@ -15,10 +15,10 @@ U64_MAX = 2**64 - 1
 
 
 def object_of(raw: bytes) -> dict[str, Any]:
-    """The object that a JSON text is.
+    """Parse a JSON document that must be an object.
 
     Raises:
-        BadRequest: it is no JSON, or no object.
+        BadRequest: the bytes are not JSON, or not an object.
     """
     try:
         value = orjson.loads(raw)
@@ -30,10 +30,10 @@ def object_of(raw: bytes) -> dict[str, Any]:
 
 
 def text(fields: dict[str, Any], name: str) -> str:
-    """A text that must be there.
+    """Return a required string field.
 
     Raises:
-        BadRequest: it is missing or no text.
+        BadRequest: the field is missing or not a string.
     """
     value = fields.get(name)
     if not isinstance(value, str):
@@ -42,10 +42,10 @@ def text(fields: dict[str, Any], name: str) -> str:
 
 
 def optional_text(fields: dict[str, Any], name: str) -> str | None:
-    """A text, or `None` when it is missing or null.
+    """Return an optional string field; `None` if it is missing or null.
 
     Raises:
-        BadRequest: it is something else.
+        BadRequest: the field has another type.
     """
     value = fields.get(name)
     if value is not None and not isinstance(value, str):
@@ -54,10 +54,10 @@ def optional_text(fields: dict[str, Any], name: str) -> str | None:
 
 
 def integer(fields: dict[str, Any], name: str, most: int) -> int:
-    """An integer from 0 to `most` that must be there; neither `true` nor `300.0` is one.
+    """Return a required integer field in the range 0 to `most`; `true` and `300.0` are rejected.
 
     Raises:
-        BadRequest: it is missing or something else.
+        BadRequest: the field is missing, not an integer, or out of range.
     """
     value = fields.get(name)
     if type(value) is not int or not 0 <= value <= most:  # bool is an int to isinstance
@@ -66,10 +66,10 @@ def integer(fields: dict[str, Any], name: str, most: int) -> int:
 
 
 def payload(fields: dict[str, Any]) -> bytes:
-    """The decoded `dat`.
+    """Return the base64-decoded `dat` field.
 
     Raises:
-        BadRequest: it is missing or no standard base64.
+        BadRequest: `dat` is missing or not standard base64.
     """
     try:
         return base64_text.decode(text(fields, "dat"))
@@ -78,10 +78,10 @@ def payload(fields: dict[str, Any]) -> bytes:
 
 
 def error_of(fields: dict[str, Any]) -> tuple[int, str] | None:
-    """Code and text of `err`, or `None` when it is missing or null (spec rmb 5.4).
+    """Return the code and message of the `err` field; `None` if it is missing or null (spec rmb 5.4).
 
     Raises:
-        BadRequest: it is something else.
+        BadRequest: `err` is malformed.
     """
     value = fields.get("err")
     if value is None:

@@ -1,8 +1,8 @@
-"""Decodes and encodes the `dat` of large messages in pieces, so that no step blocks the event loop for long.
+"""Chunked decoding and encoding of the `dat` field of large messages, to avoid blocking the event loop.
 
-A thread would not help, because base64 and JSON hold the interpreter's lock: 16 MiB of JSON take 50 ms. So a message is
-cut into a light one, with an empty `dat`, and the text of its payload. That is decoded or encoded piece by piece, and
-other messages have their turn in between. Messages that cannot be cut are parsed as a whole.
+A thread would not help, because base64 and JSON hold the GIL: 16 MiB of JSON take 50 ms. A message is therefore split
+into a light message with an empty `dat`, and the base64 text, which is processed in chunks. Messages that cannot be
+split are parsed whole.
 """
 
 import binascii
@@ -15,22 +15,22 @@ import pybase64
 from rmb_peer.queues import base64_text
 
 PIECE_TEXT_BYTES = 1024 * 1024
-"""Base64 text that is handled at a time, a multiple of 4; about a millisecond."""
+"""Bytes of base64 text per chunk, a multiple of 4; about a millisecond of work."""
 
 PIECE_BYTES = PIECE_TEXT_BYTES // 4 * 3
 
 _DAT = re.compile(rb'"dat"[ \t\r\n]*:[ \t\r\n]*"')
 _EMPTY_DAT = b'"dat":""'
 OTHER_FIELDS_BYTES_MAX = 128 * 1024
-"""Largest rest of a message beside `dat`: enough for ten thousand destinations."""
+"""Maximum size of a message without its `dat`; enough for ten thousand destinations."""
 
 
 class LightMessage(NamedTuple):
-    """A message without its payload, and the text of the payload.
+    """A large JSON message, split into its base64 payload and the rest.
 
     Attributes:
         light: the JSON with an empty `dat`.
-        text: what `dat` is, not copied.
+        text: a zero-copy view of the value of `dat`.
     """
 
     light: bytes
@@ -38,15 +38,15 @@ class LightMessage(NamedTuple):
 
     @property
     def payload_bytes(self) -> int:
-        """How large the payload is, if the text is base64."""
+        """The decoded size of the payload, assuming valid base64."""
         padding = bytes(self.text[-2:]).count(b"=")
         return (len(self.text) - padding) * 3 // 4
 
     def decoded(self, into: bytearray) -> Iterator[None]:
-        """Write the payload into an empty `bytearray`, one piece with each step.
+        """Decode the payload into an empty `bytearray`, yielding after each chunk.
 
         Raises:
-            ValueError: the text is not base64; says in which way.
+            ValueError: the text is not valid base64.
         """
         text = self.text
         last = max(0, len(text) - 1) // PIECE_TEXT_BYTES * PIECE_TEXT_BYTES
@@ -65,15 +65,15 @@ class LightMessage(NamedTuple):
             raise ValueError("contains a character that is not in the standard alphabet") from None
 
     def tidied(self) -> "LightMessage":
-        """The same with `base64_text.tidied`, for a text that is no standard base64."""
+        """Return a copy whose payload text is normalised to standard base64 by `base64_text.tidied`."""
         return self._replace(text=memoryview(base64_text.tidied(bytes(self.text))))
 
 
 def cut_dat(raw: bytes) -> LightMessage | None:
-    """Take a message apart; `None` if it is unusual.
+    """Split a JSON message at its `dat` field without parsing it; return `None` if that cannot be done safely.
 
-    The light one is to be parsed as any other, which says whether it is a message. Within a text the quotes around
-    `dat` would be escaped, and a second one is not cut; if the only one is in an inner object, the light one has none.
+    The light message must still be parsed to validate it. Inside a string the quotes around `dat` would be escaped, and
+    a message with a second `dat` is not split. If the only `dat` is in a nested object, parsing finds it missing.
     """
     name = raw.find(b'"dat"', 0, OTHER_FIELDS_BYTES_MAX)
     found = None if name < 0 else _DAT.match(raw, name)
@@ -90,18 +90,18 @@ def cut_dat(raw: bytes) -> LightMessage | None:
 
 
 def encoded(payload: bytes | memoryview) -> Iterator[bytes]:
-    """Base64 of a payload, piece by piece."""
+    """Yield the base64 encoding of a payload in chunks."""
     view = memoryview(payload)
     for begin in range(0, len(view), PIECE_BYTES):
         yield pybase64.b64encode(view[begin : begin + PIECE_BYTES])
 
 
 def with_dat(light: bytes, pieces: list[bytes]) -> bytes:
-    """The message with this payload instead of its empty one. For a thread.
+    """Insert base64 chunks into the empty `dat` field of a JSON message. Intended to run in a thread.
 
     Args:
-        light: as `messages` writes it. In a text the quotes would be escaped, so the first empty `dat` is the field.
-        pieces: of `encoded`.
+        light: JSON from `messages`. Quotes inside strings are escaped, so the first empty `dat` is the field.
+        pieces: the chunks from `encoded`.
     """
     head, _, tail = light.partition(_EMPTY_DAT)
     return b"".join((head, _EMPTY_DAT[:-1], *pieces, b'"', tail))

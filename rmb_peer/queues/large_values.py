@@ -1,9 +1,8 @@
-"""Reads and writes large values of the store without blocking its other clients for long.
+"""Reads and writes of large Redis values that avoid blocking other clients for long.
 
-The store runs one command at a time. A value of 22 MB as one argument blocks it for 90 to 160 ms, because it is copied
-into the script, the list and the append-only file. So a value is written in pieces into a string, which one copy turns
-into a list (`parcel.lua`); a script then moves the list by its name. It has a connection of its own, because other
-commands would wait behind the value.
+Redis runs one command at a time. A 22 MB argument blocks it for 90 to 160 ms, because it is copied into the script, the
+list and the append-only file. A value is therefore written to a string in chunks, copied once into a list
+(`parcel.lua`), and then moved by name. This uses a separate connection, so other commands do not queue behind it.
 """
 
 from collections.abc import Callable
@@ -18,55 +17,52 @@ from rmb_peer.store.connection import pack
 from rmb_peer.store.script import Script
 
 LARGE_BYTES = 1024 * 1024
-"""Smallest large value. A smaller one blocks the store for some milliseconds at most."""
+"""Size from which a value counts as large. A smaller one blocks Redis for a few milliseconds at most."""
 
 PIECE_BYTES = 1024 * 1024
-"""Written at a time; takes the store half a millisecond."""
+"""Bytes written per command; takes Redis half a millisecond."""
 
 PARCEL_S = 600
-"""Life of a value whose gateway was killed before it was delivered; far above the pauses of a slow disk."""
+"""Expiry of a staged value, in case the gateway is killed before delivering it; far above any disk stall."""
 
 GONE = "NOPARCEL"
-"""First word of the error for a value that is gone: a store may evict keys that have an expiry."""
+"""Error prefix for a staged value that has disappeared; Redis may evict keys that have an expiry."""
 
 
 class LargeValues:
-    """Every method is one attempt."""
+    """A dedicated Redis connection for reading and staging large values. Its methods do not retry."""
 
     def __init__(self, address: StoreAddress, *, answer_s_max: float, random_bytes: Callable[[int], bytes]) -> None:
-        """Nothing is connected yet.
+        """Create the client without connecting.
 
         Args:
-            address: where the store is.
-            answer_s_max: longest wait for an answer.
-            random_bytes: source of names.
+            address: the Redis server.
+            answer_s_max: timeout for a Redis reply.
+            random_bytes: generates key names.
         """
         self._store = StoreClient(address, answer_s_max=answer_s_max)
         self._random_bytes = random_bytes
         self._in_pieces = True
 
     async def fetch(self, name: str) -> bytes | None:
-        """The entry of a list that has one; `None` when there is no such list.
+        """Return the only element of the list `name`; `None` if there is no such list.
 
         Raises:
-            exceptions.RedisError: the store does not answer, or refuses.
+            exceptions.RedisError: Redis is unavailable or rejects the command.
         """
         try:
             value = await self._store.call(("LINDEX", name, 0))
         except exceptions.ResponseError as error:
-            if str(error).startswith("WRONGTYPE"):  # a foreign key in its place
+            if str(error).startswith("WRONGTYPE"):  # the key is not a list
                 return None
             raise
         return value if isinstance(value, bytes) else None
 
     async def put(self, value: bytes) -> str:
-        """Make a list of this one value that is forgotten after a while.
-
-        Returns:
-            its name.
+        """Stage a value as the only element of a new, expiring list, and return the list's key.
 
         Raises:
-            exceptions.RedisError: the store does not answer, or refuses.
+            exceptions.RedisError: Redis is unavailable or rejects a command.
         """
         mark = self._random_bytes(16).hex()
         name = keys.PARCEL_PREFIX + mark
@@ -77,12 +73,12 @@ class LargeValues:
         return name
 
     async def _put_in_pieces(self, value: bytes, mark: str, name: str) -> bool:
-        """Write it; `False` if the store does not permit that."""
+        """Write a value to a string in chunks and copy it into the list `name`; return false if the ACL denies that."""
         text = keys.PARCEL_TEXT_PREFIX + mark
         view = memoryview(value)
         last = (len(value) - 1) // PIECE_BYTES * PIECE_BYTES
-        # The last piece first: it makes the string as long as it gets, so that no other makes it grow, and one that is
-        # written after the string was thrown away is noticed by its length.
+        # Write the last chunk first. That allocates the whole string once, and the length then reveals any chunk
+        # written after an eviction.
         await self._all_or_nothing(("SETRANGE", text, last, bytes(view[last:])), ("EXPIRE", text, PARCEL_S))
         for start in range(0, last, PIECE_BYTES):
             piece = bytes(view[start : start + PIECE_BYTES])
@@ -99,12 +95,12 @@ class LargeValues:
         answers = await self._store.answers_of([pack(command, large=True) for command in wrapped])
         refused = [answer for answer in answers[:-1] if isinstance(answer, exceptions.RedisError)]
         results = answers[-1] if isinstance(answers[-1], list) else [answers[-1]]
-        for answer in (*refused, *results):  # the first says why the transaction was given up
+        for answer in (*refused, *results):  # the first error is the cause of the abort
             if isinstance(answer, exceptions.RedisError):
                 raise answer
 
     async def close(self) -> None:
-        """Release the connection."""
+        """Close the connection."""
         await self._store.close()
 
 

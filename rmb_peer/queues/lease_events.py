@@ -1,4 +1,4 @@
-"""Reports the steps of leased work: one log line each, and calls of listeners."""
+"""Reporting of lease events to the log and to in-process listeners."""
 
 import logging
 from collections.abc import Callable
@@ -11,7 +11,7 @@ _LOG = get_logger("leases")
 
 
 class LeaseStep(Enum):
-    """A step of a request that a service has taken."""
+    """The type of a lease event: the request is being processed, was requeued, or was given up."""
 
     IN_SERVICE = "in service"
     RETURNED = "returned"
@@ -23,14 +23,14 @@ _LEVELS = {LeaseStep.IN_SERVICE: logging.DEBUG, LeaseStep.RETURNED: logging.WARN
 
 @dataclass(frozen=True, slots=True)
 class LeaseEvent:
-    """One step.
+    """An event in the life of a leased request.
 
     Attributes:
-        step: what happened.
-        uid: of the request; `None` when the entry is no request.
-        command: of the service.
-        worker: its present or last worker; "" when that is not known.
-        detail: tries and pause, or the reason, in words.
+        step: the event type.
+        uid: the request's id; `None` if the entry is not a request.
+        command: the service's command.
+        worker: the current or last worker; "" if unknown.
+        detail: the attempt count and retry delay, or the reason, as text.
     """
 
     step: LeaseStep
@@ -44,13 +44,13 @@ _listeners: list[Callable[[LeaseEvent], None]] = []
 
 
 def listen(listener: Callable[[LeaseEvent], None]) -> Callable[[], None]:
-    """Call `listener` for every step in this process, until the returned function is called."""
+    """Register a listener for all lease events in this process; return a function that unregisters it."""
     _listeners.append(listener)
     return lambda: _listeners.remove(listener)
 
 
 def report(happened: LeaseEvent) -> None:
-    """Log a step, and call the listeners."""
+    """Log a lease event and pass it to all listeners."""
     for listener in tuple(_listeners):
         listener(happened)
     event(

@@ -1,23 +1,23 @@
-"""Settings of leases, with bounds and defaults. Imports nothing, so that `--help` stays fast."""
+"""Bounds and defaults of the lease settings. Imports nothing, so that `--help` stays fast."""
 
 LEASE_S_DEFAULT = 30.0
-"""How long a heartbeat lives. Long enough for a machine that swaps, short enough for people who wait."""
+"""Default expiry of a worker's heartbeat: long enough for a machine that swaps, short enough for waiting users."""
 
 LEASE_S_MIN, LEASE_S_MAX = 1.0, 3600.0
 """Bounds for `--lease`. A loaded machine can pause for a second; after an hour most messages have expired."""
 
 RETRIES_DEFAULT = 3
-"""Tries after the first: a message that crashes its worker ends four of them at most."""
+"""Default retries after the first attempt, so a poison message crashes at most four workers."""
 
 RETRIES_MAX = 100
-"""With the pauses between tries, these take longer than a message lives."""
+"""Upper bound for retries; with backoff, this many take longer than a message's lifetime."""
 
 
 def check_settings(lease_s: float, retries: int) -> None:
-    """Refuse settings out of bounds.
+    """Validate a lease duration and a retry count.
 
     Raises:
-        ValueError: names the setting and its bounds.
+        ValueError: a setting is out of bounds.
     """
     if not LEASE_S_MIN <= lease_s <= LEASE_S_MAX:
         raise ValueError(f"a lease lasts {LEASE_S_MIN:g} to {LEASE_S_MAX:g} seconds, not {lease_s:g}")

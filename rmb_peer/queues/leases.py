@@ -1,7 +1,6 @@
-"""Decides what to do with work that a worker left unfinished: try it again, and when, or give it up with an error.
-Pure.
+"""The retry policy for requests that a worker left unfinished: retry with backoff, or fail with an error. No I/O.
 
-The rules hold for every worker in any language that takes work with a lease (docs/guides/leases.md).
+The policy applies to every worker that uses leases, in any language (docs/guides/leases.md).
 """
 
 import re
@@ -11,17 +10,19 @@ from rmb_peer.queues.keys import LEASE_PREFIX, lease_list
 from rmb_peer.queues.program_side import Request, ReturnTo, UnreadableRequest, answer_json, read_request
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 60.0
-"""Pause before the second repetition, doubled for each further one. The first repetition comes at once: most workers
-die for reasons of their own, such as a deployment, and not of the message."""
+"""Exponential backoff range, starting with the second retry.
+
+The first retry is immediate, because most workers die for reasons unrelated to the message, such as a deployment.
+"""
 
 TRIES_S_MIN, TRIES_S_MAX = 60, 24 * 3600
-"""Bounds for how long failed tries are remembered: that long a message may live at most (`endpoint/checks.py`)."""
+"""Bounds for the expiry of an attempt counter; the maximum is the longest message lifetime (`endpoint/checks.py`)."""
 
 GIVEN_UP = 502
-"""Error code of a request that was given up; as in HTTP, the service behind the gateway failed."""
+"""Error code of a request that has exhausted its retries; as in HTTP, the service behind the gateway failed."""
 
 EXPIRED = 102
-"""Spec rmb 5.9."""
+"""Error code of an expired request (spec rmb 5.9)."""
 
 EXPIRED_TEXT = "request expired: the worker that had it ended, and no other finished it in time"
 
@@ -32,7 +33,7 @@ _NAME = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class LeaseList:
-    """The parts of the name of a lease list."""
+    """The parsed name of a lease list: worker, slot and command."""
 
     worker: str
     slot: str
@@ -40,20 +41,20 @@ class LeaseList:
 
     @property
     def list_name(self) -> str:
-        """The Redis list."""
+        """The Redis key of the lease list."""
         return lease_list(self.worker, self.slot, self.command)
 
 
 @dataclass(frozen=True, slots=True)
 class TryAgain:
-    """Unfinished work goes back to its queue.
+    """The decision to requeue an unfinished request.
 
     Attributes:
-        uid: of the request; `None` when the entry is no request.
-        sent_at_s: when it began its life, to put several in order; 0 when not known.
-        tries: how many failed so far.
-        pause_s: when; 0 is at once.
-        remember_s: how long `tries` is worth remembering.
+        uid: the request's id; `None` if the entry is not a request.
+        sent_at_s: the request's timestamp, for ordering; 0 if unknown.
+        tries: the number of failed attempts so far.
+        pause_s: the retry delay; 0 for an immediate retry.
+        remember_s: the expiry of the attempt counter.
     """
 
     uid: str | None
@@ -65,13 +66,13 @@ class TryAgain:
 
 @dataclass(frozen=True, slots=True)
 class GiveUp:
-    """Unfinished work becomes a dead letter.
+    """The decision to dead-letter an unfinished request.
 
     Attributes:
         uid, sent_at_s: see `TryAgain`.
-        reason: for the dead letter.
-        reply_list: list for the error; "" when the entry does not name the requester.
-        answer: that error.
+        reason: the reason stored with the dead letter.
+        reply_list: the list for the error response; "" if the entry names no caller.
+        answer: the error response.
     """
 
     uid: str | None
@@ -82,18 +83,18 @@ class GiveUp:
 
 
 def parse_lease(name: str) -> LeaseList | None:
-    """Read the name of a lease list; `None` when it is none."""
+    """Parse the key of a lease list; return `None` if it is not one."""
     match = _NAME.fullmatch(name)
     return None if match is None else LeaseList(match["worker"], match["slot"], match["command"])
 
 
 def fate(entry: bytes, tries: int, retries_max: int, now_s: int) -> TryAgain | GiveUp:
-    """What becomes of an entry that a worker left unfinished.
+    """Decide whether to retry or dead-letter an entry that a worker left unfinished.
 
     Args:
-        entry: as it was in the service's list; what is no request is tried again like any other.
-        tries: how many workers have left it unfinished by now, from 1.
-        retries_max: how many may after the first.
+        entry: the bytes from the service's list; an entry that is not a request is retried too.
+        tries: the number of failed attempts, from 1.
+        retries_max: the number of retries allowed after the first attempt.
         now_s: Unix time.
     """
     request, return_to = _read(entry)
@@ -111,7 +112,10 @@ def fate(entry: bytes, tries: int, retries_max: int, now_s: int) -> TryAgain | G
 
 
 def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
-    """Seconds that an entry still lives, 1 at least; 0 (no end) if it is no request or was sent before `earlier_s`."""
+    """Return an entry's remaining lifetime in seconds, at least 1.
+
+    Return 0 (no expiry) if the entry is not a request or was sent before `earlier_s`.
+    """
     request, _ = _read(entry)
     if request is None or request.timestamp_s < earlier_s:
         return 0
@@ -119,7 +123,7 @@ def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
 
 
 def overdue(entry: bytes, now_s: int) -> GiveUp | None:
-    """The end of an entry whose life was over before its next try; `None` when it still lives."""
+    """Return the decision to dead-letter an entry that expired while waiting for a retry; `None` if it has not."""
     request, return_to = _read(entry)
     if request is None or not request.expired(now_s):
         return None
@@ -127,7 +131,7 @@ def overdue(entry: bytes, now_s: int) -> GiveUp | None:
 
 
 def pause_s(tries: int) -> float:
-    """Pause before the next try, after `tries` that failed."""
+    """Return the retry delay in seconds after `tries` failed attempts."""
     return 0.0 if tries <= 1 else min(PAUSE_S_FIRST * 2.0 ** min(tries - 2, 32), PAUSE_S_MAX)
 
 

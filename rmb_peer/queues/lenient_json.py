@@ -1,7 +1,7 @@
-"""The second look at what a program pushed, after the strict one has failed. Pure.
+"""Lenient JSON parsing, as a fallback when the strict parser rejects a program's message. No I/O.
 
-Languages write JSON that is nearly right. What has one clear meaning is put into the form that the strict reader wants;
-in anything else it finds whom to tell.
+Many languages produce JSON that is almost right. Unambiguous deviations are normalised for the strict parser; from
+anything else, the reply address is extracted so that an error can be returned.
 """
 
 import json
@@ -14,10 +14,10 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import base64_text
 
 NUMBER_CHARS_MAX = 20
-"""Digits of the largest 64-bit number."""
+"""Number of digits of the largest 64-bit integer."""
 
 EXACT_BELOW = 2**53
-"""Larger numbers with a fraction or exponent have lost digits when they are read."""
+"""Magnitude from which floats lose digits when parsed."""
 
 _VALUE = r"""(["']?)\s*:\s*(?:"((?:[^"\\]|\\.)*)"|'([^'\\]*)'|([0-9]{1,20}))"""
 
@@ -27,32 +27,32 @@ Fields = dict[str, Any]
 
 
 def object_of(raw: bytes) -> Fields | None:
-    """The object that the bytes stand for; `None` if they stand for none.
+    """Parse a JSON object leniently; return `None` if that fails.
 
-    It reads UTF-16 and UTF-32, byte order marks, line ends within texts, NaN and infinity, halves of characters, a
-    zero byte at the end, and JSON that was written as a JSON text once more.
+    Accepts UTF-16 and UTF-32, byte order marks, line breaks inside strings, NaN and infinity, lone surrogates, a
+    trailing NUL byte, and double-encoded JSON.
     """
     try:
         value = value_of(raw)
         if isinstance(value, str):
             value = _value(value)
-    except (ValueError, RecursionError):  # no JSON, no such encoding, endless digits; nested too deeply
+    except (ValueError, RecursionError):  # invalid JSON or encoding, too many digits, or too deeply nested
         return None
     return value if isinstance(value, dict) else None
 
 
 def value_of(raw: bytes) -> Any:
-    """The value that the bytes stand for, as `object_of` reads it.
+    """Parse any JSON value leniently, detecting its encoding.
 
     Raises:
-        ValueError: they are no JSON, or in no encoding of it.
-        RecursionError: it is nested too deeply.
+        ValueError: the bytes are not JSON in any supported encoding.
+        RecursionError: the value is nested too deeply.
     """
     return _value(raw.decode(json.detect_encoding(raw), "surrogatepass"))
 
 
 def find_text(raw: bytes, name: str) -> str | None:
-    """The value of a field in something that is no JSON, such as a Python dict; `None` if there is none, or several."""
+    """Extract a field's value from invalid JSON, such as a Python dict literal; `None` if absent or ambiguous."""
     text = raw.decode(json.detect_encoding(raw), "replace")
     found = set()
     for match in re.finditer(name + _VALUE, text):
@@ -68,10 +68,10 @@ def find_text(raw: bytes, name: str) -> str | None:
 
 
 def request_fields(fields: Fields) -> Fields:
-    """The fields of a request, in the form that is asked for as far as their meaning is clear.
+    """Coerce the fields of a request to their schema types where the meaning is unambiguous.
 
     Raises:
-        BadRequest: a text holds half of a character.
+        BadRequest: a string contains a lone surrogate.
     """
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "exp": _lifetime, "now": _unix_time, "dst": _twins, "dat": _base64,
@@ -82,7 +82,7 @@ def request_fields(fields: Fields) -> Fields:
 
 
 def response_fields(fields: Fields) -> Fields:
-    """The same for an answer of a service."""
+    """Coerce the fields of a service's response to their schema types where the meaning is unambiguous."""
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "now": _unix_time, "dst": lambda _, value: address(value), "dat": _base64,
         "ref": _text, "shm": _whole, "err": _error,
@@ -91,7 +91,7 @@ def response_fields(fields: Fields) -> Fields:
 
 
 def topic_fields(fields: Fields) -> Fields:
-    """The same for a publication, or a subscription to a topic."""
+    """Coerce the fields of a publication or subscription to their schema types where the meaning is unambiguous."""
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "now": _unix_time, "exp": _lifetime, "last": _integer, "dat": _base64, "shm": _whole,
         **dict.fromkeys(("ref", "top", "ret"), _text),
@@ -101,14 +101,14 @@ def topic_fields(fields: Fields) -> Fields:
 
 
 def ordered_fields(fields: Fields) -> Fields:
-    """The same for a message that is to be ordered."""
+    """Coerce the fields of an ordered-list message to their schema types where the meaning is unambiguous."""
     return _changed(fields, {"dat": _base64, "shm": _whole, **dict.fromkeys(("ref", "grp", "ret"), _text)})
 
 
 def readable(value: object) -> str | None:
-    """A text or number as a text that can be written as UTF-8; `None` for anything else.
+    """Convert a string or number to a string that is valid as UTF-8; return `None` for any other value.
 
-    Halves of characters become U+FFFD, as the encoders of other languages write them.
+    Lone surrogates become U+FFFD, as in the encoders of other languages.
     """
     if type(value) is int or (isinstance(value, float) and abs(value) < EXACT_BELOW):
         return str(value)
@@ -118,7 +118,7 @@ def readable(value: object) -> str | None:
 
 
 def address(value: object) -> str | None:
-    """The `dst` of an answer as text: also a number, or the only entry of a list, as in requests."""
+    """Convert the `dst` of a response to a string, also accepting a number or a one-element list."""
     return readable(value[0] if isinstance(value, list) and len(value) == 1 else value)
 
 
@@ -135,7 +135,7 @@ def _text(name: str, value: Any) -> Any:
 
 
 def _whole(name: str, value: Any) -> Any:
-    """A text with halves of characters joined that belong together. A content type is never a number."""
+    """Join surrogate pairs in a string and reject lone surrogates. Other types are returned unchanged."""
     if not isinstance(value, str):
         return value
     try:
@@ -174,5 +174,5 @@ def _error(name: str, value: Any) -> Any:
     if not isinstance(value, dict):
         return value
     message = value.get("message")
-    text = readable(message)  # for people: half of a character does no harm
+    text = readable(message)  # for display only, so a lone surrogate is harmless
     return {**value, "code": _integer(name, value.get("code")), "message": message if text is None else text}

@@ -1,6 +1,6 @@
-"""Reads and writes the JSON of the Redis API on the gateway's side (spec rmb 5.2 to 5.4; schemas/*.schema.json).
+"""The JSON codec of the Redis API on the gateway's side (spec rmb 5.2 to 5.4; schemas/*.schema.json).
 
-Output is compact, keys in the order of the specification, absent optionals written as null.
+Output is compact, with keys in the order of the specification and absent optional values written as null.
 """
 
 from functools import lru_cache
@@ -15,7 +15,7 @@ from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
 
 API_VERSION = 1
 DESTINATIONS_MAX = 10_000
-"""Twins that one request may name. Sending to this many takes about a second."""
+"""Maximum destinations of one request. Sending to this many takes about a second."""
 
 REPLY_LIST = keys.LOCAL_REPLIES
 
@@ -24,12 +24,12 @@ _twin_address = lru_cache(maxsize=256)(Address.parse)  # not for sessions, whose
 
 
 class MalformedMessage(BadRequest):
-    """JSON that is no message.
+    """A local program pushed an invalid request or response.
 
     Attributes:
-        reply_to: the list that its sender reads, when that could be found out.
-        reference: the sender's own `ref`, when it could be read.
-        responds_to: for answers of services: requester and uid, when both could be read.
+        reply_to: the sender's `ret` list, if it could be extracted.
+        reference: the sender's own `ref`, if it could be extracted.
+        responds_to: for a service's response, the caller's address and the uid, if both could be extracted.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class MalformedMessage(BadRequest):
 
 
 class OutgoingRequest(NamedTuple):
-    """What a client pushed (spec rmb 5.2). Times in seconds; `now_s` 0 means now."""
+    """A parsed request from a local client (spec rmb 5.2). Times are in seconds; `now_s` 0 means now."""
 
     reference: str | None
     command: str
@@ -63,7 +63,7 @@ class OutgoingRequest(NamedTuple):
 
 
 class OutgoingResponse(NamedTuple):
-    """What a service pushed (spec rmb 5.4). `error` is (code, text); the payload is ignored when it is set."""
+    """A parsed response from a local service (spec rmb 5.4). If `error` (code, text) is set, the payload is ignored."""
 
     uid: str
     payload: bytes
@@ -75,10 +75,10 @@ class OutgoingResponse(NamedTuple):
 
 
 def parse_request(raw: bytes) -> OutgoingRequest:
-    """Read a client's request. What is not as the schema says gets a second look (`lenient_json`).
+    """Parse a client's request, falling back to `lenient_json` if it does not match the schema.
 
     Raises:
-        MalformedMessage: names the field and what it should be.
+        MalformedMessage: the request is invalid; the message names the field.
     """
     fields = None
     try:
@@ -103,10 +103,10 @@ def parse_request(raw: bytes) -> OutgoingRequest:
 
 
 def parse_response(raw: bytes) -> OutgoingResponse:
-    """Read a service's answer, with a second look as for requests.
+    """Parse a service's response, falling back to `lenient_json` if it does not match the schema.
 
     Raises:
-        MalformedMessage: names the field and what it should be.
+        MalformedMessage: the response is invalid; the message names the field.
     """
     fields = None
     try:
@@ -137,7 +137,10 @@ def incoming_request(
     proof: dict[str, str] | None = None,
     traceparent: str | None = None,
 ) -> bytes:
-    """What a service pops (spec rmb 5.3), whether the payload came encrypted, and the asker's trace and proof."""
+    """Serialise a received request as the JSON that a service pops (spec rmb 5.3).
+
+    In addition to the spec's fields it has `sealed`, and the caller's proof and trace context if present.
+    """
     fields: dict[str, Any] = {
         "ver": API_VERSION,
         "ref": uid,
@@ -166,12 +169,12 @@ def incoming_response(
     error: tuple[int, str] | None,
     traceparent: str | None = None,
 ) -> bytes:
-    """What a client pops from its `ret` list (spec rmb 5.4).
+    """Serialise a received response as the JSON that a client pops from its `ret` list (spec rmb 5.4).
 
     Args:
-        source: `<twin>` or `<twin>:<session>`; "0" for an error of a relay, "" for one of the local gateway.
+        source: `<twin>` or `<twin>:<session>`; "0" for a relay's error, "" for the local gateway's.
         error: code and text, or `None`.
-        traceparent: the trace that the service named.
+        traceparent: the trace context that the service set.
     """
     fields = {
         "ver": API_VERSION,
@@ -186,14 +189,14 @@ def incoming_response(
 
 
 def local_error(reference: str | None, code: int, text: str) -> bytes:
-    """The error that the local gateway makes while sending: exactly the object of spec rmb 5.4."""
+    """Serialise an error of the local gateway for a client's `ret` list, exactly as in spec rmb 5.4."""
     return incoming_response(
         reference=reference, payload=b"", source="", schema=None, timestamp_s=0, error=(code, text)
     )
 
 
 def relay_error(reference: str | None, code: int, text: str, timestamp_s: int) -> bytes:
-    """A relay's refusal that came over the acknowledged link: as if the relay had sent an error envelope (twin 0)."""
+    """Serialise a relay's rejection on an acknowledged link as if the relay (twin 0) had sent an error envelope."""
     return incoming_response(
         reference=reference, payload=b"", source="0", schema=None, timestamp_s=timestamp_s, error=(code, text)
     )
@@ -225,7 +228,7 @@ def _request(fields: dict[str, Any]) -> OutgoingRequest:
 
 
 def _wants_proof(value: Any) -> bool:
-    """Earlier releases ignored this key, so a program may keep something of its own there."""
+    """Return whether a `sign` value means true. No value is an error, because older releases ignored this key."""
     return str(value).strip().lower() in ("true", "1")
 
 
@@ -255,7 +258,7 @@ def _is_own(name: str) -> bool:
 
 
 def _not_own(name: str | None) -> str | None:
-    """The list of a program; `None` for a queue of the gateway itself."""
+    """Return a list name unchanged, or `None` if it is reserved for the gateway."""
     return None if name is None or _is_own(name) else name
 
 

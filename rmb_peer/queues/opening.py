@@ -1,4 +1,4 @@
-"""Opens the store of a gateway: waits until it is ready, and says what is wrong with one that cannot be used."""
+"""Connection to a gateway's Redis server, with checks that the server is ready and suitable."""
 
 import asyncio
 import contextlib
@@ -18,23 +18,23 @@ from rmb_peer.store.server import ask_server
 from rmb_peer.store.url import public_url
 
 CONNECTIONS_MAX = 8
-"""Connections of the client for administration."""
+"""Connection pool size of the administrative Redis client."""
 
 _CLUSTER = "it is in cluster mode, where a gateway cannot work: use a Redis or Valkey without it"
 _LOG = get_logger("queues")
 
 
 async def connect(url: str, client_name: str | None = None) -> Redis:
-    """A client for `url`, after its server has said that it can be used. One that reads its file is waited for.
+    """Connect to Redis, wait while it loads its data, check that a gateway can use it, and return the client.
 
     Args:
         url: see `normal_url`.
-        client_name: what its connections are called in CLIENT LIST, where the server allows names.
+        client_name: the connections' name in CLIENT LIST, if the server allows names.
 
     Raises:
-        ConnectionError: no answer, or not that of a Redis.
-        OtherError: this server cannot be the store of a gateway; says why.
-        ValueError: the URL has another form.
+        ConnectionError: the server does not respond, or is not Redis.
+        OtherError: the server is unsuitable for a gateway.
+        ValueError: the URL is invalid.
     """
     redis = open_redis(url, max_connections=CONNECTIONS_MAX, client_name=client_name)
     try:
@@ -45,7 +45,7 @@ async def connect(url: str, client_name: str | None = None) -> Redis:
         unfit = reason_of(error)
         if isinstance(error, exceptions.ResponseError) and client_name is not None:
             await redis.aclose()
-            return await connect(url)  # perhaps it refuses names only
+            return await connect(url)  # the server may reject only the client name
     except (exceptions.RedisError, TimeoutError) as error:
         await redis.aclose()
         silent = str(error) in ("", "no answer")
@@ -64,5 +64,5 @@ async def _why_unfit(redis: Redis) -> str | None:
         event(_LOG, logging.WARNING, f"the store {server.eviction}")
     async with asyncio.timeout(ANSWER_S_MAX):
         with contextlib.suppress(exceptions.NoPermissionError):
-            await cast(Awaitable[Any], redis.ping())  # connects: `sole_gateway` compares who came first
+            await cast(Awaitable[Any], redis.ping())  # connect now: `instance_guard` compares connection ids
     return None

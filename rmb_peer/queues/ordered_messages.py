@@ -1,4 +1,4 @@
-"""The JSON that programs and gateway exchange about ordered lists (schemas/ordered_*.schema.json). Pure."""
+"""The JSON codec for ordered lists, used by programs and the gateway (schemas/ordered_*.schema.json)."""
 
 import re
 from typing import Any, NamedTuple
@@ -11,25 +11,25 @@ from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
 API_VERSION = 1
 DEFAULT_GROUP = "default"
 GROUPS_MAX = 64
-"""Groups whose lists one gateway fills."""
+"""Maximum groups whose ordered messages one gateway receives."""
 
 TEXT_CHARS_MAX = 1024
-"""Of `ref` and `shm`, which every gateway of the group gets."""
+"""Maximum length of `ref` and `shm`, which are replicated to every gateway of the group."""
 
 GONE = 410
-"""Code of the entry that stands where a list lacks messages."""
+"""Error code of the entry that marks a gap in an ordered list."""
 
 _GROUP = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 
 
 class OrderedRequest(NamedTuple):
-    """What a program wants in the order.
+    """A message that a program submits to an ordered list.
 
     Attributes:
-        reference: comes back with the receipt, and stands in every list.
-        group: whose lists get it.
-        data: the bytes.
-        schema: their content type.
+        reference: returned in the receipt, and included in every gateway's list.
+        group: the group whose lists receive the message.
+        data: the payload.
+        schema: the payload's content type.
         reply_to: the list for the receipt, if the program wants one.
     """
 
@@ -56,10 +56,10 @@ class OrderedEntry(NamedTuple):
 
 
 def check_group(name: str) -> str:
-    """Return the name if a group can have it.
+    """Validate the name of an ordered-list group and return it.
 
     Raises:
-        BadRequest: it cannot.
+        BadRequest: the name is invalid.
     """
     if not _GROUP.fullmatch(name):
         raise BadRequest(f"{name[:40]!a} is no name of a group: use up to 128 letters, digits, _ . and -")
@@ -67,10 +67,10 @@ def check_group(name: str) -> str:
 
 
 def read_request(raw: bytes) -> OrderedRequest:
-    """Read what was pushed to `msgbus.system.ordered`.
+    """Parse a message pushed to `msgbus.system.ordered`.
 
     Raises:
-        BadRequest: names the key and what it should be.
+        BadRequest: the message is invalid; the error names the field.
     """
     try:
         return _request(json_fields.object_of(raw))
@@ -82,7 +82,7 @@ def read_request(raw: bytes) -> OrderedRequest:
 
 
 def salvage_request(raw: bytes) -> OrderedRequest:
-    """As much of a request that cannot be read as it takes to tell its sender."""
+    """Extract `ref`, `grp` and `ret` from an invalid request, so that an error can be returned to its sender."""
     fields = lenient_json.object_of(raw)
     reference, group, reply_to = (
         lenient_json.find_text(raw, name) if fields is None else lenient_json.readable(fields.get(name))
@@ -92,14 +92,14 @@ def salvage_request(raw: bytes) -> OrderedRequest:
 
 
 def write_request(request: OrderedRequest) -> bytes:
-    """As a program pushes it."""
+    """Serialise a request as the JSON that a program pushes to `msgbus.system.ordered`."""
     reference, group, data, schema, reply_to = request
     fields = {"ver": API_VERSION, "ref": reference, "grp": group, "dat": base64_text.encode(data)}
     return orjson.dumps(fields | {"shm": schema, "ret": reply_to})
 
 
 def write_entry(entry: OrderedEntry) -> bytes:
-    """As a gateway pushes it."""
+    """Serialise an ordered-list entry or a receipt as the JSON that a gateway pushes."""
     return orjson.dumps(
         {
             "ver": API_VERSION,
@@ -118,10 +118,10 @@ def write_entry(entry: OrderedEntry) -> bytes:
 
 
 def read_entry(raw: bytes) -> OrderedEntry:
-    """Read what a gateway pushed.
+    """Parse an ordered-list entry or a receipt that a gateway pushed.
 
     Raises:
-        BadRequest: it is nothing that a gateway pushes.
+        BadRequest: the entry is malformed.
     """
     fields = json_fields.object_of(raw)
     missed = None

@@ -1,6 +1,6 @@
-"""Reads and writes the JSON of the Redis API on the side of local programs (spec rmb 5.2 to 5.4). Pure.
+"""The JSON codec of the Redis API on the side of local programs (spec rmb 5.2 to 5.4).
 
-`messages.py` is the gateway's side. This one works with every gateway that has this API.
+It works with every gateway that has this API. `messages.py` is the gateway's side.
 """
 
 from dataclasses import dataclass
@@ -18,24 +18,23 @@ JSON_SCHEMA = "application/json"
 BYTES_SCHEMA = "application/octet-stream"
 
 ENTRY_BYTES_MAX = 32 * 2**20
-"""Largest entry read from a list: a 16 MiB frame is the most that gateways exchange (spec rmb 2.2), and base64 adds a
-third."""
+"""Maximum size of a list entry: gateways exchange at most 16 MiB (spec rmb 2.2), and base64 adds a third."""
 
 REFERENCE_CHARS_MAX = 1024
-"""Longest `ref` of a request. Uids have 36 characters; a longer text would fill log lines and environments."""
+"""Maximum length of a request's `ref`. Uids have 36 characters; long values would flood logs and environments."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a client pops from its `ret` list (spec rmb 5.4).
+    """A response that a client pops from its `ret` list (spec rmb 5.4).
 
     Attributes:
         source: `<twin>` or `<twin>:<session>`; "0" is a relay, "" the local gateway.
-        payload: decoded.
-        schema: content type of the payload.
-        error: code and text, or `None` when it is no error.
+        payload: the decoded payload.
+        schema: the payload's content type.
+        error: code and text, or `None` on success.
         reference: the `ref` of the request.
-        traceparent: the trace that the service named.
+        traceparent: the trace context that the service set.
     """
 
     source: str
@@ -48,7 +47,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class ReturnTo:
-    """What an answer must echo so that it finds the asker (spec rmb 5.4)."""
+    """The reply address of a request: the fields that route a response back to the caller (spec rmb 5.4)."""
 
     reference: str
     source: str
@@ -57,8 +56,11 @@ class ReturnTo:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a service pops from `msgbus.<command>` (spec rmb 5.3). Times in seconds; `sealed` is `None` where the
-    gateway does not say it. `proof` is the whole entry, if its asker has signed it."""
+    """A request that a service pops from `msgbus.<command>` (spec rmb 5.3).
+
+    Times are in seconds. `sealed` is `None` if the gateway does not report it. `proof` is the whole list entry if the
+    caller signed the request.
+    """
 
     return_to: ReturnTo
     command: str
@@ -72,15 +74,15 @@ class Request:
     proof: bytes | None = None
 
     def expired(self, now_s: int) -> bool:
-        """Whether its lifetime is over; the requester has received an error then."""
+        """Return whether the request has expired, in which case the caller gets a timeout error."""
         return self.timestamp_s + self.expiration_s <= now_s
 
 
 class UnreadableRequest(BadRequest):
-    """An entry of a service's list that is no request.
+    """An entry in a service's list is not a valid request.
 
     Attributes:
-        return_to: where an error can go, if that could be read.
+        return_to: the reply address for an error, if it could be parsed.
     """
 
     def __init__(self, text: str, return_to: ReturnTo | None = None) -> None:
@@ -89,10 +91,10 @@ class UnreadableRequest(BadRequest):
 
 
 class UnreadableAnswer(BadRequest):
-    """An entry of a `ret` list that is no answer.
+    """An entry in a `ret` list is not a valid response.
 
     Attributes:
-        reference: the `ref` of the request, when that much could be read.
+        reference: the `ref` of the request, if it could be parsed.
     """
 
     def __init__(self, text: str, reference: str | None = None) -> None:
@@ -101,9 +103,9 @@ class UnreadableAnswer(BadRequest):
 
 
 def guess_schema(payload: bytes) -> str:
-    """The content type to declare: JSON when the payload is JSON, else bytes.
+    """Return the JSON content type if the payload is valid JSON, otherwise `application/octet-stream`.
 
-    An empty payload counts as JSON: the Go peers drop every request that is not declared as JSON (spec rmb 9, 10).
+    An empty payload counts as JSON, because Go peers drop requests that are not declared as JSON (spec rmb 9, 10).
     """
     try:
         orjson.loads(payload or b"null")
@@ -125,7 +127,7 @@ def request_json(
     traceparent: str | None = None,
     sign: bool = False,
 ) -> bytes:
-    """What a client pushes to `msgbus.system.local` (spec rmb 5.2). Its `now` is 0: the gateway's clock counts."""
+    """Serialise a request for `msgbus.system.local` (spec rmb 5.2). `now` is 0, so the gateway's clock applies."""
     fields = {
         "ver": API_VERSION,
         "ref": reference,
@@ -152,7 +154,7 @@ def answer_json(
     error: tuple[int, str] | None = None,
     traceparent: str | None = None,
 ) -> bytes:
-    """What a service pushes to the request's `ret` (spec rmb 5.4, outgoing response)."""
+    """Serialise a service's response, to be pushed to the request's `ret` list (spec rmb 5.4)."""
     fields = {
         "ver": API_VERSION,
         "ref": return_to.reference,
@@ -166,10 +168,10 @@ def answer_json(
 
 
 def read_answer(entry: bytes) -> Answer:
-    """Read what the gateway pushed for a client.
+    """Parse a response from a client's `ret` list.
 
     Raises:
-        UnreadableAnswer: names the field that is not as spec rmb 5.4 says.
+        UnreadableAnswer: a field violates spec rmb 5.4.
     """
     reference: str | None = None
     try:
@@ -188,10 +190,10 @@ def read_answer(entry: bytes) -> Answer:
 
 
 def read_request(entry: bytes) -> Request:
-    """Read what the gateway pushed for a service.
+    """Parse a request from a service's list.
 
     Raises:
-        UnreadableRequest: names the field that is not as spec rmb 5.3 says.
+        UnreadableRequest: a field violates spec rmb 5.3.
     """
     return_to: ReturnTo | None = None
     try:

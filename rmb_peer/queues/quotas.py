@@ -1,8 +1,7 @@
-"""How much of what waits for services each twin has sent, so that none takes the room of all. Pure.
+"""Per-sender quota accounting for service lists, so that no twin can use all the capacity. No I/O.
 
-The store is not asked: each push tells how long its list is then, and services take the oldest entries first. What is
-taken from a list into which nothing is pushed any more is noticed when it is measured, which happens before anybody is
-refused.
+Redis is not polled: each push returns the list's length, and services pop the oldest entries first. Pops from a list
+without further pushes are noticed when the list is measured, which happens before any rejection.
 """
 
 import math
@@ -15,32 +14,35 @@ from rmb_peer.queues.base import DeliveryResult
 from rmb_peer.queues.keys import LIST_ENTRIES_MAX
 
 ENTRY_BYTES = 4096
-"""Counted for each request beside its JSON: keys, marks and expiries in the store, and our own notes."""
+"""Overhead charged per request on top of its JSON: Redis keys, expiries and the gateway's own bookkeeping."""
 
 MARKS_BYTES = 256
-"""What the store needs to recognise a request as long as it lives, also when a service has taken it."""
+"""Redis memory for a request's deduplication keys, which remain until it expires, even after it is popped."""
 
 LONG_LIFE_S = LIFETIME_S_MAX + 60
-"""Marks of requests that live longer count. Gateways give at most this life; at the rate that one gateway can serve,
-the marks of these need some hundred megabytes. A stranger may choose a life fifty times as long."""
+"""Request lifetime above which deduplication keys count against the quota.
+
+Gateways set no longer lifetime; at a gateway's full rate, keys up to this age need a few hundred megabytes. An
+untrusted sender may choose a lifetime fifty times as long.
+"""
 
 FORGET_EVERY = 64
-"""After so many requests twice as many lists are looked at, so that those whose time is over go without a pause."""
+"""Requests between incremental cleanups, each of which checks twice this many lists for expiry."""
 
 OVERDUE_AT_ONCE = 10_000
-"""Lists looked at before somebody is refused; a millisecond."""
+"""Maximum lists checked for expiry before a request is rejected; takes a millisecond."""
 
 HOUR_S = 3600
 
 
 @dataclass(frozen=True, slots=True)
 class WaitingLimits:
-    """How much may wait for services.
+    """The limits on requests queued for services.
 
     Attributes:
-        bytes_max: in all lists together; 0: no limit.
-        share_percent: of that, and of the entries of each list, that one twin may have; 100: everything.
-        keep_overdue: whether requests stay when their time is over, until a service takes them.
+        bytes_max: the total for all lists; 0: no limit.
+        share_percent: per-sender quota, as a percentage of `bytes_max` and of each list's entries.
+        keep_overdue: whether expired requests stay until a service pops them.
     """
 
     bytes_max: int = 1024 * 1024 * 1024
@@ -50,13 +52,13 @@ class WaitingLimits:
 
 @dataclass(slots=True)
 class _ServiceList:
-    """What we know of one list.
+    """The in-memory accounting of one service list.
 
     Attributes:
-        until_s: when the last request ends that was ever pushed to it. Until then one may come back from a worker.
-        entries: twin and counted bytes of each, the oldest first; twin 0 for what an earlier run pushed.
-        under_way: how many of the youngest are still being pushed.
-        of_twin: how many each twin has.
+        until_s: the latest expiry of any request ever pushed to it. Until then a worker may return one.
+        entries: sender and charged bytes of each entry, oldest first; twin 0 for entries from an earlier run.
+        in_flight: how many of the newest entries are still being pushed.
+        of_twin: the number of entries per sender.
     """
 
     until_s: float = 0.0
@@ -66,10 +68,9 @@ class _ServiceList:
 
 
 class SenderQuotas:
-    """Counts what waits. Times are seconds of any clock that does not go back."""
+    """An in-memory account of each sender's queued messages and bytes. Times are seconds of a monotonic clock."""
 
     def __init__(self, limits: WaitingLimits) -> None:
-        """Nothing waits yet."""
         self._keep_overdue = limits.keep_overdue
         self._bytes_max = limits.bytes_max
         self._twin_bytes_max = limits.bytes_max * limits.share_percent // 100
@@ -78,11 +79,11 @@ class SenderQuotas:
         self._of_twin: dict[int, int] = {}
         self._added = 0
         self._marks: dict[int, Counter[int]] = {}
-        """Bytes of marks that count, for each twin, by the hour in which they are gone."""
+        """Bytes charged for long-lived deduplication keys, by hour of expiry and then by twin."""
         self.bytes = 0
 
     def refusal(self, name: str, twin: int, size_bytes: int) -> DeliveryResult | None:
-        """Why a request cannot wait; `None` when it can."""
+        """Return the quota that a message from `twin` to list `name` would exceed; `None` if it fits."""
         found = self._lists.get(name)
         if found is not None and found.of_twin.get(twin, 0) >= self._twin_entries_max:
             return DeliveryResult.SHARE_USED
@@ -90,15 +91,15 @@ class SenderQuotas:
             return None
         size_bytes += ENTRY_BYTES
         has = self._of_twin.get(twin, 0)
-        if has and has + size_bytes > self._twin_bytes_max:  # one may always wait, however large
+        if has and has + size_bytes > self._twin_bytes_max:  # one message is always allowed, however large
             return DeliveryResult.SHARE_USED
         return DeliveryResult.NO_ROOM if self.bytes and self.bytes + size_bytes > self._bytes_max else None
 
     def add(self, name: str, twin: int, size_bytes: int, until_s: float, now_s: float) -> float:
-        """Count a request that is about to be pushed, or an answer, whose `until_s` is infinite.
+        """Charge a message that is about to be pushed to its sender's quota. For a response, `until_s` is infinite.
 
         Returns:
-            how long its list has to live, in seconds; infinite if overdue requests are kept.
+            the list's required time to live in seconds; infinite if expired requests are kept.
         """
         self._added += 1
         if self._added % FORGET_EVERY == 0:
@@ -114,14 +115,14 @@ class SenderQuotas:
         return found.until_s - now_s
 
     def pushed(self, name: str, length: int) -> None:
-        """The oldest request under way is in its list, which then had this many entries."""
+        """Confirm the oldest in-flight push to a list; `length` is the list's length after that push."""
         found = self._lists.get(name)
         if found is not None:
             found.under_way -= 1
             self.measured(name, length)
 
     def not_pushed(self, name: str, twin: int, size_bytes: int) -> None:
-        """Take back what `add` counted."""
+        """Refund the quota that `add` charged for a message that was not pushed."""
         found, entry = self._lists.get(name), (twin, size_bytes + ENTRY_BYTES)
         if found is not None and entry in found.entries:
             found.under_way -= 1
@@ -129,7 +130,7 @@ class SenderQuotas:
             self._count(found, twin, -entry[1])
 
     def measured(self, name: str, length: int) -> None:
-        """Take note of how many entries a list has: the others were taken, the oldest first."""
+        """Update a list's accounting from its actual length, refunding the oldest entries, which services have popped."""
         found = self._lists.get(name)
         taken = 0 if found is None else len(found.entries) - found.under_way - length
         if found is not None and taken > 0:
@@ -138,10 +139,10 @@ class SenderQuotas:
             del found.entries[:taken]
 
     def found(self, name: str, length: int, size_bytes: int, until_s: float, expires: bool = True) -> None:
-        """Count what an earlier run of the gateway pushed: for nobody, but as a part of the whole.
+        """Count entries left by an earlier run against the total limit, but against no sender's quota.
 
-        Lists without an expiry may come from a release without a quota, and may have no service. They count up to
-        half of the quota, so that they cannot block all other commands.
+        Lists without an expiry may come from a release without quotas, and may have no service. They count up to half
+        of the limit, so that they cannot block all other commands.
         """
         known = self._list(name, until_s)
         older = length - len(known.entries) + known.under_way
@@ -153,7 +154,7 @@ class SenderQuotas:
             self._count(known, 0, each, older)
 
     def to_measure(self, count: int, now_s: float) -> list[str]:
-        """Lists that may have fewer entries than we know of, those first that were measured longest ago."""
+        """Return up to `count` lists whose length should be checked in Redis, least recently checked first."""
         names: list[str] = []
         for name in self._look_around(OVERDUE_AT_ONCE, now_s):
             if self._lists[name].entries:
@@ -171,7 +172,7 @@ class SenderQuotas:
         return found
 
     def _look_around(self, count: int, now_s: float) -> Iterator[str]:
-        """Forget what is over; the other lists, each once, go to the end of the line."""
+        """Check up to `count` lists round-robin: drop the accounting of expired ones, and yield the other names."""
         for hour in [hour for hour in self._marks if hour * HOUR_S <= now_s]:
             for twin, size_bytes in self._marks.pop(hour).items():
                 self._add(twin, -size_bytes)

@@ -1,5 +1,7 @@
-"""`LocalQueues` on Redis or Valkey: scripts and pipelines on a connection of our own (`rmb_peer.store`), never a round
-trip per message per step. `taking` moves items into the outbox, `large_values` carries large items and values.
+"""The Redis and Valkey implementation of `LocalQueues`.
+
+It batches with scripts and pipelines on a dedicated connection (`rmb_peer.store`), never one round trip per message.
+`dequeue` moves items into the outbox; `large_values` transfers large items and values.
 """
 
 import asyncio
@@ -41,18 +43,17 @@ from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
 from rmb_peer.store.script import Script
 
 PROBE_S_MAX = 5.0
-"""Longest wait for the answer to a probe."""
+"""Timeout of the test write in `RedisQueues.why_refused`."""
 
 JOURNAL_CHECKS = 16
-"""The size of the journal is measured each time that it grew by this fraction of its limit."""
+"""The journal's size is measured each time it has grown by 1/JOURNAL_CHECKS of its limit."""
 
 MARKS_SPARE_S = 60
-"""How much longer the marks of an answer live than its request can take answers: a store and a gateway on two machines
-may differ in their clocks."""
+"""Extra lifetime of a response's deduplication keys, to allow for clock skew between Redis and the gateway."""
 
 _REQUEST_PREFIXES = (keys.BACKLOG_PREFIX, keys.OPEN_PREFIX, keys.TOLD_PREFIX)
 _ANY_BYTES = "latin-1"
-"""Uids are ASCII. This encoding keeps every byte of a damaged one."""
+"""The encoding for uids read from Redis. Valid uids are ASCII; latin-1 preserves every byte of a corrupt one."""
 
 _REMEMBER_KEYS = [keys.DEADLINES, keys.REMEMBERED]
 _DELIVER_KEYS = [keys.DEADLINES, keys.DEAD, keys.OUTBOX]
@@ -74,18 +75,18 @@ _OUTCOMES = {
     4: DeliveryResult.GONE,
 }
 REMEMBER_TWINS_MAX = 10_000
-"""Destinations that one script writes; it blocks the store for some milliseconds."""
+"""Destinations after which a batch of pending requests is split; this many block Redis for a few milliseconds."""
 
 _LOG = get_logger("queues")
 
 
 class RedisQueues(LocalQueues):
-    """One instance for each gateway; a store belongs to one gateway at a time.
+    """The `LocalQueues` of one gateway, stored in a Redis database that no other gateway may use.
 
     Attributes:
-        dead_letters: keeps them within their limits while its `run` runs.
-        service_lists: what waits in them.
-        rollbacks: detects that the store has lost data.
+        dead_letters: enforces the dead-letter limits while its `run` is running.
+        service_lists: enforces the quotas of service lists.
+        rollbacks: detects that Redis has lost data.
     """
 
     def __init__(
@@ -93,16 +94,16 @@ class RedisQueues(LocalQueues):
         redis: Redis,
         *,
         random_bytes: Callable[[int], bytes],
-        dead_letter_limits: DeadLetterLimits = DeadLetterLimits(),  # noqa: B008 - a value that nobody can change
-        waiting_limits: WaitingLimits = WaitingLimits(),  # noqa: B008 - likewise
+        dead_letter_limits: DeadLetterLimits = DeadLetterLimits(),  # noqa: B008  # immutable
+        waiting_limits: WaitingLimits = WaitingLimits(),  # noqa: B008  # immutable
     ) -> None:
-        """Use a client of the store.
+        """Create the queues on a Redis client.
 
         Args:
-            redis: client without response decoding; closed by `close`.
-            random_bytes: source of the uid key.
-            dead_letter_limits: how many dead letters are kept.
-            waiting_limits: how much may wait for services.
+            redis: a client without response decoding; closed by `close`.
+            random_bytes: generates the uid key.
+            dead_letter_limits: the retention of dead letters.
+            waiting_limits: the limits on requests queued for services.
         """
         self._redis = redis
         self._random_bytes = random_bytes
@@ -118,11 +119,11 @@ class RedisQueues(LocalQueues):
         self.dead_letters = DeadLetterTrimmer(self._store, dead_letter_limits)
         self.service_lists = ServiceLists(self._store, waiting_limits)
         self._journal_bytes = 0
-        """Appended since the journal was measured."""
+        """Bytes appended to the journal since its size was last measured."""
 
     @property
     def trouble(self) -> str | None:
-        """Why calls fail at the moment; `None` when they succeed."""
+        """The error with which Redis calls are currently failing; `None` while they succeed."""
         return self._retrying.trouble
 
     async def take(self, count_max: int) -> list[TakenItem]:
@@ -227,7 +228,10 @@ class RedisQueues(LocalQueues):
         bury_failed: bool,
         lives_s: Sequence[int],
     ) -> list[DeliveryResult]:
-        """All of it in one script. `lives_s` has for each delivery how long its list lives at least, or 0."""
+        """Push deliveries, add dead letters and delete outbox entries in one atomic call of `deliver.lua`.
+
+        `lives_s` holds, for each delivery, the minimum time to live of its list, or 0.
+        """
         if not (deliveries or letters or entries):
             return []
         large_entries = self._taker.large.intersection(entries) if self._taker.large else ()
@@ -237,7 +241,7 @@ class RedisQueues(LocalQueues):
         for delivery, life_s in zip(deliveries, lives_s, strict=True):
             is_parcel = len(delivery.value) >= large_values.LARGE_BYTES and not bury_failed
             if is_parcel:
-                parcels.append(len(arguments) + 1)  # where its value stands
+                parcels.append(len(arguments) + 1)  # the index of its value
             arguments += _arguments_of(delivery, b"p" if is_parcel else b"1" if bury_failed else b"0")
             arguments.append(life_s)
             large = large or len(delivery.value) >= LARGE_BYTES
@@ -263,7 +267,7 @@ class RedisQueues(LocalQueues):
     def _endings(
         self, letters: Sequence[DeadLetter], entries: Sequence[str], large_entries: Collection[str]
     ) -> list[bytes | str | int | float]:
-        """The arguments of `deliver.lua` before the deliveries."""
+        """Return the leading arguments of `deliver.lua`: the dead letters to add and the outbox entries to delete."""
         arguments: list[bytes | str | int | float] = [len(letters)]
         for letter in letters:
             arguments += (letter.kind, letter.reason, letter.raw, letter.uid, letter.list_name)
@@ -273,7 +277,10 @@ class RedisQueues(LocalQueues):
         return arguments
 
     async def _write_parcels(self, arguments: Sequence[bytes | str | int | float], parcels: Sequence[int]) -> Any:
-        """One attempt. Each has new names, because the parcels of a failed one may have been moved."""
+        """Stage the large values at the indices `parcels`, and run `deliver.lua` once.
+
+        Each attempt stages under new keys, because a failed attempt may already have moved the old ones.
+        """
         named = list(arguments)
         for at in parcels:
             named[at] = await self._large_values.put(cast(bytes, arguments[at]))
@@ -300,12 +307,12 @@ class RedisQueues(LocalQueues):
         await self.rollbacks.publish(live)
 
     async def _write_lasting(self, name: str, key: str, *values: bytes | str) -> None:
-        """Write a key now, and again after each rollback."""
+        """Run the write command `name` on `key` now, and again after each Redis rollback."""
         self.rollbacks.keep(key, (name, key, *values))
         await self._retrying.call((name, key, *values))
 
     async def store_time_s(self) -> float:
-        """The store's clock, in Unix seconds."""
+        """Return the Redis server's time in Unix seconds."""
         seconds, microseconds = await self._retrying.call(("TIME",))
         return int(seconds) + int(microseconds) / 1e6
 
@@ -328,12 +335,12 @@ class RedisQueues(LocalQueues):
             raise JournalFailed(str(error) or "no answer") from None
 
     async def depths(self) -> dict[str, int]:
-        """Entries in the outbox, requests that wait, and dead letters."""
+        """Return the number of outbox entries, pending requests and dead letters."""
         commands: list[Command] = [("XLEN", keys.OUTBOX), ("ZCARD", keys.DEADLINES), ("XLEN", keys.DEAD)]
         return dict(zip(("outbox", "waiting", "dead"), await self._retrying.call_many(commands), strict=True))
 
     async def why_refused(self) -> str | None:
-        """The error that a write would get now; `None` when it would succeed."""
+        """Test whether Redis accepts writes; return the error message, or `None` if it does."""
         try:
             async with asyncio.timeout(PROBE_S_MAX):
                 await self._store.call(("SETRANGE", keys.PROBE, 0, ""))
@@ -348,7 +355,7 @@ class RedisQueues(LocalQueues):
         return cast(bytes | None, await self._retrying.call(("GET", keys.OWN_RECORD)))
 
     async def call(self, *command: bytes | str | int) -> Any:
-        """One command, sent once. It fails when the store is away, unlike all others here."""
+        """Send one Redis command without retrying; unlike the queue methods, it raises if Redis is unavailable."""
         return await self._store.call(command)
 
     async def close(self) -> None:
@@ -359,7 +366,7 @@ class RedisQueues(LocalQueues):
 
 
 def _pairs(values: list[bytes]) -> dict[bytes, bytes]:
-    """Fields and values of a hash, which come in turn."""
+    """Convert a flat HGETALL reply of alternating fields and values to a dict."""
     return dict(zip(values[::2], values[1::2], strict=True))
 
 
@@ -368,14 +375,14 @@ def _member(uid: str) -> bytes:
 
 
 def _arguments_of(delivery: Delivery, how: bytes) -> tuple[bytes | str | int, ...]:
-    """A delivery as `deliver.lua` reads it; `how` is its sixth argument there."""
+    """Encode a delivery as arguments for `deliver.lua`; `how` is the sixth ("0", "1" or "p")."""
     marks, ending = delivery.marks, delivery.ending
     first = keys.SEEN_PREFIX + marks[0] if marks else b""
     second = keys.SEEN_PREFIX + marks[1] if len(marks) > 1 else b""
     if ending is None:
         return delivery.list_name, delivery.value, delivery.ttl_s, first, second, how, b"", b"", b"", b"0"
     whose, twin = b"e" if ending.ours else b"a", b"" if ending.alone else ending.twin
-    # The request takes answers until its deadline, at the longest, and then for `kept_s`, which is its lifetime.
+    # A request accepts responses until its deadline at the latest, and then for `kept_s`, which is its lifetime.
     marks_s = min(delivery.ttl_s, 2 * ending.kept_s + MARKS_SPARE_S)
     return (
         delivery.list_name, delivery.value, marks_s, first, second, how,

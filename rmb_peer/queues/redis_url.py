@@ -1,14 +1,14 @@
-"""Default and environment variable of the URL of a gateway's Redis."""
+"""The default URL of a gateway's Redis, and the environment variable that overrides it."""
 
 from rmb_peer.runtime.setting_values import variable
 
 REDIS_DEFAULT = "redis://localhost:6379"
-"""Spec rmb 8.1."""
+"""The default Redis URL (spec rmb 8.1)."""
 
 REDIS_VARIABLE = "RMB_REDIS"
-"""Environment variable that says where the gateway's Redis is."""
+"""The environment variable that holds the URL of the gateway's Redis."""
 
 
 def default_redis() -> str:
-    """The gateway's Redis when nobody names one."""
+    """Return the Redis URL from `RMB_REDIS`, or else the default."""
     return variable(REDIS_VARIABLE) or REDIS_DEFAULT

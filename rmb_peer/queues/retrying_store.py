@@ -1,4 +1,4 @@
-"""Repeats commands to the store until they succeed, or fail with an error that does not pass."""
+"""Retries of Redis commands with backoff, until they succeed or fail with a permanent error."""
 
 import asyncio
 import logging
@@ -18,7 +18,7 @@ from rmb_peer.store.errors import reason_of
 from rmb_peer.store.script import Script
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.05, 2.0
-"""Pause between attempts while the store is away: a local server is back within a second or two."""
+"""Backoff range while Redis is unavailable; a local server restarts within a second or two."""
 
 _AWAY = (exceptions.ConnectionError, exceptions.TimeoutError, TimeoutError)
 _PASSING_ERRORS = (
@@ -32,8 +32,10 @@ _PASSING_ERRORS = (
     "UNBLOCKED",
     "WRONGTYPE",
 )
-"""First words of errors that pass, by themselves or through the operator (full disk, a foreign key in the place of a
-list). The gateway waits, and logs that."""
+"""Prefixes of transient Redis errors, which are logged and retried.
+
+They clear by themselves or through the operator (a full disk, a key of the wrong type in place of a list).
+"""
 
 _PASSING_CLASSES = (
     exceptions.ClusterDownError,
@@ -42,7 +44,7 @@ _PASSING_CLASSES = (
     exceptions.OutOfMemoryError,
     exceptions.ReadOnlyError,
 )
-"""The same, for errors that redis-py has a class for."""
+"""The redis-py exception classes of transient errors, which are logged and retried."""
 
 T = TypeVar("T")
 
@@ -50,29 +52,32 @@ _LOG = get_logger("queues")
 
 
 class RetryingStore:
-    """A client of the store whose commands may be repeated.
+    """A Redis client that retries transient failures indefinitely. Commands must be safe to repeat.
 
     Attributes:
-        trouble: why commands fail at the moment; `None` when they succeed.
+        trouble: the error with which commands are currently failing; `None` while they succeed.
     """
 
     def __init__(self, store: StoreClient) -> None:
-        """Use a client; the caller closes it."""
+        """Wrap a client; the caller closes it."""
         self.trouble: str | None = None
         self._store = store
         self._waiting = 0
-        """Calls that have failed and are repeated. A store that refuses writes still answers reads."""
+        """The number of calls being retried.
+
+        One success proves no recovery: Redis may serve reads but reject writes.
+        """
 
     async def call(self, command: Command) -> Any:
-        """As `StoreClient.call`."""
+        """Send one command and return its reply, retrying transient errors."""
         return await self.until_done(partial(self._store.call, command))
 
     async def call_many(self, commands: Sequence[Command]) -> list[Any]:
-        """As `StoreClient.call_many`."""
+        """Send commands as a pipeline and return their replies, retrying transient errors."""
         return await self.until_done(partial(self._store.call_many, commands))
 
     async def run(self, script: Script, arguments: Command, large: bool = False) -> Any:
-        """As `StoreClient.run`. The hot path: it creates no objects for a repetition."""
+        """Run a Lua script, retrying transient errors. As the hot path, it allocates retry state only on failure."""
         try:
             answer = await self._store.run(script, arguments, large)
         except (exceptions.RedisError, TimeoutError) as error:
@@ -81,14 +86,14 @@ class RetryingStore:
         return answer
 
     async def until_done(self, attempt: Callable[[], Awaitable[T]], error: Exception | None = None) -> T:
-        """Repeat an attempt until it succeeds.
+        """Call `attempt` until it succeeds, with backoff after transient Redis errors, and return its result.
 
         Args:
-            attempt: one attempt.
-            error: of an earlier attempt.
+            attempt: makes one attempt.
+            error: the error of an attempt that the caller has already made.
 
         Raises:
-            exceptions.RedisError: an error that does not pass.
+            exceptions.RedisError: a permanent error.
         """
         pauses: Backoff | None = None
         try:

@@ -1,7 +1,7 @@
-"""Detects that the store of a running gateway was flushed or replaced by an earlier copy, and repairs it.
+"""Detection and repair of a Redis that was flushed or restored from an older copy while the gateway runs.
 
-The gateway writes its status every few seconds. If the store does not hold the previous status then, it has gone back.
-The keys that are otherwise written only at the start are then written again.
+The gateway writes its status every few seconds. If Redis no longer holds the previous status, it was rolled back, and
+the keys that are normally written only at startup are rewritten.
 """
 
 import logging
@@ -21,11 +21,11 @@ _LOG = get_logger("queues")
 
 
 class Rollbacks:
-    """Watches one store.
+    """A detector of Redis data loss that rewrites the gateway's startup keys afterwards.
 
     Attributes:
-        count: rollbacks since the start.
-        listeners: called after each, to write again what they keep in the store.
+        count: rollbacks detected since startup.
+        listeners: called after each rollback, to rewrite their own keys.
     """
 
     def __init__(self, store: RetryingStore) -> None:
@@ -37,15 +37,15 @@ class Rollbacks:
         self._suspected = False
 
     def keep(self, key: str, command: Command) -> None:
-        """Remember the command that restores `key`."""
+        """Register the command that restores `key` after a rollback."""
         self._lasting[key] = command
 
     def suspect(self) -> None:
-        """Report other evidence of a rollback; the next `publish` repairs the store."""
+        """Flag a rollback that was detected elsewhere; the next `publish` restores the keys."""
         self._suspected = True
 
     async def publish(self, live: bytes) -> None:
-        """Write the status, and repair the store if it has lost the previous one."""
+        """Write the gateway's status, and restore the startup keys if Redis has lost the previous status."""
         expected, self._published = self._published, None  # unknown if this call is cancelled
         (found,), _ = await self._store.call_many([("MGET", keys.STATUS_LIVE), ("SET", keys.STATUS_LIVE, live)])
         self._published = live

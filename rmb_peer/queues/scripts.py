@@ -1,8 +1,8 @@
-"""Loads the Lua scripts of this folder."""
+"""Access to the Lua scripts of this package."""
 
 from importlib.resources import files
 
 
 def script_source(name: str) -> str:
-    """The text of a script, by its file name."""
+    """Return the source of the Lua script with this file name."""
     return files("rmb_peer.queues").joinpath(name).read_text("utf-8")

@@ -1,4 +1,4 @@
-"""Room in the lists of services: who may use it, and how long lists live. `quotas.py` counts; this asks the store."""
+"""Admission control and expiry for service lists. `quotas.py` does the accounting; this module queries Redis."""
 
 import math
 import time
@@ -17,42 +17,42 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
 
 MEASURED_AT_ONCE = 1000
-"""Lists measured before somebody is refused; takes the store less than a millisecond."""
+"""Maximum lists whose length is checked before a rejection; takes Redis less than a millisecond."""
 
 MEASURE_EVERY_S = 0.1
-"""Least time between two of these measurements: whoever is refused often must not keep the store busy."""
+"""Minimum interval between length checks, so that a sender that is often rejected cannot overload Redis."""
 
 LIFE_S_MAX = 24 * 3600
-"""Longest life of a request that a gateway accepts (`endpoint/checks.py`)."""
+"""Maximum request lifetime that a gateway accepts (`endpoint/checks.py`)."""
 
 NO_END = -1
-"""Instead of the life of a list whose requests stay when they are over; `deliver.lua` then sets no expiry."""
+"""The time to live of a list that keeps expired requests; `deliver.lua` then sets no expiry."""
 
 SCAN_COUNT = 1000
 
 _ROUNDING_S = 1e-6
-"""A life that was added to the clock and taken from it again can have grown by a hair."""
+"""Tolerance for the floating-point error from adding a lifetime to the clock and subtracting it again."""
 
 _OWN_LISTS = keys.SYSTEM_PREFIX.encode()
 
 
 class ServiceLists:
-    """Admits requests to the lists of their services."""
+    """The admission control that enforces per-sender and total quotas on service lists."""
 
     def __init__(self, store: StoreClient, limits: WaitingLimits) -> None:
-        """Use a client of the store; the caller closes it."""
+        """Use the given Redis client; the caller closes it."""
         self._store = store
         self._waiting = SenderQuotas(limits)
         self._measured_s = -math.inf
 
     async def admit(self, deliveries: Sequence[Delivery], store: RetryingStore) -> list[int | DeliveryResult]:
-        """For each the seconds that its list shall live once it is pushed, or why it must not be.
+        """Check deliveries against the quotas; return for each its list's time to live in seconds, or the rejection.
 
-        What is in nobody's share may be pushed, and says nothing about the life of its list: 0.
+        A delivery that is charged to no sender is always admitted, with 0: it does not affect its list's expiry.
 
         Args:
-            deliveries: in the order in which they are about to be pushed.
-            store: is asked before anybody is refused.
+            deliveries: in the order in which they will be pushed.
+            store: used to recheck Redis before any rejection.
         """
         admitted = list(map(self._admit, deliveries))
         refused = [number for number, answer in enumerate(admitted) if isinstance(answer, DeliveryResult)]
@@ -80,7 +80,7 @@ class ServiceLists:
         return max(1, math.ceil(life_s - _ROUNDING_S)) if life_s < math.inf else NO_END
 
     async def _look_again(self, refused: Sequence[Delivery]) -> list[bool]:
-        """Whether these are repeats. Also measures lists, of which services may have taken something."""
+        """Return which rejected deliveries are duplicates, and refresh the accounting from the actual list lengths."""
         now_s, names = time.monotonic(), list[str]()
         if now_s - self._measured_s >= MEASURE_EVERY_S:
             self._measured_s = now_s
@@ -93,14 +93,14 @@ class ServiceLists:
         return [bool(seen) for seen in answers[len(names) :]]
 
     def pushed(self, request: Delivery, length: int) -> None:
-        """It is in its list, which then had this many entries; or it is not, with 0."""
+        """Record the result of an admitted push: the list's new length, or 0 if the push failed."""
         if length:
             self._waiting.pushed(request.list_name, length)
         else:
             self._waiting.not_pushed(request.list_name, request.sender, len(request.value))
 
     async def find_earlier(self) -> None:
-        """Count what waits from an earlier run of the gateway; once, and as far as the store lets us."""
+        """Scan Redis once for requests queued by an earlier run and count them against the limit; best effort."""
         cursor: bytes | int = 0
         with suppress(exceptions.RedisError, TimeoutError):
             while True:
@@ -122,7 +122,7 @@ class ServiceLists:
             self._waiting.found(name.decode(errors="replace"), length, size_bytes, until_s, expires=left_s > 0)
 
     async def _ask(self, commands: Sequence[Command]) -> list[int]:
-        """Numbers; 0 for a list that is gone, or has become something else."""
+        """Run commands that return integers as a pipeline; a missing key or an error yields 0."""
         if not commands:
             return []
         answers = await self._store.answers_of([pack(command) for command in commands])

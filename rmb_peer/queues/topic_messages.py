@@ -1,4 +1,4 @@
-"""The JSON that programs and gateway exchange about topics (schemas/topic_*.schema.json). Pure."""
+"""The JSON codec for topics, used by programs and the gateway (schemas/topic_*.schema.json)."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
@@ -12,20 +12,20 @@ from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
 
 API_VERSION = 1
 TWINS_MAX = 1000
-"""Twins that one list of a subscription may name."""
+"""Maximum twin ids in a `from` or `via` list."""
 HISTORY_MAX = 256
-"""As many as a neighbor sends to a newcomer."""
+"""Maximum value of `last`: the number of past messages that a neighbor sends to a new member."""
 
 Parsed = TypeVar("Parsed")
 
 
 class Wrong(BadRequest):
-    """What a program pushed cannot be used.
+    """A program pushed an invalid publication or subscription.
 
     Attributes:
-        topic: which one it meant; empty if that could not be read.
-        reply_to: the list that it reads, if that could be found out.
-        reference: its own `ref`, if that could be read.
+        topic: the topic; empty if it could not be extracted.
+        reply_to: the program's `ret` list, if it could be extracted.
+        reference: the program's own `ref`, if it could be extracted.
     """
 
     def __init__(self, text: str, topic: str | None, reply_to: str | None, reference: str | None) -> None:
@@ -36,27 +36,27 @@ class Wrong(BadRequest):
 
 
 class TooLarge(Wrong):
-    """More data than a topic carries."""
+    """A publication exceeds the size limit for topic messages."""
 
     code = 413
 
 
 class Interrupted(BadRequest):
-    """A subscription has expired, or the store has lost entries of its list."""
+    """A subscription has expired, or Redis has lost entries of its list."""
 
     code = 410
 
 
 class NewPublication(NamedTuple):
-    """What a program wants to say.
+    """A program's request to publish a message to a topic.
 
     Attributes:
-        reference: comes back with the answer.
-        topic: its name.
-        data: the bytes.
-        schema: their content type.
-        reply_to: where it hears how that ended, if it wants to.
-        via: twins that take part in the topic.
+        reference: returned in the response.
+        topic: the topic's name.
+        data: the payload.
+        schema: the payload's content type.
+        reply_to: the list for the outcome, if the program wants it.
+        via: bootstrap peers, that is, twins that are members of the topic.
     """
 
     reference: str | None
@@ -68,17 +68,17 @@ class NewPublication(NamedTuple):
 
 
 class Subscription(NamedTuple):
-    """What a program wants to hear.
+    """A program's request to subscribe to a topic.
 
     Attributes:
-        reference: if there is one, the list gets a word when the subscription has begun.
-        topic: its name.
-        list_name: where messages go.
-        last: so many earlier messages first.
-        authors: only of these; of all if empty.
-        durable: what comes while the gateway does not run is fetched later.
-        lives_s: ends after so many seconds unless renewed; 0 ends it now; `None`: lives until it is ended.
-        via: twins that take part in the topic.
+        reference: if set, the list receives a confirmation once the subscription is active.
+        topic: the topic's name.
+        list_name: the list that receives the messages.
+        last: the number of past messages to deliver first.
+        authors: deliver only messages from these publishers; all if empty.
+        durable: fetch messages that were published while the gateway was down.
+        lives_s: expiry in seconds unless renewed; 0 unsubscribes; `None` never expires.
+        via: bootstrap peers, that is, twins that are members of the topic.
     """
 
     reference: str | None
@@ -92,7 +92,7 @@ class Subscription(NamedTuple):
 
 
 class TopicEntry(NamedTuple):
-    """What a program reads in its list; see schemas/topic_message.schema.json."""
+    """A parsed entry of a subscriber's list; see schemas/topic_message.schema.json."""
 
     reference: str | None
     topic: str
@@ -108,25 +108,25 @@ class TopicEntry(NamedTuple):
 
 
 def read_publication(raw: bytes) -> NewPublication:
-    """Read what was pushed to `msgbus.system.publish`.
+    """Parse a publication pushed to `msgbus.system.publish`.
 
     Raises:
-        Wrong: names the key and what it should be.
+        Wrong: the publication is invalid; the message names the field.
     """
     return _read(raw, _publication)
 
 
 def read_subscription(raw: bytes) -> Subscription:
-    """Read what was pushed to `msgbus.system.subscribe`.
+    """Parse a subscription pushed to `msgbus.system.subscribe`.
 
     Raises:
-        Wrong: names the key and what it should be.
+        Wrong: the subscription is invalid; the message names the field.
     """
     return _read(raw, _subscription)
 
 
 def write_subscription(subscription: Subscription) -> bytes:
-    """As a program pushes it."""
+    """Serialise a subscription as the JSON that a program pushes to `msgbus.system.subscribe`."""
     reference, topic, list_name, last, authors, durable, lives_s, via = subscription
     fields = {"ver": API_VERSION, "ref": reference, "top": topic, "ret": list_name, "last": last}
     more = {"from": sorted(authors), "durable": durable, "exp": lives_s, "via": via}
@@ -134,7 +134,7 @@ def write_subscription(subscription: Subscription) -> bytes:
 
 
 def write_publication(publication: NewPublication) -> bytes:
-    """As a program pushes it."""
+    """Serialise a publication as the JSON that a program pushes to `msgbus.system.publish`."""
     reference, topic, data, schema, reply_to, via = publication
     fields = {"ver": API_VERSION, "ref": reference, "top": topic, "dat": base64_text.encode(data)}
     return orjson.dumps(fields | {"shm": schema, "ret": reply_to, "via": via})
@@ -152,7 +152,10 @@ def topic_message(
     error: tuple[int, str] | None = None,
     run: int = 0,
 ) -> bytes:
-    """What a program reads in its list, up to the value of the last key, `missed`; see `complete`."""
+    """Serialise an entry for a subscriber's list, leaving the JSON open after the final key `missed`.
+
+    `complete` or `topic_deliver.lua` appends the value and the closing brace.
+    """
     fields = {
         "ver": API_VERSION,
         "ref": reference,
@@ -169,10 +172,10 @@ def topic_message(
 
 
 def read_message(raw: bytes) -> TopicEntry:
-    """Read what the gateway pushed.
+    """Parse an entry that the gateway pushed to a subscriber's list.
 
     Raises:
-        BadRequest: it is nothing that a gateway pushes.
+        BadRequest: the entry is malformed.
     """
     fields = json_fields.object_of(raw)
     missed = fields.get("missed")
@@ -192,7 +195,7 @@ def read_message(raw: bytes) -> TopicEntry:
 
 
 def complete(message: bytes) -> bytes:
-    """A message before which nothing was missed."""
+    """Close the JSON from `topic_message` with `missed` set to null."""
     return message + b"null}"
 
 
