@@ -1,1 +1,1 @@
-"""What `where`, `status`, `queues` and `dead` read from the store."""
+"""Inspection of a gateway's Redis for the commands `where`, `status`, `queues` and `dead`."""

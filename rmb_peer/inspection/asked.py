@@ -1,4 +1,4 @@
-"""Whom this gateway asked for what, newest first: from its journal, the twins that it knows, and its own services."""
+"""The twins and commands that a gateway called recently, newest first, and its own services, for suggestions."""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -9,17 +9,17 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.journal_chunks import unpack
 
 CHUNKS_MAX = 50
-"""Chunks of the journal that are read: some seconds of a busy gateway, days of a quiet one."""
+"""Maximum journal chunks read: a few seconds of a busy gateway, or days of a quiet one."""
 
 
 @dataclass(slots=True)
 class Asked:
-    """Names for a next question; dictionaries are used as ordered sets.
+    """Recently called twins and commands, as suggestions for a next request. Dicts serve as ordered sets.
 
     Attributes:
-        twins: asked before, with the commands that each was asked.
-        own_twin: the gateway's own, as text; empty before its first start.
-        own_commands: of services behind this gateway.
+        twins: the twins that were called, each with the commands that were called on it.
+        own_twin: the gateway's twin id; empty before its first start.
+        own_commands: the commands that local services have announced.
     """
 
     twins: dict[str, dict[str, None]] = field(default_factory=dict)
@@ -27,17 +27,20 @@ class Asked:
     own_commands: list[str] = field(default_factory=list)
 
     def commands_for(self, twin: str) -> list[str]:
-        """What this twin was asked, or else what anybody was; our own services for ourselves."""
+        """Return the commands to suggest for a twin: those called on it, or else on any twin.
+
+        For the gateway's own twin, return the commands of the local services.
+        """
         if twin == self.own_twin:
             return self.own_commands
         return list(self.twins.get(twin) or {name: None for names in self.twins.values() for name in names})
 
 
 def read_asked(redis: Redis) -> Asked:
-    """Read it; what is damaged is left out.
+    """Read the recently called twins and commands from the journal in Redis, skipping corrupt data.
 
     Raises:
-        RedisError: the store does not answer.
+        RedisError: Redis is unavailable.
     """
     client: Any = redis
     asked = Asked(own_twin=(client.hget(keys.STATUS, "twin") or b"").decode(errors="replace"))
@@ -53,5 +56,5 @@ def read_asked(redis: Redis) -> Asked:
 
 
 def _is_shown(command: str) -> bool:
-    """Whether it is one word, and harmless on a terminal."""
+    """Return whether a command is a single printable word, and so safe to show on a terminal."""
     return command.isprintable() and " " not in command

@@ -1,4 +1,4 @@
-"""Finds what the store of a gateway knows of single messages. However many are asked for, each part is read once."""
+"""Lookup of individual messages in a gateway's Redis. Each stream is read once, however many messages are wanted."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -11,15 +11,15 @@ from rmb_peer.queues.journal_chunks import Event
 
 @dataclass(frozen=True, slots=True)
 class Trace:
-    """Everything that is known of one message.
+    """All records in Redis that concern one message.
 
     Attributes:
-        uid: of the message.
-        events: from the journal, oldest first, without repeats.
-        outbox: its entries in the outbox.
-        pending: who waits for its answers.
-        letters: dead letters about it.
-        holds: workers that have leased it.
+        uid: the message's id.
+        events: its journal events, oldest first, without duplicates.
+        outbox: its outbox entries.
+        pending: its pending-request state.
+        letters: its dead letters.
+        holds: the leases that workers hold on it.
     """
 
     uid: str
@@ -31,10 +31,10 @@ class Trace:
 
 
 def uids_of(store: StoreReader, name: str) -> list[str]:
-    """Uids of the messages with this uid or client's reference, the newest first."""
+    """Return the uids of the messages whose uid or client `ref` is `name`, newest first."""
     try:
         name.encode()
-    except UnicodeEncodeError:  # bytes of a command line that are no text
+    except UnicodeEncodeError:  # a command-line argument that is not valid UTF-8
         return []
     found: dict[str, None] = {}
     for event in store.journal([name]):
@@ -54,7 +54,7 @@ def uids_of(store: StoreReader, name: str) -> list[str]:
 
 
 def traces_of(store: StoreReader, uids: Sequence[str]) -> list[Trace]:
-    """What is known of these messages, in their order."""
+    """Collect a `Trace` for each uid, in the order given."""
     traces = {uid: Trace(uid, store.pending(uid)) for uid in uids}
     for event in store.journal(uids):
         if event.uid in traces:
@@ -74,6 +74,6 @@ def traces_of(store: StoreReader, uids: Sequence[str]) -> list[Trace]:
 
 
 def in_order(newest_first: Sequence[Event]) -> list[Event]:
-    """Oldest first, those of one millisecond as they were noted, and without repeats."""
+    """Sort events oldest first and remove duplicates; events of the same millisecond keep their recorded order."""
     different = {(event.at_ms, event.code, orjson.dumps(event.fields)): event for event in reversed(newest_first)}
     return sorted(different.values(), key=lambda event: event.at_ms)

@@ -1,6 +1,6 @@
-"""Reads the store of a gateway for the commands `where`, `status`, `queues` and `dead`; changes dead letters only.
+"""Access to a gateway's Redis for the commands `where`, `status`, `queues` and `dead`. Only dead letters are modified.
 
-No gateway has to run. Every value that is read may be damaged.
+The gateway need not be running. Any value read may be corrupt.
 """
 
 import time
@@ -21,10 +21,10 @@ from rmb_peer.runtime.durations import span_text as span_text
 from rmb_peer.store.server import eviction_problem
 
 PAGE = 500
-"""Stream entries read at a time."""
+"""Stream entries read per call."""
 
 STALE_TIMES = 3
-"""A status is stale after this many of its own intervals."""
+"""Number of missed update intervals after which a gateway's status counts as stale."""
 
 _RETRY = """
 local rows = redis.call("XRANGE", KEYS[1], ARGV[1], ARGV[1])
@@ -39,11 +39,11 @@ return 1
 
 @dataclass(frozen=True, slots=True)
 class Letter:
-    """A dead letter.
+    """A dead letter as stored in Redis.
 
     Attributes:
-        id: of the stream entry.
-        at_s: Unix seconds.
+        id: its stream id.
+        at_s: the time at which it was stored, in Unix seconds.
         kind, reason, raw, uid, list_name: see `queues.DeadLetter`.
     """
 
@@ -57,14 +57,14 @@ class Letter:
 
     @property
     def goes_back_to(self) -> str | None:
-        """The list into which a retry puts it; `None` where only its sender could send it again."""
+        """The list to which a retry pushes the message; `None` if only the original sender can resend it."""
         return {"request": keys.LOCAL_REQUESTS, "response": keys.LOCAL_REPLIES}.get(
             self.kind if not self.list_name else "", self.list_name or None
         )
 
     @property
     def reference(self) -> str | None:
-        """The `ref` inside, where there is one."""
+        """The `ref` field of the message, if it has one."""
         try:
             return json_fields.optional_text(json_fields.object_of(self.raw), "ref")
         except BadRequest:
@@ -73,7 +73,7 @@ class Letter:
 
 @dataclass(frozen=True, slots=True)
 class OutboxEntry:
-    """An item that was taken and has not safely left."""
+    """A message in the outbox: dequeued, but not yet acknowledged by a relay."""
 
     id: str
     at_s: float
@@ -85,7 +85,7 @@ class OutboxEntry:
 
 @dataclass(frozen=True, slots=True)
 class Pending:
-    """A request that waits for answers: its record, its deadline, and the twins that have not answered."""
+    """The state of a pending request: its record, its deadline, and the twins that have not responded."""
 
     waiting: PendingRequest | None
     deadline_s: float | None
@@ -104,13 +104,13 @@ class LeasedRequest:
 
 @dataclass(frozen=True, slots=True)
 class Queue:
-    """One list or stream.
+    """The depth and age of one Redis list, stream or sorted set.
 
     Attributes:
-        name: of the key.
-        what: "service", "answers", "outbox" and so on.
-        entries: how many wait.
-        oldest_s: age of the oldest, where it can be told.
+        name: the Redis key.
+        what: its role: "service", "answers", "outbox" and so on.
+        entries: the number of entries.
+        oldest_s: the age of the oldest entry, if known.
     """
 
     name: str
@@ -120,32 +120,32 @@ class Queue:
 
 
 class StoreReader:
-    """Reads a gateway's store."""
+    """A synchronous client for inspecting a gateway's Redis and managing its dead letters."""
 
     def __init__(self, redis: Redis) -> None:
-        """Use a client without response decoding."""
+        """Wrap a Redis client, which must not decode responses."""
         self._redis: Any = redis
 
     def now_s(self) -> float:
-        """The store's clock."""
+        """Return the Redis server's time in Unix seconds."""
         seconds, micros = self._redis.time()
         return float(seconds) + float(micros) / 1e6
 
     # --- journal ------------------------------------------------------------------------------------------------------
 
     def journal(self, names: Sequence[str]) -> Iterator[Event]:
-        """Events with one of these uids or references, the newest first. Damaged chunks are skipped."""
+        """Yield the journal events whose uid or `ref` is in `names`, newest first, skipping corrupt chunks."""
         for _, fields in self._newest_first(keys.JOURNAL):
             yield from reversed(events_about(fields.get(b"c", b""), names))
 
     # --- durable state ------------------------------------------------------------------------------------------------
 
     def outbox(self) -> Iterator[OutboxEntry]:
-        """Items that were taken and have not safely left, oldest first."""
+        """Yield all outbox entries, oldest first."""
         key = cast(bytes, self._redis.get(keys.UID_KEY) or b"")
         for entry, fields in self._oldest_first(keys.OUTBOX):
             kind, raw = next(iter(fields.items()), (b"", b""))
-            if kind in (b"Q", b"R"):  # the item has a key of its own
+            if kind in (b"Q", b"R"):  # a large item, stored under its own key
                 kind, raw = kind.lower(), self._large_item(entry)
             try:
                 reference = json_fields.optional_text(json_fields.object_of(raw), "ref")
@@ -158,11 +158,11 @@ class StoreReader:
     def _large_item(self, entry: str) -> bytes:
         try:
             return cast(bytes, self._redis.lindex(keys.OUTBOX_LARGE_PREFIX + entry, 0) or b"")
-        except ResponseError:  # a foreign key
+        except ResponseError:  # the key is not a list
             return b""
 
     def pending(self, uid: str) -> Pending:
-        """Who waits for answers to a request."""
+        """Return the pending-request state for a uid; its fields are empty if there is none."""
         record, deadline, asked = (
             self._redis.pipeline(transaction=False)
             .get(keys.BACKLOG_PREFIX + uid)
@@ -179,7 +179,7 @@ class StoreReader:
         return Pending(waiting, deadline, silent)
 
     def all_pending(self) -> Iterator[PendingRequest]:
-        """All requests that wait for answers."""
+        """Yield all requests that are waiting for responses."""
         cursor = None
         while cursor != 0:
             cursor, rows = self._redis.zscan(keys.DEADLINES, cursor or 0, count=PAGE)
@@ -187,7 +187,7 @@ class StoreReader:
             yield from filter(None, (backlog.decode(record) for record in records if record))
 
     def leased(self) -> Iterator[tuple[LeasedRequest, str | None]]:
-        """All requests that workers have leased, with their `ref`."""
+        """Yield all requests that workers have leased, each with its `ref`."""
         for hold, entry in self._leased():
             reference = _object(entry).get("ref")
             yield hold, reference if isinstance(reference, str) else None
@@ -199,7 +199,7 @@ class StoreReader:
             worker, _, command = (*name.removeprefix(keys.LEASE_PREFIX).split(":", 2), "", "")[:3]
             try:
                 entry = self._redis.lindex(key, 0)
-            except ResponseError:  # a foreign key
+            except ResponseError:  # the key is not a list
                 continue
             if entry is not None:
                 alive = bool(self._redis.exists(keys.ALIVE_PREFIX + worker))
@@ -208,23 +208,23 @@ class StoreReader:
     # --- dead letters -------------------------------------------------------------------------------------------------
 
     def letters(self) -> Iterator[Letter]:
-        """All dead letters, oldest first."""
+        """Yield all dead letters, oldest first."""
         for entry, fields in self._oldest_first(keys.DEAD):
             yield _letter(entry, fields)
 
     def letter(self, entry: str) -> Letter | None:
-        """One dead letter."""
+        """Return the dead letter with this stream id, or `None`."""
         try:
             rows = self._redis.xrange(keys.DEAD, entry, entry)
-        except ResponseError:  # no stream id
+        except ResponseError:  # not a valid stream id
             return None
         return _letter(entry, rows[0][1]) if rows else None
 
     def retry(self, letter: Letter) -> str | None:
-        """Move a dead letter back into its list, in one atomic step.
+        """Atomically move a dead letter back into its list.
 
         Returns:
-            why not, or `None` when it was done.
+            `None` on success, otherwise the reason for the failure.
         """
         target = letter.goes_back_to
         if target is None:
@@ -236,14 +236,14 @@ class StoreReader:
         return {1: None, 2: f"the list {target!r} is full"}.get(done, "it is no longer there")
 
     def purge(self, letters: list[Letter]) -> int:
-        """Remove dead letters; returns how many there were."""
+        """Delete the given dead letters and return how many still existed."""
         pages = [letters[start : start + PAGE] for start in range(0, len(letters), PAGE)]
         return sum(self._redis.xdel(keys.DEAD, *(letter.id for letter in page)) for page in pages)
 
     # --- queues and status --------------------------------------------------------------------------------------------
 
     def queues(self) -> list[Queue]:
-        """Every list that a gateway or its programs use, and the gateway's own streams."""
+        """Return the depth of every list that the gateway or its programs use, and of the gateway's own streams."""
         now_s = self.now_s()
         found = [self._stream(keys.OUTBOX, "outbox", now_s), self._stream(keys.DEAD, "dead letters", now_s)]
         found.append(Queue(keys.DEADLINES, "requests waiting for answers", self._sorted(keys.DEADLINES)))
@@ -273,7 +273,7 @@ class StoreReader:
         return found + sorted(lists, key=lambda queue: (queue.what != "service", queue.name))
 
     def status(self) -> dict[str, Any]:
-        """Identity and last state of the gateway, whether that is fresh, and the health of the store."""
+        """Return the gateway's identity and last published state, whether that is stale, and the health of Redis."""
         now_s = self.now_s()
         identity = {
             name.decode(errors="replace"): value.decode(errors="replace")
@@ -312,7 +312,7 @@ class StoreReader:
         except ResponseError:
             return None  # not permitted
         if not clients:
-            return None  # a host that shows nobody, not even us
+            return None  # the host hides all clients, including this one
         own_db = str(self._redis.connection_pool.connection_kwargs.get("db") or 0)
         return any(
             client.get("name", "").startswith(keys.GATEWAY_CLIENT_PREFIX) and client.get("db") == own_db
@@ -320,7 +320,7 @@ class StoreReader:
         )
 
     def problem(self) -> str | None:
-        """Why the store refuses writes, or may lose entries; for its operator."""
+        """Return a description of why Redis rejects writes or may evict entries; `None` if it is healthy."""
         try:
             self._redis.setrange(keys.PROBE, 0, "")
         except ResponseError as error:
@@ -335,7 +335,7 @@ class StoreReader:
         try:
             return int(self._redis.llen(name))
         except ResponseError:
-            return 0  # a foreign key; the gateway logs it
+            return 0  # the key is not a list; the gateway logs that
 
     def _sorted(self, name: str) -> int:
         try:
@@ -377,7 +377,7 @@ def _at_s(entry: str) -> float:
 
 
 def _asked_s_ago(entry: bytes | None, now_s: float) -> float | None:
-    """The age of a request by its own clock."""
+    """Return a request's age in seconds from its `now` field; `None` if that is missing or invalid."""
     began_s = _object(entry).get("now")
     return round(max(0.0, now_s - began_s), 1) if type(began_s) is int and 0 < began_s < 2**40 else None
 
@@ -391,5 +391,5 @@ def _object(raw: bytes | None) -> dict[str, Any]:
 
 
 def clock_text(at_s: float) -> str:
-    """Local date and time with milliseconds."""
+    """Format a Unix time as local date and time with milliseconds."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at_s)) + f".{int(at_s * 1000) % 1000:03}"

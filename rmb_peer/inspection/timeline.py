@@ -1,7 +1,7 @@
-"""Builds the timeline of one message from the journal and from durable state. Pure.
+"""Construction of a message's timeline from the journal and from durable state. No I/O.
 
-The journal is advisory and may lack the last steps of a killed gateway. Outbox, pending requests and dead letters are
-durable; where they differ from the journal, they decide the verdict.
+The journal is best effort and may lack the last events of a killed gateway. The outbox, pending requests and dead
+letters are durable, and take precedence for the verdict.
 """
 
 from collections.abc import Sequence
@@ -22,12 +22,12 @@ _ENDINGS = {"answered", "answered-error", "expired", "not-sent"}
 
 @dataclass(frozen=True, slots=True)
 class TimelineStep:
-    """One line of a timeline.
+    """One line of a message's timeline.
 
     Attributes:
-        at_s: Unix seconds; for a deadline in the future.
-        code: machine-readable.
-        text: for people.
+        at_s: Unix seconds; in the future for a deadline.
+        code: a machine-readable event code.
+        text: a human-readable description.
         details: JSON values.
         source: "journal", or "store" for durable state.
         tone: "good", "bad" or "".
@@ -43,7 +43,7 @@ class TimelineStep:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """All steps of one message, oldest first, and its state."""
+    """The history of one message, oldest step first, with a verdict on its current state."""
 
     uid: str
     steps: tuple[TimelineStep, ...]
@@ -52,7 +52,7 @@ class Timeline:
 
 
 def timeline(trace: Trace, now_s: float) -> Timeline:
-    """The story of a message; `now_s` is Unix seconds."""
+    """Build a message's timeline and verdict from its trace; `now_s` is Unix seconds."""
     events, pending, letters, holds = trace.events, trace.pending, trace.letters, trace.holds
     steps = [_step(event) for event in events]
     noted = {event.code for event in events}
@@ -82,7 +82,7 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
 
 
 def as_json(message: Timeline) -> dict[str, Any]:
-    """One message as JSON values."""
+    """Convert a timeline to a JSON-serialisable dict."""
     steps = [{name: getattr(step, name) for name in step.__slots__} for step in message.steps]
     return {"uid": message.uid, "verdict": message.verdict, "summary": message.summary, "steps": steps}
 
@@ -120,7 +120,7 @@ def _verdict(
 
 
 def _without_late_copies(events: Sequence[Event]) -> list[Event]:
-    """Leave out repeats that could not be sent after their destination had answered: no error was sent for them."""
+    """Drop "not-sent" events of retransmissions to twins that had already responded; the caller saw no error."""
     answered: set[str] = set()
     kept = []
     for event in events:
