@@ -1,1 +1,1 @@
-"""Metrics as Prometheus reads them."""
+"""Monitoring for gateway and relay: Prometheus metrics, a small HTTP server and the status page."""

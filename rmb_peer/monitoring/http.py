@@ -1,6 +1,6 @@
-"""A small HTTP port for people and programs that watch: some paths, each answered by a function.
+"""A minimal HTTP server for monitoring endpoints, each served by a function.
 
-aiohttp is imported only when a port is asked for.
+aiohttp is imported only when the server is started.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -16,7 +16,7 @@ JSON = "application/json"
 
 
 class Page(NamedTuple):
-    """An answer."""
+    """An HTTP response: status, body and content type."""
 
     status: int
     body: bytes
@@ -24,7 +24,7 @@ class Page(NamedTuple):
 
 
 def json_page(status: int, value: object) -> Page:
-    """A JSON document."""
+    """Build an HTTP response whose body is `value` as JSON."""
     return Page(status, orjson.dumps(value))
 
 
@@ -36,16 +36,16 @@ async def serve_pages(
     server: str,
     add_more: "Callable[[web.Application], None] | None" = None,
 ) -> AsyncIterator[str]:
-    """Serve until the end of the block; yields `host:port`.
+    """Run an HTTP server for the duration of the block, and yield the bound `host:port`.
 
     Args:
-        host, port: where; port 0 picks a free one, and `::` is every address, those of IPv4 included.
-        pages: what answers each path.
+        host, port: the bind address; port 0 selects a free port, and `::` means all addresses, including IPv4.
+        pages: the handler for each path.
         server: the `Server` header.
         add_more: adds further routes.
 
     Raises:
-        OSError: nobody can listen there.
+        OSError: the address cannot be bound.
     """
     from aiohttp import hdrs, web
 

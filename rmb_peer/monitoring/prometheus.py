@@ -1,8 +1,8 @@
-"""Writes metrics in Prometheus' text format 0.0.4. Shared by gateway and relay.
+"""A writer for the Prometheus text format 0.0.4, shared by gateway and relay.
 
-prometheus_client appends `_total` to the name of every counter. Dashboards of existing relays ask for names without it
-(`relay_message_rx`, spec rmb 6.11), so the text is written here, and only the metrics of the process come from the
-library. It is imported on first use: a gateway without a port for metrics starts sooner.
+prometheus_client appends `_total` to every counter name, but dashboards for existing relays query names without it
+(`relay_message_rx`, spec rmb 6.11). The library therefore supplies only the process metrics. It is imported on first
+use, so that a gateway without a metrics port starts faster.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -13,27 +13,27 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 Labels = Mapping[str, str]
 Sample = tuple[Labels, float]
 Family = tuple[str, str, str, Sequence[Sample]]
-"""Name, type, help and samples: the arguments of `family`."""
+"""A metric family as name, type, help text and samples: the arguments of `family`."""
 
 
 def family(name: str, kind: str, text: str, samples: Iterable[Sample]) -> list[str]:
-    """The lines of one metric; `kind` is its type, such as "counter"."""
+    """Format a metric's HELP, TYPE and sample lines; `kind` is its type, such as "counter"."""
     return [*head(name, kind, text), *(sample(name, labels, value) for labels, value in samples)]
 
 
 def head(name: str, kind: str, text: str) -> list[str]:
-    """The lines that stand before the samples of a metric."""
+    """Format the HELP and TYPE lines of a metric."""
     return [f"# HELP {name} {text}", f"# TYPE {name} {kind}"]
 
 
 def sample(name: str, labels: Labels, value: float) -> str:
-    """The line of one sample."""
+    """Format one sample line, escaping its label values."""
     pairs = [f'{label}="{_escaped(text)}"' for label, text in labels.items()]
     return f"{name}{{{','.join(pairs)}}} {number_text(value)}" if pairs else f"{name} {number_text(value)}"
 
 
 def text_of(lines: Iterable[str]) -> bytes:
-    """All metrics, with those of the process (memory, CPU, open files)."""
+    """Join metric lines into a response body, and append the process metrics (memory, CPU, open files)."""
     return ("\n".join(lines) + "\n").encode() + _of_process()()
 
 
@@ -42,7 +42,7 @@ def _escaped(value: str) -> str:
 
 
 def number_text(value: float) -> str:
-    """A value in full precision."""
+    """Format a sample value in full precision, without a fraction if it is an integer."""
     return str(int(value)) if isinstance(value, int) or value.is_integer() else repr(value)
 
 

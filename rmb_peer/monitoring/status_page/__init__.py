@@ -1,5 +1,5 @@
-"""The status page of gateway and relay: one page, filled by whoever serves it.
+"""The web status page shared by gateway and relay; each program supplies its own content.
 
-Program and page speak by `View`, which has words, numbers and tables and no markup, so that a name or an error text
-that a stranger chose can never become part of the page.
+Content is passed as a `View` of text, numbers and tables without markup, so an untrusted name or error message cannot
+inject HTML.
 """

@@ -18,7 +18,7 @@ from rmb_peer.runtime.setting_values import secret_text
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 TOKEN_CHARS_MIN = 16
-"""Shorter ones can be guessed, since nothing slows guesses down."""
+"""Minimum token length. Shorter tokens could be guessed, since attempts are not rate-limited."""
 
 TOKEN_BYTES_MAX = 4096
 
@@ -32,7 +32,7 @@ Answer = Literal["welcome", "who are you", "closed"]
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The rule of one port.
+    """The access policy of a status page.
 
     Attributes:
         token: required from every client, local ones included; `None` if there is none.
@@ -44,15 +44,15 @@ class Access:
 
     @property
     def opens(self) -> bool:
-        """Whether anybody may see it."""
+        """Whether the policy admits any client at all."""
         return self.at_machine or self.token is not None
 
     def answer(self, peer: str | None, headers: Mapping[str, str]) -> Answer:
-        """Decide on a request.
+        """Authorise a request: return "welcome" (allow), "who are you" (token required) or "closed" (deny).
 
         Args:
-            peer: the address from which the connection came.
-            headers: of the request; letter case of their names must not matter.
+            peer: the client's IP address.
+            headers: the request headers, in a case-insensitive mapping.
         """
         if self.token is not None:
             return "welcome" if _same(_password(headers.get("Authorization", "")), self.token) else "who are you"
@@ -62,7 +62,7 @@ class Access:
 
 
 def may_be_rebound(peer: str | None, headers: Mapping[str, str]) -> bool:
-    """Whether this may come from a web page in a local browser whose host name was pointed at loopback (DNS rebinding).
+    """Return whether a request may be a DNS rebinding attack: a local browser using a non-loopback host name.
 
     Scrapers and proxies may use any host name, so only browsers are matched. A script can change `User-Agent` in some
     browsers, but cannot remove `Accept-Language`. It cannot set `Sec-Fetch-Mode` either, which browsers send only to
@@ -73,19 +73,19 @@ def may_be_rebound(peer: str | None, headers: Mapping[str, str]) -> bool:
 
 
 def is_from_the_page(headers: Mapping[str, str]) -> bool:
-    """Whether a request was not made by a page of another site, to which the operator's browser would lend its rights.
+    """Return whether a request comes from the status page itself rather than from another site (CSRF check).
 
-    A form cannot set a header, and a script only with our consent (CORS), which is never given. Newer browsers also say
-    where a request comes from.
+    A form cannot set a custom header, and a cross-origin script needs CORS consent, which is never given. Newer
+    browsers also send `Sec-Fetch-Site`.
     """
     return "RMB-Page" in headers and headers.get("Sec-Fetch-Site", "same-origin") == "same-origin"
 
 
 def read_token(path: Path | None) -> str | None:
-    """The token in a file; `None` without a file.
+    """Read the status page token from a file; return `None` if `path` is `None`.
 
     Raises:
-        BadRequest: there is none in it, or one that is too short.
+        BadRequest: the file is unreadable, or the token is missing or too short.
     """
     if path is None:
         return None
@@ -117,7 +117,7 @@ def _names_us(host: str) -> bool:
 
 
 def _password(authorization: str) -> str:
-    """What a browser's dialogue sends as the password, with any name (RFC 7617), or a bearer token."""
+    """Extract the bearer token or Basic password (RFC 7617) from an Authorization header; empty if invalid."""
     scheme, _, value = authorization.partition(" ")
     if scheme.lower() == "bearer":
         return value.strip()
@@ -130,5 +130,5 @@ def _password(authorization: str) -> str:
 
 
 def _same(one: str, other: str) -> bool:
-    """Compare in a time that does not tell how much of it is right, nor how long it is."""
+    """Compare two strings in constant time, leaking neither a matching prefix nor the length."""
     return hmac.compare_digest(*(hashlib.sha256(text.encode("utf-8", "replace")).digest() for text in (one, other)))

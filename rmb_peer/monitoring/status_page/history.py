@@ -1,4 +1,4 @@
-"""Numbers of the last hour, for charts. Pure; it is in memory, and begins anew with the program."""
+"""In-memory time series of the last hour, for the status page's charts. They are lost on restart."""
 
 from collections import deque
 from collections.abc import Mapping
@@ -8,20 +8,20 @@ from itertools import pairwise
 from rmb_peer.monitoring.status_page.view import Chart
 
 STEP_S = 10.0
-"""Time between two values. A shorter one shows nothing more in a chart as wide as a telephone."""
+"""Sampling interval. A shorter one would add no detail to a chart as wide as a phone screen."""
 
 STEPS = 360
-"""An hour."""
+"""Number of samples kept: one hour."""
 
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """One chart.
+    """The definition of one chart.
 
     Attributes:
-        name: of the number that it is made of.
-        title: what is counted.
-        is_rate: whether the number is a total that grows, of which the growth per second is shown.
+        name: the key of the sampled value.
+        title: the chart's title.
+        is_rate: whether the value is a counter, which is shown as a rate per second.
     """
 
     name: str
@@ -30,19 +30,18 @@ class Series:
 
 
 class History:
-    """Values at equal distances."""
+    """A ring buffer of periodic samples from which the charts are built."""
 
     def __init__(self, series: tuple[Series, ...]) -> None:
-        """Begin without any."""
         self._series = series
         self._looks: deque[tuple[float, Mapping[str, float]]] = deque(maxlen=STEPS + 1)
 
     def add(self, at_s: float, numbers: Mapping[str, float]) -> None:
-        """Take the numbers of a moment, in monotonic seconds."""
+        """Record a sample of all values, taken at `at_s` in monotonic seconds."""
         self._looks.append((at_s, numbers))
 
     def charts(self) -> tuple[Chart, ...]:
-        """All series. The first look is only what the first rate is compared with."""
+        """Return a chart for each series. The first sample serves only as the baseline of the first rate."""
         return tuple(
             Chart(one.title, "/s" if one.is_rate else "", tuple(self._values(one)), STEP_S) for one in self._series
         )
@@ -58,4 +57,4 @@ class History:
         self, name: str, before: tuple[float, Mapping[str, float]], now: tuple[float, Mapping[str, float]]
     ) -> float | None:
         grown, took_s = now[1].get(name, 0.0) - before[1].get(name, 0.0), now[0] - before[0]
-        return None if grown < 0 or took_s <= 0 else round(grown / took_s, 3)  # below 0: counted anew
+        return None if grown < 0 or took_s <= 0 else round(grown / took_s, 3)  # negative: the counter was reset

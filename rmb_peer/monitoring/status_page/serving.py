@@ -1,7 +1,6 @@
-"""Serves a status page from an aiohttp application: the page, its events, the search for a message, "retry now".
+"""The aiohttp routes of a status page: static files, server-sent events, message search and "retry now".
 
-What is shown is worked out once for all who look, and only while somebody does. Numbers for the charts are taken all
-the time.
+The view is computed once for all viewers, and only while there is one. Chart values are sampled continuously.
 """
 
 import asyncio
@@ -21,19 +20,19 @@ from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.runtime.tasks import end_tasks
 
 LOOK_S = 2.0
-"""Time between two events."""
+"""Interval between updates sent to an open page."""
 
 VIEWERS_MAX = 32
-"""Pages that are open at once; each holds a connection."""
+"""Maximum concurrently open pages; each holds a connection."""
 
 NAME_CHARS_MAX = 300
-"""Longest name of a message that is looked for; a uid or reference in the journal is not longer."""
+"""Maximum length of a search term; uids and references in the journal are no longer than this."""
 
 CLOSED = (
     "This page is for those at the machine. Open it there, or from here through `ssh -L {port}:localhost:{port} HOST` "
     "at http://localhost:{port}. With --status-token-file it opens from anywhere."
 )
-"""What others read."""
+"""The body of the 403 response for remote clients."""
 
 _ENDS = ("peername", "sockname")
 _FILES = {"page.css": "text/css", "page.js": "text/javascript"}
@@ -47,20 +46,19 @@ _HEADERS = {
 
 
 class CannotLook(Exception):
-    """What is asked for cannot be found out or done now; the text says why."""
+    """A search or retry from the status page cannot be carried out now; the message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """What fills a page.
+    """The callbacks through which a program supplies the content of its status page.
 
     Attributes:
-        view: what there is to see now, without the charts.
-        numbers: the numbers that the charts are made of.
-        series: the charts.
-        find: what is known of the messages with a name, as JSON values, or `CannotLook`; `None` if nothing can be found
-            here.
-        retry: tries at once what a cell names, and says whether that waits at all, or raises `CannotLook`.
+        view: returns the current content, without the charts.
+        numbers: returns the current values for the charts.
+        series: the chart definitions.
+        find: returns the messages that match a name as JSON values, or raises `CannotLook`; `None` disables search.
+        retry: retries the item that a cell names and returns whether it was waiting, or raises `CannotLook`.
     """
 
     view: Callable[[], Awaitable[View]]
@@ -71,15 +69,15 @@ class Source:
 
 
 class StatusPage:
-    """The page of one program."""
+    """The HTTP handlers of one program's status page."""
 
     def __init__(self, source: Source, access: Access, *, hidden: bool = False) -> None:
-        """Set up.
+        """Create the page; `add_to` registers it.
 
         Args:
-            source: fills it.
-            access: who may see it.
-            hidden: whether strangers are not even told that there is a page.
+            source: supplies the content.
+            access: the access policy.
+            hidden: respond to denied clients with 404 instead of 403.
         """
         self._source = source
         self._access = access
@@ -91,7 +89,7 @@ class StatusPage:
         self._stopping = asyncio.Event()
 
     def add_to(self, app: web.Application) -> None:
-        """Register the paths. The numbers are taken while the application runs."""
+        """Register the page's routes, and sample chart values while the application runs."""
         app.router.add_get("/", self._guarded(self._page))
         app.router.add_get("/page/events", self._guarded(self._events))
         app.router.add_get("/page/where", self._guarded(self._where))
@@ -147,7 +145,7 @@ class StatusPage:
         return web.Response(status=204, headers=_HEADERS)
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
-        """Server-sent events: a `View` each, whenever it has changed."""
+        """Stream the `View` to a client as server-sent events whenever it changes."""
         if self._viewers >= VIEWERS_MAX:
             return web.Response(status=503, text=f"{VIEWERS_MAX} pages are open already", headers={"Retry-After": "10"})
         response = web.StreamResponse(headers={**_HEADERS, hdrs.CONTENT_TYPE: "text/event-stream"})
@@ -169,7 +167,7 @@ class StatusPage:
         return response
 
     async def _look(self) -> bytes:
-        """The view as JSON, worked out at most every `LOOK_S`."""
+        """Return the current view as JSON, cached for half of `LOOK_S` and shared by all viewers."""
         async with self._looking:
             now_s = time.monotonic()
             if self._last is None or now_s - self._last[0] >= LOOK_S / 2:

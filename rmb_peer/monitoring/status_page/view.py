@@ -1,16 +1,16 @@
-"""What a status page shows, as values. Pure."""
+"""The data model of a status page: text, tables and charts without markup."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
 Tone = Literal["good", "bad", "wait", ""]
-"""How something is: the page adds a colour and a sign to it, so that nobody needs to tell colours apart."""
+"""A health state. The page shows it with both a colour and a symbol, so it does not depend on colour vision."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """A text in a table; with `retry`, the name of what a button beside it tries again at once."""
+    """A table cell. A non-empty `retry` adds a button that immediately retries the item of that name."""
 
     text: str
     tone: Tone = ""
@@ -19,14 +19,14 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Rows under heads.
+    """A table on the status page.
 
     Attributes:
-        title: what it is about.
-        heads: of the columns.
-        rows: as many cells as heads.
-        empty: what is said when there are no rows.
-        note: a sentence below the title, or nothing.
+        title: the table's heading.
+        heads: the column headings.
+        rows: one cell per column in each row.
+        empty: the text shown if there are no rows.
+        note: an optional sentence below the title.
     """
 
     title: str
@@ -38,13 +38,13 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """A number over the last hour.
+    """A chart of one value over the last hour.
 
     Attributes:
-        title: what is counted.
-        unit: what stands behind a number, such as "/s".
-        values: the oldest first, `step_s` apart; `None` where nothing is known.
-        step_s: seconds.
+        title: the chart's title.
+        unit: the suffix for values, such as "/s".
+        values: samples, oldest first; `None` where there is no data.
+        step_s: seconds between samples.
     """
 
     title: str
@@ -55,16 +55,16 @@ class Chart:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One moment.
+    """A snapshot of everything that a status page shows.
 
     Attributes:
-        title: whose page it is.
-        about: version and age, in a line.
-        tone, state: whether messages flow, in words.
-        problems: what is wrong, a sentence each, with what to do where that is known.
+        title: the page title, which names the program.
+        about: version and uptime, in one line.
+        tone, state: the overall health and its description.
+        problems: one sentence per problem, with the remedy if known.
         charts: see `Chart`.
         tables: see `Table`.
-        can_search: whether single messages can be looked for.
+        can_search: whether the page offers a message search.
     """
 
     title: str
@@ -78,6 +78,6 @@ class View:
 
 
 def shortened(rows: Sequence[tuple[Cell, ...]], most: int) -> tuple[tuple[tuple[Cell, ...], ...], str]:
-    """The first rows, and a sentence about the others; nothing when there are none."""
+    """Truncate rows to `most`; return them with a note on how many were omitted (empty if none)."""
     left = len(rows) - most
     return tuple(rows[:most]), f"{left} more are not shown" if left > 0 else ""
