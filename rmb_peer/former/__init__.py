@@ -1,1 +1,1 @@
-"""What programs of ours need no more, for programs of others that were written with it."""
+"""Compatibility code that this project does not use itself, kept for third-party programs that import it."""

@@ -1,6 +1,6 @@
-"""Functions that programs written earlier import; `runtime/former_names.txt` leads them here.
+"""Compatibility wrappers for removed functions; `runtime/former_names.txt` redirects their old import paths here.
 
-Each does what it did, in terms of what took its place.
+Each keeps its original behaviour, implemented on top of its replacement.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -27,12 +27,12 @@ from rmb_peer.store.server import ask_server
 
 
 def merge(base: GatewayConfig, settings: Mapping[str, Any], origin: str) -> GatewayConfig:
-    """`base` with some settings changed; see `config_of`.
+    """Return a copy of the configuration `base` with some settings overridden; see `config_of`.
 
     Args:
-        base: what holds otherwise.
-        settings: by name, with `-` or `_`; values of `None` change nothing.
-        origin: where the settings come from, for error texts.
+        base: supplies all other settings.
+        settings: by name, with `-` or `_`; `None` values are ignored.
+        origin: the source of the settings, for error messages.
 
     Raises:
         BadRequest: an unknown name or a value of the wrong type.
@@ -45,12 +45,12 @@ def merge(base: GatewayConfig, settings: Mapping[str, Any], origin: str) -> Gate
 
 
 def is_built_in(command: str) -> bool:
-    """Whether the text before the first dot of a command is `rmb`."""
+    """Return whether a command is built in, that is, whether its first dot-separated part is `rmb`."""
     return command.startswith(BUILTIN_PREFIX) or command == BUILTIN_PREFIX[:-1]
 
 
 def answer(request: Envelope) -> Envelope:
-    """The response to a built-in command.
+    """Build the response envelope for a built-in command.
 
     Raises:
         UnknownBuiltin: there is no such command.
@@ -65,33 +65,33 @@ def answer(request: Envelope) -> Envelope:
 
 
 def decode_own_record(raw: bytes | None, registry: str, account: bytes) -> Twin | None:
-    """A record that was kept, if it is about this account and from this registry."""
+    """Decode a cached twin record; return `None` unless it belongs to this account and registry."""
     twin = decode_twin(raw, registry)
     return twin if twin is not None and twin.account == account else None
 
 
 def encode_sequence(specs: Sequence[tuple[int, ChunkRanges]]) -> bytes:
-    """A sequence of (count, selection) alone."""
+    """Encode a sequence of (count, chunk ranges) pairs as in a bao request, without the request's hash."""
     return Request(b"", tuple(specs)).encoded()[1:]
 
 
 async def claim(redis: Redis, own_name: str, patience_s: float = PATIENCE_S) -> None:
-    """Return when no older gateway is connected to this database; see `InstanceGuard.wait_until_gone`."""
+    """Wait until no older gateway is connected to this database; see `InstanceGuard.wait_until_gone`."""
     await InstanceGuard(redis, own_name).wait_until_gone(patience_s)
 
 
 async def older_rivals(redis: Redis, own_name: str) -> list[dict[str, str]]:
-    """Connections of older gateways to this database; see `InstanceGuard.older`."""
+    """Return the connections of older gateways to this database; see `InstanceGuard.older`."""
     return await InstanceGuard(redis, own_name).older()
 
 
 async def says_cluster(store: Redis) -> bool:
-    """Whether a server says that it is part of a cluster; see `store.server.ask_server`."""
+    """Return whether a Redis server is in cluster mode; see `store.server.ask_server`."""
     return (await ask_server(store)).is_cluster
 
 
 def watch_signals(stop: Callable[[], None], reload: Callable[[], None], terminal: Terminal | None = None) -> None:
-    """Have the signals of a relay answered in its event loop; see `runtime.signals`."""
+    """Install a relay's stop and reload signal handlers in the running event loop; see `runtime.signals`."""
     signals.watch_signals("relay", stop, reload, terminal=terminal)
 
 
