@@ -332,7 +332,7 @@ class Endpoint:
         raise UnknownCommand(command[:-1])
 
     def _admit(self, arrival: Arrival) -> None:
-        """Apply the format 1 policy and the access check: raise for a bad request, turn a bad response into an error."""
+        """Apply the format 1 policy and access check: raise for a bad request, turn a bad response into an error."""
         if arrival.epoch is None and arrival.kind != "error" and (refusal := self._format_1.rejection(arrival)):
             if arrival.kind == "request":
                 raise refusal

@@ -89,7 +89,7 @@ class LocalTwin:
         return Address(self.twin_id, self.session)
 
     def under(self, record: Twin) -> "LocalTwin":
-        """Return these settings, restricted to format 2 if the key is a working key, which format 1 does not support."""
+        """Return these settings, restricted to format 2 if the key is a working key (unsupported in format 1)."""
         return self if self.identity.account == record.account else replace(self, least_format=2, most_format=2)
 
     def new_keyring(self) -> Keyring:

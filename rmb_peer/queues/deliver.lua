@@ -1,15 +1,15 @@
--- Pushes values for local programs, each with its marks and the end of its destination, or not at all; then adds dead
--- letters and removes outbox entries. All in one atomic step.
--- KEYS: deadlines, dead letters, outbox; other names come with the messages, so this store is one server, not a cluster
--- ARGV: entries a list may hold, dead letters kept, prefixes of backlog, open and told keys, what stands for a caller that
---   has gone, seconds that an unread error is kept, number of dead letters (each: kind, reason, raw, uid, list), number of
---   outbox entries (each: id), number of keys of large ones among these (each: name), then for each delivery:
---   list, value, seconds to keep marks, mark or "", second mark or "", "1" to bury what cannot be pushed, "0", or "p" if
---   the value is the name of a list that holds the value alone: it is moved, or deleted,
---   ending: "" none, "a" an answer, "e" an error of ours; its uid, twin ("" for the only one), seconds to accept more,
---   for a request: seconds that the list of its service lives at least, or -1: it has no end; else 0
--- Returns: for each delivery 0 delivered, 1 repeated, 2 full, 3 late, 4 caller gone, or the error text of the store; for a
---   request that was delivered the length of its list, as a negative number
+-- Atomically pushes messages to local programs' lists, adds dead letters and deletes outbox entries. Each push also sets its
+-- deduplication keys (marks) and completes its request's destination, or does none of these.
+-- KEYS: deadlines, dead letters, outbox; other key names come with the messages, so Redis Cluster is not supported
+-- ARGV: list length limit, dead letter limit, prefixes of backlog, open and told keys, the "caller has gone" marker,
+--   expiry of an unread error, number of dead letters (each: kind, reason, raw, uid, list), number of outbox entries
+--   (each: id), number of keys of large entries among them (each: name), then for each delivery:
+--   list, value, expiry of the marks, mark or "", second mark or "", mode: "1" to dead-letter it if the push fails, "0" not
+--   to, or "p" if the value is the name of a one-element list, which is moved or deleted,
+--   completion: "" none, "a" a response, "e" a local error; its uid, twin ("" if the only one), seconds to accept more,
+--   for a request: minimum TTL of its service's list, or -1 for no expiry; otherwise 0
+-- Returns: for each delivery 0 delivered, 1 duplicate, 2 full, 3 late, 4 caller gone, or the Redis error text; for a
+--   delivered request, the negated length of its list
 local DEADLINES, DEAD, OUTBOX = KEYS[1], KEYS[2], KEYS[3]
 local entries_max, dead_max = tonumber(ARGV[1]), ARGV[2]
 local BACKLOG, OPEN, TOLD, GONE, unread_s = ARGV[3], ARGV[4], ARGV[5], ARGV[6], ARGV[7]
@@ -22,14 +22,14 @@ local function bury(kind, reason, raw, uid, list)
   redis.call("XADD", DEAD, "MAXLEN", "~", dead_max, "*", unpack(fields))
 end
 
--- The last destination has ended: no deadline; more answers are matched for a while.
+-- All destinations are complete: remove the deadline, and accept further responses for `kept` seconds.
 local function finish(uid, kept)
   redis.call("ZREM", DEADLINES, uid)
   redis.call("EXPIRE", BACKLOG .. uid, kept)
   redis.call("EXPIRE", TOLD .. uid, kept)
 end
 
--- An error of ours ends a destination; whether it was open.
+-- Completes a destination with a local error; returns whether it was still open.
 local function tell(uid, twin)
   if twin == "" then
     if redis.call("ZREM", DEADLINES, uid) == 0 then return false end
@@ -47,14 +47,14 @@ local function tell(uid, twin)
   return true
 end
 
--- Whether the life of a request is over, although some of its destinations have not ended: no gateway ran to end them.
+-- Returns whether a request has expired with destinations still open, because no gateway was running to time them out.
 local function outlived(uid, kept)
   local deadline = redis.call("ZSCORE", DEADLINES, uid)
   return deadline and tonumber(redis.call("TIME")[1]) >= tonumber(deadline) + kept
 end
 
--- An answer ends a destination, or follows another answer; false when an error of ours came first. One that follows counts
--- no longer than its marks live: it may be a repeat.
+-- Records a response; returns false if a local error came first. A further response is accepted only while its marks
+-- would still exist, since it may be a duplicate.
 local function answer(uid, twin, kept)
   if twin == "" then
     if redis.call("ZREM", DEADLINES, uid) == 1 then
@@ -72,7 +72,7 @@ end
 
 local function mark_new(mark, ttl) return mark == "" or redis.call("SET", mark, "", "NX", "EX", ttl) end
 
--- As LPUSH, of the one entry of another list, which is then gone. LMOVE reads the entry, RENAME does not.
+-- Like LPUSH, but moves the only element of the list `parcel`. RENAME is preferred because LMOVE reads the element.
 local function push_parcel(list, parcel)
   if redis.call("EXISTS", list) == 0 then
     redis.call("RENAME", parcel, list)
@@ -83,11 +83,11 @@ local function push_parcel(list, parcel)
   return type(moved) == "table" and moved or redis.call("LLEN", list)
 end
 
-local lives, had_entries = {}, {} -- of the lists that got requests: seconds, and whether others were there before
+local lives, had_entries = {}, {} -- for each list that got requests: its TTL, and whether it was non-empty before
 local persisted
 
--- One command for each mark and one for the push, and no questions first: a push that must not be is taken back, which is rare
--- and not visible, because nothing else runs meanwhile.
+-- Optimistic: one command per mark and one for the push, without checks first. An invalid push is undone, which is rare,
+-- and invisible because scripts are atomic.
 local function deliver(list, value, ttl, mark, second, or_bury, how, uid, twin, kept, life_s)
   if not mark_new(mark, ttl) then return 1 end
   if not mark_new(second, ttl) then
@@ -111,7 +111,7 @@ local function deliver(list, value, ttl, mark, second, or_bury, how, uid, twin, 
     problem = 3
   end
   if problem then
-    if type(length) == "number" then redis.call("LTRIM", list, 1, -1) end -- does not read it, as LPOP would
+    if type(length) == "number" then redis.call("LTRIM", list, 1, -1) end -- unlike LPOP, does not read the value
     if mark ~= "" then redis.call("DEL", mark, second) end
     if or_bury == "1" and problem ~= 4 then
       local why = problem == 2 and "full" or problem
@@ -119,10 +119,10 @@ local function deliver(list, value, ttl, mark, second, or_bury, how, uid, twin, 
     end
     return problem
   end
-  if length == 1 and (how == "e" or or_bury == "1") then -- what may be buried is an error of ours, with or without an ending
+  if length == 1 and (how == "e" or or_bury == "1") then -- mode "1" always means a local error
     redis.call("EXPIRE", list, unread_s)
   elseif length > 1 and how == "a" and list ~= persisted then
-    redis.call("PERSIST", list) -- it may hold an unread error, and is in use after all
+    redis.call("PERSIST", list) -- an unread error may have set an expiry, but the list is in use
     persisted = list
   end
   if life_s == "0" then return 0 end
@@ -131,10 +131,10 @@ local function deliver(list, value, ttl, mark, second, or_bury, how, uid, twin, 
   return -length
 end
 
--- The list of a service goes with the youngest request in it: nobody may ever serve its command. One without an expiry holds
--- what a program here pushed, and stays.
+-- A service's list expires with its newest request, since its command may never be served. A list without an expiry
+-- holds messages that a local program pushed, and is kept.
 local function let_expire(list, life_s)
-  if life_s == 0 then -- no end; it may have had one before the gateway was told so
+  if life_s == 0 then -- no expiry; remove one that an earlier configuration set
     if had_entries[list] then redis.call("PERSIST", list) end
     return
   end

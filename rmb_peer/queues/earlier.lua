@@ -1,7 +1,7 @@
--- Records, once, what the store held before the default limits applied to it.
+-- Records, once, which data was in Redis before the default limits applied to it.
 -- KEYS: the record, dead letters
 -- ARGV: unused
--- Returns: the Unix millisecond of that moment, and the bytes of dead letters then; 0 once all of those are gone
+-- Returns: the Unix millisecond of that moment, and the size of the dead letters then; 0 once all of those are gone
 local EARLIER, DEAD = KEYS[1], KEYS[2]
 if redis.call("EXISTS", EARLIER) == 0 then
   local now = redis.call("TIME")

@@ -1,8 +1,7 @@
--- Ends the batch in the outbox of ordered lists, if it still has this stamp: pushes its receipts, and forgets it.
+-- Pushes the receipts of the batch in the ordered-list outbox and deletes the batch, if it still has the given stamp.
 -- KEYS: the outbox, its stamp
--- ARGV: entries a list may hold, what stands for a caller that has gone, seconds that a new list is kept, the stamp, then
---   for each receipt: list, value
--- Returns: the places of the receipts that their lists could not take, from 0
+-- ARGV: list length limit, the "caller has gone" marker, expiry of a new list, the stamp, then for each receipt: list, value
+-- Returns: the zero-based indices of the receipts that could not be pushed
 local failed = {}
 if redis.call("GET", KEYS[2]) ~= ARGV[4] then return failed end
 redis.call("UNLINK", KEYS[1], KEYS[2])

@@ -1,9 +1,9 @@
--- Pushes agreed messages to the list of a group, as far as it has room, and notes how far the log is read: both or neither.
+-- Atomically pushes committed messages to a group's list, up to its limits, and advances the group's log position.
 -- KEYS: the positions of all groups
--- ARGV: entries a list may hold, and bytes; the length of a trail; the group, its list, its trail, the position that the
---   caller expects, the one after all messages and its checksum, then for each message: the position after it, its
---   checksum, its value. A checksum may be empty
--- Returns: the position now, how many were pushed, and why not all: "full", the store's error, or "" (another position)
+-- ARGV: list length limit, list byte limit, trail length; the group, its list, its trail, the expected current position,
+--   the position after all messages and its checksum, then for each message: the position after it, its checksum, its
+--   value. A checksum may be empty
+-- Returns: the new position, the number pushed, and why it stopped: "full", a Redis error, or "" (unexpected position)
 local entries_max, bytes_max, trail_max = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local group, list, trail, before = unpack(ARGV, 4, 7)
 local position = redis.call("HGET", KEYS[1], group) or ""

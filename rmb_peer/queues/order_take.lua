@@ -1,6 +1,6 @@
--- Moves what programs want ordered into the outbox, oldest first, and stamps that batch; unless there still is one.
--- KEYS: the list of programs, the outbox, its stamp
--- ARGV: largest count, bytes after which no more is taken, the stamp for a new batch
+-- Moves a batch of messages to be ordered into the outbox, oldest first, and stamps it, unless the outbox holds a batch.
+-- KEYS: the input list, the outbox, its stamp
+-- ARGV: count limit, byte limit, the stamp for a new batch
 -- Returns: the stamp, and the batch, newest first
 local input, outbox, stamp = unpack(KEYS)
 if redis.call("EXISTS", outbox) == 0 then

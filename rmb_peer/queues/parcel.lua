@@ -1,8 +1,8 @@
--- Makes a string that was written piece by piece the only entry of a list, without another trip through a client, a
--- script or the append-only file: SORT is the one command that copies a string into a list.
--- KEYS: the string, a list for its name, the list to make
--- ARGV: the name, what the string's key has instead of it, bytes of the string, seconds that the list is kept
--- Returns: 1; 0 if this store does not let us (its user may read some keys only)
+-- Turns a string that was written in chunks into a one-element list, without passing it through a client, a script or the
+-- append-only file. SORT is the only command that copies a string into a list.
+-- KEYS: the string, a temporary list for its name, the target list
+-- ARGV: the name, the SORT pattern that maps it to the string's key, the string's length, expiry of the list
+-- Returns: 1, or 0 if Redis denies the SORT because the user may read only some keys
 if redis.call("STRLEN", KEYS[1]) ~= tonumber(ARGV[3]) then
   return redis.error_reply("NOPARCEL what was written is gone")
 end

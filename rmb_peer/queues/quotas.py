@@ -130,7 +130,7 @@ class SenderQuotas:
             self._count(found, twin, -entry[1])
 
     def measured(self, name: str, length: int) -> None:
-        """Update a list's accounting from its actual length, refunding the oldest entries, which services have popped."""
+        """Update a list's accounting from its actual length, refunding the oldest entries as popped."""
         found = self._lists.get(name)
         taken = 0 if found is None else len(found.entries) - found.under_way - length
         if found is not None and taken > 0:

@@ -1,16 +1,15 @@
--- Returns, delays or buries an entry whose worker is dead, or whose pause before the next try is over.
--- KEYS: where it is held (lease list, or the sorted set of what waits), heartbeat, queue, waiting set, tries, dead
---       letters, reply list
+-- Requeues, delays or dead-letters an entry whose worker is dead or whose retry delay has passed.
+-- KEYS: the entry's location (lease list or retry set), heartbeat, queue, retry set, attempt counter, dead letters, reply list
 -- ARGV: held by: "lease" or "pause"
---       its identity there: SHA-1 of the newest entry of the lease list, or the member of the sorted set
---       what to do: "queue", "wait" or "bury"
---       tries, seconds to remember them; due time, command, most entries that wait; reason, most dead letters, answer
---       for a member of the sorted set: where in it the entry begins, from 1
---       seconds that the entry still lives, and its queue with it; 0: for ever
--- Returns: 1, or 0 when another janitor was faster, or the worker lives: then nothing has changed
+--       its identity there: SHA-1 of the newest entry of the lease list, or the member of the retry set
+--       action: "queue", "wait" or "bury"
+--       attempts, expiry of the counter; due time, command, retry set limit; reason, dead letter limit, error response
+--       for a member of the retry set: the offset of the entry in it, from 1
+--       the entry's remaining lifetime, which its queue must outlive; 0: no expiry
+-- Returns: 1, or 0 without any change if another janitor was first or the worker is alive
 local by, identity, action = ARGV[1], ARGV[2], ARGV[3]
 
--- A key of a wrong type fails here, before anything is taken away that could then go nowhere.
+-- A key of a wrong type fails here, before an entry is removed and could be lost.
 redis.call("LLEN", KEYS[3])
 redis.call("ZCARD", KEYS[4])
 redis.call("XLEN", KEYS[6])
@@ -36,10 +35,10 @@ end
 if by == "lease" then redis.call("SET", KEYS[5], ARGV[4], "EX", ARGV[5]) end
 if action == "wait" and redis.call("ZCARD", KEYS[4]) < tonumber(ARGV[8]) then
   local now = redis.call("TIME")
-  local number = now[1] .. string.format("%06d", now[2]) -- so that two equal entries stay two
+  local number = now[1] .. string.format("%06d", now[2]) -- keeps identical entries distinct
   redis.call("ZADD", KEYS[4], ARGV[6], number .. ":" .. #ARGV[7] .. ":" .. ARGV[7] .. entry)
 else
-  local length, life_s = redis.call("RPUSH", KEYS[3], entry), tonumber(ARGV[13]) -- workers take from the right
+  local length, life_s = redis.call("RPUSH", KEYS[3], entry), tonumber(ARGV[13]) -- workers pop from the right
   local left_s = length > 1 and redis.call("TTL", KEYS[3]) or 0
   if life_s == 0 then
     if left_s > 0 then redis.call("PERSIST", KEYS[3]) end

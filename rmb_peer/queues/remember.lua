@@ -1,7 +1,7 @@
--- Stores who waits for which uid, the deadline, and the last outbox entry for which this was done. One atomic step.
--- KEYS: deadlines, last entry remembered
+-- Atomically stores pending-request records, their deadlines, and the id of the last outbox entry recorded.
+-- KEYS: deadlines, last entry recorded
 -- ARGV: prefixes of backlog and open keys, last entry, then for each request:
---   uid, record, deadline, number of twins (0 for a single destination), then for each: twin, how often it was asked
+--   uid, record, deadline, number of twins (0 for a single destination), then for each: twin, how often `dst` lists it
 local records, deadlines, i = { KEYS[2], ARGV[3] }, {}, 4
 while i <= #ARGV do
   local uid, twins = ARGV[i], tonumber(ARGV[i + 3])

@@ -1,27 +1,27 @@
--- Moves items from the two input lists into the outbox, oldest first, taking turns between the lists.
--- KEYS: waited-for requests, requests, waited-for replies, replies, outbox, number of takes
--- ARGV: bytes from which on an item is large, what the key of a large one begins with, largest count, bytes after which
---   to stop, both parts of the highest outbox id that the gateway has seen, a random number;
---   behind a blocking move also: the number that this take must get, and "q" or "r" for the list of the move
--- Returns: the number of this take, or of the last one when nothing is taken; 1 if it stopped at a limit, else 0; then for
---   each item: outbox id, "q" or "r" (in capitals if the item has a key of its own), content ("" if it was not read).
---   Nil, and nothing is taken, when it would get another number than it must.
--- Items that a blocking move already fetched (1 and 3) are older than those in the lists behind them (2 and 4).
--- A large item that is alone in its list, for example after a move, is not read: its list is renamed, and the outbox entry
--- refers to it. To read 22 MB into script, stream and answer would block the store for 60 to 95 ms.
+-- Moves items from the two input lists into the outbox, oldest first, alternating between the lists. One call is a "take".
+-- KEYS: staged requests, requests, staged replies, replies, outbox, sequence number of takes
+-- ARGV: size from which an item is large, key prefix of large items, count limit, byte limit, both parts of the highest
+--   outbox id that the gateway has seen, a random number;
+--   if pipelined behind a BLMOVE also: the expected sequence number, and "q" or "r" for the list of the BLMOVE
+-- Returns: the sequence number of this take, or of the last one if nothing is moved; 1 if it stopped at a limit, else 0; then
+--   for each item: outbox id, "q" or "r" (in capitals if the item has its own key), content ("" if it was not read).
+--   Nil, without moving anything, if the sequence number is not the expected one.
+-- Items that a BLMOVE has staged (keys 1 and 3) are older than those in the input lists (2 and 4).
+-- A large item that is alone in its list, for example after a BLMOVE, is not read: its list is renamed, and the outbox entry
+-- refers to it. Copying 22 MB into script, stream and reply would block Redis for 60 to 95 ms.
 local APART_BYTES = 32768 -- items of this mean size get a key of their own, too: a move adds no copy to the append-only file
 local OUTBOX, TAKES = KEYS[5], KEYS[6]
-local unseen = redis.call("EXISTS", KEYS[1], KEYS[2], KEYS[3], KEYS[4]) -- lists that hold something
+local unseen = redis.call("EXISTS", KEYS[1], KEYS[2], KEYS[3], KEYS[4]) -- number of non-empty lists
 if unseen == 0 then
   local last = redis.pcall("GET", TAKES)
   if type(last) == "string" and #last < 16 and last:find("^%d+$") then return { tonumber(last), 0 } end
-  if last then redis.call("DEL", TAKES) end -- damaged: the gateway would read another number from it, and ask for ever
+  if last then redis.call("DEL", TAKES) end -- corrupt: the gateway would parse a different number and retry forever
   return { 0, 0 }
 end
 
--- The first write fails when memory is full, so that nothing is taken.
+-- The first write fails when memory is full, so that nothing is dequeued.
 local number = redis.pcall("INCR", TAKES)
-if type(number) ~= "number" or number < 1 then -- a damaged number costs a look into the outbox, and no item
+if type(number) ~= "number" or number < 1 then -- a corrupt number causes a reread of the outbox, but loses no item
   number = 0
   redis.call("SET", TAKES, 0)
   if ARGV[8] then return false end
@@ -37,7 +37,7 @@ local source = { kind = "q", at = 0, last = 2, left = 0, each = 0 }
 local other = { kind = "r", at = 2, last = 4, left = 0, each = 0 }
 if ARGV[9] == "r" then source, other = other, source end
 
--- Uids and `once` are derived from outbox ids, so an id must not recur when the store or its clock goes back. Ids therefore
+-- Uids and `once` are derived from outbox ids, so an id must not recur when Redis or its clock goes back. Ids therefore
 -- stay above the highest one seen, and their sequence part takes a random step.
 local time, step = redis.call("TIME"), tonumber(ARGV[7])
 local ms, sequence = time[1] * 1000 + math.floor(time[2] / 1000), step
@@ -71,7 +71,7 @@ while source and #taken < count_max * 3 + 2 and bytes < bytes_max do
     source.left = redis.call("LLEN", KEYS[source.at])
     if source.left > 0 then
       unseen = unseen - 1
-      local size = redis.pcall("MEMORY", "USAGE", KEYS[source.at]) -- the user may lack the right
+      local size = redis.pcall("MEMORY", "USAGE", KEYS[source.at]) -- the user may lack the permission
       source.each = type(size) == "number" and size / source.left or 0
       unread = source.left == 1 and source.each >= large_bytes
     end
@@ -86,7 +86,7 @@ while source and #taken < count_max * 3 + 2 and bytes < bytes_max do
       if type(id) == "table" then return id end
       if unread then
         redis.call("RENAME", list, prefix .. id)
-        redis.call("PERSIST", prefix .. id) -- whatever the list had
+        redis.call("PERSIST", prefix .. id) -- drop any expiry of the input list
         bytes = bytes + source.each
       else
         item = redis.call("LMOVE", list, prefix .. id, "RIGHT", "LEFT")
@@ -95,7 +95,7 @@ while source and #taken < count_max * 3 + 2 and bytes < bytes_max do
     else
       item = redis.call("RPOP", list)
       local id = add(source.kind, item)
-      if type(id) == "table" then -- the outbox is no stream
+      if type(id) == "table" then -- the outbox is not a stream
         redis.call("RPUSH", list, item)
         return id
       end

@@ -1,14 +1,14 @@
--- Pushes messages of topics to the lists of their subscribers, each once, and names what a subscriber has missed.
--- What does not fit into a full list counts as missed from then on. gossip/DESIGN.md explains runs.
--- KEYS: the write counter; other names come with the messages, so this store is one server, not a cluster
--- ARGV: entries a list may hold, Unix milliseconds, then for each message:
---   list, key of what it was given, author and topic, epoch, number,
---   "m" a message, "o" an old one: only for who has had others of this author, "n" no message: only name what is missed
+-- Pushes topic messages to subscribers' lists, dropping duplicates and reporting gaps in the `missed` field.
+-- A message that does not fit into a full list counts as missed from then on. gossip/DESIGN.md explains runs.
+-- KEYS: the write counter; other key names come with the messages, so Redis Cluster is not supported
+-- ARGV: list length limit, Unix milliseconds, then for each message:
+--   list, key of its delivery positions, publisher and topic, epoch, number,
+--   "m" a message, "o" an old message, only for lists that had others of this publisher, "n" no message, only a gap report
 --   value: JSON up to the value of its last key, `missed`
 --   run (0: none), first number of the run, time of sending, first number that the gateway remembers pushing (0: none)
--- Returns: for each 0 pushed, 1 had before, 2 the list is full, 3 it is no list, or its program has gone, 4 too old;
+-- Returns: for each 0 pushed, 1 duplicate, 2 the list is full, 3 not a list, or its program has gone, 4 too old;
 --   then the write counter
--- Two fields per author: "epoch number", and under "runs " the same, then run, time, and " run:number" of earlier runs.
+-- Two fields per publisher: "epoch number", and under "runs " the same, then run, time, and " run:number" of earlier runs.
 local entries_max, now = tonumber(ARGV[1]), tonumber(ARGV[2])
 local RETENTION_MS, EARLIER_BYTES_MAX = 600000, 256
 
@@ -58,7 +58,7 @@ local function deliver(list, given, author, epoch, number, kind, value, run, run
   local last_missed = kind == "n" and number or number - 1
   local missed = first <= last_missed and string.format("[%.0f,%.0f]", first, last_missed) or "null"
   redis.call("LPUSH", list, value .. missed .. (restarted and ',"restarted":true}' or "}"))
-  if length > 0 then redis.call("PERSIST", list) end -- it may hold an unread error, and is in use after all
+  if length > 0 then redis.call("PERSIST", list) end -- an unread error may have set an expiry, but the list is in use
   local position = string.format("%.0f %.0f", epoch, number)
   local at = math.max(last and last.at or 0, math.min(sent_at, now))
   redis.call("HSET", given, author, position, "runs " .. author, string.format("%s %.0f %.0f%s", position, run, at, earlier))

@@ -1,6 +1,6 @@
--- Moves what programs pushed about topics into a batch of its own, oldest first, unless there still is one.
--- KEYS: what a blocking move fetched, the list behind it, the batch
--- ARGV: the batch is closed at this count, or at these bytes
+-- Moves publications or subscriptions into a batch list, oldest first, unless that list still holds a batch.
+-- KEYS: the staging list of the BLMOVE, the input list, the batch
+-- ARGV: count limit, byte limit
 -- Returns: the batch, newest first
 if redis.call("EXISTS", KEYS[3]) == 0 then
   local left, bytes_left = tonumber(ARGV[1]), tonumber(ARGV[2])

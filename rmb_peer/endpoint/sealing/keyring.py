@@ -235,7 +235,7 @@ class Keyring:
         contact.ask_at_s = max(contact.prekey.until_s, contact.pause_until_s)
 
     def lift_pin(self, contact: Contact, now_s: int) -> bool:
-        """Let a contact fall back to format 1; return false if it is not pinned or its unexpired prekey forbids that."""
+        """Let a contact fall back to format 1; return false if it is unpinned or its valid prekey forbids that."""
         pin = contact.pin
         if pin is None or pin.lifted or (pin.prekey.least_format > 1 and now_s < pin.prekey.until_s):
             return False

@@ -1,10 +1,10 @@
-// Draws what the program sends. Every text is put in as text, never as markup: names and errors may be a stranger's.
+// Renders the view that the server sends. Strings are inserted as text, never as markup: they may be untrusted.
 "use strict";
 
 const byId = (id) => document.getElementById(id);
 const drawn = new Map();
 
-// Characters that steer instead of being seen, such as those that turn the reading direction, are shown as their codes.
+// Control characters, such as bidirectional overrides, are shown as their codes.
 const visible = (text) =>
   String(text).replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
 
@@ -18,7 +18,7 @@ function make(name, properties = {}, ...children) {
   return node;
 }
 
-// What has not changed is left alone: a selection or the keyboard's place in it stays.
+// Unchanged elements are not replaced, so that text selection and keyboard focus survive.
 function draw(id, value, nodes) {
   const text = JSON.stringify(value);
   if (drawn.get(id) === text) return;
@@ -41,7 +41,7 @@ function chart({ title, unit, values, step_s: step }) {
   const known = values.filter((value) => value !== null);
   const most = Math.max(...known, 0);
   const last = values.length ? values[values.length - 1] : null;
-  const slots = Math.min(Math.max(values.length - 1, 30), 3600 / step); // a young program fills its chart, too
+  const slots = Math.min(Math.max(values.length - 1, 30), 3600 / step); // a short history fills the chart too
   const minutes = Math.round((slots * step) / 60);
   const at = (index) => slots - (values.length - 1) + index;
   const drawing = svg("svg", {
@@ -53,7 +53,7 @@ function chart({ title, unit, values, step_s: step }) {
   values.forEach((value, index) => {
     if (value === null) return end(index - 1);
     const point = `${at(index)} ${98 - (most ? value / most : 0) * 94}`;
-    line += (begun === null ? `M${point}h0` : "L" + point); // a value that stands alone is a dot
+    line += (begun === null ? `M${point}h0` : "L" + point); // an isolated value is drawn as a dot
     area += (begun === null ? "M" : "L") + point;
     if (begun === null) begun = at(index);
   });
@@ -102,7 +102,7 @@ function table({ title, heads, rows, empty, note }) {
 
 function tell(tone, text) {
   const state = byId("state");
-  if (state.textContent === visible(text) && state.classList.contains(tone)) return; // it would be read aloud again
+  if (state.textContent === visible(text) && state.classList.contains(tone)) return; // a screen reader would announce it again
   state.className = `state ${tone}`;
   state.textContent = visible(text);
 }
@@ -168,5 +168,5 @@ const events = new EventSource("page/events");
 events.onmessage = (event) => show(JSON.parse(event.data));
 events.onerror = () => {
   tell("bad", "The program does not answer. What is below may be old; the page tries again by itself.");
-  if (events.readyState === EventSource.CLOSED) setTimeout(() => location.reload(), 5000); // it was refused, not lost
+  if (events.readyState === EventSource.CLOSED) setTimeout(() => location.reload(), 5000); // rejected rather than disconnected
 };
