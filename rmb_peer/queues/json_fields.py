@@ -37,7 +37,7 @@ def text(fields: dict[str, Any], name: str) -> str:
     """
     value = fields.get(name)
     if not isinstance(value, str):
-        raise BadRequest(f"`{name}` must be a text")
+        raise _invalid(fields, name, "a string")
     return value
 
 
@@ -49,7 +49,7 @@ def optional_text(fields: dict[str, Any], name: str) -> str | None:
     """
     value = fields.get(name)
     if value is not None and not isinstance(value, str):
-        raise BadRequest(f"`{name}` must be a text or null")
+        raise BadRequest(f"`{name}` must be a string or null")
     return value
 
 
@@ -61,7 +61,7 @@ def integer(fields: dict[str, Any], name: str, most: int) -> int:
     """
     value = fields.get(name)
     if type(value) is not int or not 0 <= value <= most:  # bool is an int to isinstance
-        raise BadRequest(f"`{name}` must be an integer from 0 to {most}")
+        raise _invalid(fields, name, f"an integer from 0 to {most}")
     return value
 
 
@@ -87,5 +87,10 @@ def error_of(fields: dict[str, Any]) -> tuple[int, str] | None:
     if value is None:
         return None
     if not isinstance(value, dict):
-        raise BadRequest('`err` must be null or an object {"code": number, "message": text}')
+        raise BadRequest('`err` must be null or an object {"code": number, "message": string}')
     return integer(value, "code", U32_MAX), text(value, "message")
+
+
+def _invalid(fields: dict[str, Any], name: str, expected: str) -> BadRequest:
+    """Build the error for a required field that is absent or has an invalid value."""
+    return BadRequest(f"`{name}` must be {expected}" if name in fields else f"`{name}` is missing: expected {expected}")

@@ -89,8 +89,8 @@ SILENT_IN_THE_REFERENCE = {
     "destination too large": ({"dst": [2**32]}, 400, "malformed request: `dst` must be a list of twin ids"),
     "negative": ({"exp": -300}, 400, "malformed request: `exp` must be an integer"),
     "boolean": ({"exp": True}, 400, "malformed request: `exp` must be an integer"),
-    "no command": ({"cmd": ...}, 400, "malformed request: `cmd` must be a text"),
-    "no version": ({"ver": ...}, 400, "malformed request: `ver` must be an integer"),
+    "no command": ({"cmd": ...}, 400, "malformed request: `cmd` is missing"),
+    "no version": ({"ver": ...}, 400, "malformed request: `ver` is missing: expected an integer"),
     "empty command": ({"cmd": ""}, 403, "command refused: it is empty"),
     "own queue": ({"cmd": "system.local"}, 403, "command refused: 'system.local' names a queue"),
 }

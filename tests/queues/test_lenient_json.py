@@ -51,7 +51,7 @@ def test_numbers_are_texts_where_a_text_is_wanted() -> None:
     """References and lists are often numbers; digits are never lost."""
     read = parse_request(request(ref=18446744073709551615, ret=17, cmd=5))
     assert (read.reference, read.reply_to, read.command) == ("18446744073709551615", "17", "5")
-    with pytest.raises(MalformedMessage, match="`ref` must be a text or null"):
+    with pytest.raises(MalformedMessage, match="`ref` must be a string or null"):
         parse_request(request(ref=10**30))
 
 

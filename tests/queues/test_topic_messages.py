@@ -68,7 +68,7 @@ def test_json_of_other_languages() -> None:
     ("change", "text"),
     [
         ({"top": ""}, "a topic has a name"),
-        ({"top": None}, "`top` must be a text"),
+        ({"top": None}, "`top` must be a string"),
         ({"last": 257}, "`last` must be an integer from 0 to 256"),
         ({"last": True}, "`last` must be"),
         ({"from": [0]}, "`from` must be a list"),
