@@ -118,9 +118,9 @@ def examine(frame: bytes, own_twin: int, now_s: int, session: str | None = None)
     kind = envelope.WhichOneof("message")
     source, to = Address.from_message(envelope.source), envelope.destination
     if kind not in _KINDS:
-        raise NotForUs(f"{kind or 'an envelope without a kind'} is nothing that a gateway handles")
+        raise NotForUs(f"{kind or 'an envelope without a kind'} is not a message kind that a gateway handles")
     if not envelope.uid:
-        raise NotForUs(f"{kind} without a uid: nothing can be matched with it")
+        raise NotForUs(f"{kind} without a uid: a uid is needed to match requests and responses")
     if source.twin == 0:
         if kind != "error" or envelope.HasField("signature"):
             raise UnsignedMessage(kind)
@@ -134,10 +134,10 @@ def examine(frame: bytes, own_twin: int, now_s: int, session: str | None = None)
         raise ClockSkew(f"timestamp is {timestamp - now_s} s in the future", envelope)
     if left_s > LIFETIME_S_ACCEPTED:
         raise ClockSkew(f"lifetime of {left_s} s exceeds {LIFETIME_S_ACCEPTED} s", envelope)
-    return Arrival(envelope, source, kind, left_s, _marks(envelope, source, frame), len(frame))
+    return Arrival(envelope, source, kind, left_s, _dedup_keys(envelope, source, frame), len(frame))
 
 
-def _marks(envelope: Envelope, source: Address, frame: bytes) -> tuple[str, ...]:
+def _dedup_keys(envelope: Envelope, source: Address, frame: bytes) -> tuple[str, ...]:
     """Return the deduplication keys of an envelope.
 
     The signature key blocks replays by anyone; the `once` key detects a re-signed retransmission. The uid is not a key,

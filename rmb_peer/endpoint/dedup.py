@@ -9,29 +9,29 @@ MARKS_MAX = 10_000
 """Maximum deduplication keys kept: as many as the messages that relays hold for an offline twin."""
 
 
-class _First:
+class _Original:
     """The acknowledgement state of a message, with the duplicates that arrived before it was acknowledged."""
 
-    __slots__ = ("done", "repeats", "settled")
+    __slots__ = ("done", "duplicates", "settled")
 
     def __init__(self, done: Callable[[], None]) -> None:
         self.done = done
-        self.repeats: list[Arrival] = []
+        self.duplicates: list[Arrival] = []
         self.settled = False
 
     def settle(self) -> None:
         self.settled = True
         self.done()
-        for repeat in self.repeats:
-            repeat.settle()
-        self.repeats.clear()
+        for duplicate in self.duplicates:
+            duplicate.settle()
+        self.duplicates.clear()
 
 
 class Deduplicator:
     """An LRU cache of the deduplication keys of received messages."""
 
     def __init__(self, marks_max: int = MARKS_MAX) -> None:
-        self._seen: Lru[str, _First] = Lru(marks_max)
+        self._seen: Lru[str, _Original] = Lru(marks_max)
 
     def recognise(self, arrival: Arrival) -> bool:
         """Return whether a message is a duplicate; if not, record its keys.
@@ -45,9 +45,9 @@ class Deduplicator:
                 if first.settled:
                     arrival.settle()
                 else:
-                    first.repeats.append(arrival)
+                    first.duplicates.append(arrival)
                 return True
-        first = _First(arrival.done)
+        first = _Original(arrival.done)
         arrival.done = first.settle
         for mark in arrival.marks:
             self._seen.put(mark, first)

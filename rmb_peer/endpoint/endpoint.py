@@ -181,7 +181,7 @@ class Endpoint:
         self._answers: _Route | None = None
         self._admission: Callable[[Arrival], None] | None = None
         self._expected: dict[str, _Route] = {}
-        self._repeats = Deduplicator()
+        self._dedup = Deduplicator()
         self._errors_left = Allowance(ERRORS_MAX, ERRORS_BYTES_MAX)
         self._answers_left = Allowance(ANSWERS_MAX, ANSWERS_BYTES_MAX)
         self._renewals: set[int] = set()
@@ -260,7 +260,7 @@ class Endpoint:
         answered: asyncio.Future[Arrival] = asyncio.get_running_loop().create_future()
 
         # Several outcomes may arrive before the caller resumes; the first one wins.
-        def came(answer: Arrival) -> None:
+        def on_response(answer: Arrival) -> None:
             answer.settle()
             if answer.source.twin in (0, twin) and not answered.done():
                 answered.set_result(answer)
@@ -269,7 +269,7 @@ class Endpoint:
             if not answered.done():
                 answered.set_exception(error)
 
-        self.expect(uid, came)
+        self.expect(uid, on_response)
         try:
             async with asyncio.timeout(timeout_s):
                 self.send(Draft(request, failed=failed))
@@ -350,9 +350,9 @@ class Endpoint:
             if route is None:
                 self._drop("an answer that nobody waits for", arrival)
                 return False
-            if not route.keeps_marks and self._repeats.recognise(arrival):
+            if not route.keeps_marks and self._dedup.recognise(arrival):
                 self.counts["repeated"] += 1
-                event(_LOG, logging.DEBUG, "repeat recognised", uid=arrival.envelope.uid, source=str(arrival.source))
+                event(_LOG, logging.DEBUG, "dropped a duplicate", uid=arrival.envelope.uid, source=str(arrival.source))
                 return False
             answering = route.handler(arrival)
         except Exception as error:  # noqa: BLE001  # logged, and reported to the caller
@@ -386,7 +386,7 @@ class Endpoint:
 
     def _send_answer(self, answer: Answer, request: Envelope) -> None:
         if not self._send_back(answer.envelope(request), self._answers_left):
-            self.refuse(ErrorAnswer(TOO_MANY, "too many answers wait to leave: try again later"), request)
+            self.refuse(ErrorAnswer(TOO_MANY, "too many responses are waiting to be sent: try again later"), request)
 
     def _drop(self, text: str, arrival: Arrival) -> None:
         self.counts[text] += 1
@@ -432,7 +432,7 @@ class Endpoint:
         try:
             await self._registry.refresh(twin_id)
         except RegistryUnavailable as error:
-            event(_LOG, logging.DEBUG, "a record could not be renewed", twin=twin_id, reason=str(error))
+            event(_LOG, logging.DEBUG, "could not refresh a twin's record", twin=twin_id, reason=str(error))
         finally:
             self._renewals.discard(twin_id)
 
@@ -464,18 +464,18 @@ class Endpoint:
         size_bytes = envelope.ByteSize()
         if not left.enter(size_bytes):
             return False
-        under_way = True
+        in_flight = True
 
         def leave(_: object) -> None:
-            nonlocal under_way
-            if under_way:
+            nonlocal in_flight
+            if in_flight:
                 left.leave(size_bytes)
-            under_way = False
+            in_flight = False
 
         def failed(error: RmbError) -> None:
             leave(error)
             self.counts["answer not sent"] += 1
-            event(_LOG, logging.DEBUG, "an answer could not be sent", uid=envelope.uid, reason=str(error))
+            event(_LOG, logging.DEBUG, "a response could not be sent", uid=envelope.uid, reason=str(error))
 
         self.send(Draft(envelope, arrived=leave, failed=failed, postponed=leave, any_format=any_format))
         return True

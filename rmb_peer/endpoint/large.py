@@ -72,8 +72,8 @@ class LargeQueue(Generic[Item]):
         self._pass_on = pass_on
         self._waiting: dict[Hashable, deque[tuple[Item, int, bool]]] = {}
         self._items = self._bytes = 0
-        self._roomy = asyncio.Event()
-        self._turn = asyncio.Semaphore(AT_ONCE)
+        self._capacity_freed = asyncio.Event()
+        self._slots = asyncio.Semaphore(AT_ONCE)
 
     @property
     def busy(self) -> bool:
@@ -104,15 +104,15 @@ class LargeQueue(Generic[Item]):
     async def room(self) -> None:
         """Wait until the queue is below its limits; for callers that can apply backpressure."""
         while not self.has_room:
-            self._roomy.clear()
-            await self._roomy.wait()
+            self._capacity_freed.clear()
+            await self._capacity_freed.wait()
 
     async def _run(self, conversation: Hashable, waiting: deque[tuple[Item, int, bool]]) -> None:
         passed = 0
         while waiting:
             item, size_bytes, is_large = waiting.popleft()
             if is_large:
-                async with self._turn:
+                async with self._slots:
                     await self._large(item)
             else:
                 self._pass_on(item)
@@ -126,7 +126,7 @@ class LargeQueue(Generic[Item]):
         self._items += items
         self._bytes += size_bytes
         if self.has_room:
-            self._roomy.set()
+            self._capacity_freed.set()
 
 
 async def in_pieces(pieces: Iterable[Piece]) -> list[Piece]:

@@ -65,11 +65,14 @@ RECHECKS_MAX = 1024
 RECHECKS_BYTES_MAX = 64 * 1024 * 1024
 """Maximum bytes of messages waiting for a second lookup: four messages of maximum size."""
 
-LOOKUP_PATIENCE_S = 20.0
+LOOKUP_TIMEOUT_S = 20.0
 """How long a sender lookup is retried while the registry is unavailable; a restart takes less.
 
 Even with one last attempt, this is well below a relay's 40 s ping timeout (spec rmb 5.7, `protocol/held_pongs.py`).
 """
+
+LOOKUP_PATIENCE_S = LOOKUP_TIMEOUT_S
+"""Compatibility alias of `LOOKUP_TIMEOUT_S`."""
 
 LOOKUP_ITEMS_MAX = 10_000
 """Maximum messages waiting for a sender lookup; equal to the capacity of a service list."""
@@ -134,41 +137,41 @@ class Receiver:
             registry,
             self._looked_up,
             tasks.create_task,
-            patience_s=LOOKUP_PATIENCE_S,
+            patience_s=LOOKUP_TIMEOUT_S,
             items_max=LOOKUP_ITEMS_MAX,
             bytes_max=LOOKUP_BYTES_MAX,
         )
         self._queue: LargeQueue[Arrival] = LargeQueue(tasks.create_task, self._open_large, self._open)
         self._rechecks = Allowance(RECHECKS_MAX, RECHECKS_BYTES_MAX)
         self._verified: list[Arrival] = []
-        self._more_comes = False
-        self._unsettled = self._unsettled_bytes = 0
-        self._room = asyncio.Event()
-        self._room.set()
+        self._in_batch = False
+        self._unacked = self._unacked_bytes = 0
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
 
     @property
     def idle(self) -> bool:
         """Whether every received message has been acknowledged."""
         if self._negotiation is not None and self._negotiation.locked:
             return False
-        return not (len(self._inbox) or self._verified or self._lookups.waiting or self._queue.busy or self._unsettled)
+        return not (len(self._inbox) or self._verified or self._lookups.waiting or self._queue.busy or self._unacked)
 
     async def run(self) -> None:
         """Process frames from the inbox until cancelled."""
         while True:
             await self._inbox.wait_filled()
-            await self._room.wait()
+            await self._has_capacity.wait()
             await self._crypto.room()
             await self._queue.room()
-            self._more_comes = True  # dispatch in batches
+            self._in_batch = True  # dispatch in batches
             for count, frame in enumerate(self._inbox.take(BATCH_FRAMES), 1):
                 self._arrived(frame)
                 if count % YIELD_EVERY == 0:
                     if len(self._verified) >= HAND_OVER_AT:
-                        self._hand_over()
+                        self._dispatch_batch()
                     await asyncio.sleep(0)
-            self._more_comes = False
-            self._hand_over()
+            self._in_batch = False
+            self._dispatch_batch()
 
     def _arrived(self, frame: Received) -> None:
         data, large = frame.data, None
@@ -216,7 +219,7 @@ class Receiver:
         """Resolve the epoch key of a format 2 message, then queue the message for decryption or reject it."""
         negotiation = self._negotiation
         if negotiation is None:
-            self._refuse(arrival, InvalidSignature("this twin speaks format 1 only"))
+            self._reject(arrival, InvalidSignature("this twin supports only format 1"))
             return
         try:
             arrival.epoch = negotiation.keyring.accept(epoch, arrival.source, sender, int(time.time()))
@@ -264,12 +267,12 @@ class Receiver:
             elif arrival.large.number == CIPHER_FIELD:
                 arrival.payload = await asyncio.to_thread(_open_format_2, arrival, arrival.large.content)
             else:
-                raise CannotDecrypt("format 2 has no payload in clear")
+                raise CannotDecrypt("format 2 does not allow an unencrypted payload")
         except PeerError as error:
             self._look_up_again(arrival, error)
             return
         await self._crypto.opened(arrival.sender.id)  # the sender's earlier messages go first
-        self._hand_over()
+        self._dispatch_batch()
         settled = asyncio.Event()
         done = arrival.done
 
@@ -278,7 +281,7 @@ class Receiver:
             settled.set()
 
         arrival.done = settle
-        if self._pass_on(arrival):
+        if self._dispatch(arrival):
             await settled.wait()
 
     def _look_up_again(self, arrival: Arrival, error: PeerError) -> None:
@@ -289,7 +292,7 @@ class Receiver:
         if arrival.epoch is None and not arrival.rechecked and self._rechecks.enter(arrival.size_bytes):
             self._tasks.create_task(self._try_with_fresh_record(arrival, error))
         else:
-            self._refuse(arrival, error)
+            self._reject(arrival, error)
 
     async def _try_with_fresh_record(self, arrival: Arrival, error: PeerError) -> None:
         known = arrival.sender
@@ -300,44 +303,44 @@ class Receiver:
         finally:
             self._rechecks.leave(arrival.size_bytes)
         if fresh is None or fresh == known:
-            self._refuse(arrival, error)
+            self._reject(arrival, error)
         else:
             arrival.rechecked = True
             self._looked_up(arrival, fresh)
 
-    def _refuse(self, arrival: Arrival, error: PeerError) -> None:
+    def _reject(self, arrival: Arrival, error: PeerError) -> None:
         self._to.refused(error, arrival.envelope)
         arrival.settle()
 
     def _add(self, arrival: Arrival) -> None:
         self._verified.append(arrival)
-        if not self._more_comes:
-            self._hand_over()
+        if not self._in_batch:
+            self._dispatch_batch()
 
-    def _hand_over(self) -> None:
+    def _dispatch_batch(self) -> None:
         """Dispatch all verified messages in one event loop iteration, so that handlers can batch them."""
         verified, self._verified = self._verified, []
         for arrival in verified:
-            self._pass_on(arrival)
+            self._dispatch(arrival)
 
-    def _pass_on(self, arrival: Arrival) -> bool:
+    def _dispatch(self, arrival: Arrival) -> bool:
         if arrival.epoch is None and arrival.sender is not None and self._negotiation is not None:
             keyring = self._negotiation.keyring
             keyring.heard_format_1(arrival.source, arrival.sender, arrival.envelope.prekey, int(time.time()))
         if arrival.kind != "request" or arrival.envelope.request.command != TOPIC_COMMAND:
             self._journal.note(arrival.envelope.uid, "received", source=str(arrival.source), kind=arrival.kind)
         arrival.counted = self._settled
-        self._unsettled += 1
-        self._unsettled_bytes += arrival.size_bytes
-        if self._unsettled >= UNSETTLED_MAX or self._unsettled_bytes >= UNSETTLED_BYTES_MAX:
-            self._room.clear()
+        self._unacked += 1
+        self._unacked_bytes += arrival.size_bytes
+        if self._unacked >= UNSETTLED_MAX or self._unacked_bytes >= UNSETTLED_BYTES_MAX:
+            self._has_capacity.clear()
         return self._to.genuine(arrival)
 
     def _settled(self, arrival: Arrival) -> None:
-        self._unsettled -= 1
-        self._unsettled_bytes -= arrival.size_bytes
-        if self._unsettled < UNSETTLED_MAX and self._unsettled_bytes < UNSETTLED_BYTES_MAX:
-            self._room.set()
+        self._unacked -= 1
+        self._unacked_bytes -= arrival.size_bytes
+        if self._unacked < UNSETTLED_MAX and self._unacked_bytes < UNSETTLED_BYTES_MAX:
+            self._has_capacity.set()
 
 
 def _open_format_2(arrival: Arrival, body: bytes | memoryview) -> bytes:

@@ -51,22 +51,22 @@ class Retries:
         if not _has_time(answer, why) or not self._left.enter(len(answer.data)):
             return False
         self.count += 1
-        self._later(answer, why, Backoff(PAUSE_S_FIRST, PAUSE_S_MAX, self._random))
+        self._schedule(answer, why, Backoff(PAUSE_S_FIRST, PAUSE_S_MAX, self._random))
         return True
 
-    def _later(self, answer: OutgoingEnvelope, why: LinkOutcome, pauses: Backoff) -> None:
-        pause_s = why.retry_after_ms / 1000 + pauses.next_s()
-        asyncio.get_running_loop().call_later(pause_s, self._again, answer, pauses)
+    def _schedule(self, answer: OutgoingEnvelope, why: LinkOutcome, backoff: Backoff) -> None:
+        delay_s = why.retry_after_ms / 1000 + backoff.next_s()
+        asyncio.get_running_loop().call_later(delay_s, self._resend, answer, backoff)
 
-    def _again(self, answer: OutgoingEnvelope, pauses: Backoff) -> None:
-        def ended(tell: Callable[[], None]) -> None:
+    def _resend(self, answer: OutgoingEnvelope, backoff: Backoff) -> None:
+        def ended(notify: Callable[[], None]) -> None:
             self.count -= 1
             self._left.leave(len(answer.data))
-            tell()
+            notify()
 
         def refused(why: LinkOutcome) -> None:
             if _has_time(answer, why):
-                self._later(answer, why, pauses)
+                self._schedule(answer, why, backoff)
             else:
                 ended(lambda: answer.refused(why))
 

@@ -335,7 +335,10 @@ class Sender:
             self._fail(draft, CannotEncrypt(reason))
             return False
         if receiver.public_key is None and self._who.sealed_only and draft.envelope.WhichOneof("message") != "error":
-            self._fail(draft, CannotEncrypt(f"twin {receiver.id} publishes no key, and nothing is sent in clear here"))
+            self._fail(
+                draft,
+                CannotEncrypt(f"twin {receiver.id} publishes no key, and this gateway sends only sealed payloads"),
+            )
             return False
         if receiver.public_key is None:
             tag_plaintext(envelope, large=draft.large is not None)
@@ -382,8 +385,8 @@ class Sender:
     def _refused(self, draft: Draft, receiver: Twin, to: Address, data: bytes, why: LinkOutcome) -> None:
         is_answer = draft.envelope.WhichOneof("message") != "request"
         again = is_answer and self.retries.take(self._outgoing(draft, receiver, to, data), why)
-        tell = draft.postponed if again else draft.failed
-        tell(RefusedByRelay(why.code, why.reason, why.retry_after_ms))
+        notify = draft.postponed if again else draft.failed
+        notify(RefusedByRelay(why.code, why.reason, why.retry_after_ms))
 
     def _fail(self, draft: Draft, error: RmbError) -> None:
         draft.step(partial(draft.failed, error))

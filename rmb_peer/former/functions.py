@@ -19,7 +19,7 @@ from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues.instance_guard import PATIENCE_S, InstanceGuard
+from rmb_peer.queues.instance_guard import TIMEOUT_S, InstanceGuard
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.runtime import server, signals
 from rmb_peer.runtime.hangups import Terminal
@@ -75,7 +75,7 @@ def encode_sequence(specs: Sequence[tuple[int, ChunkRanges]]) -> bytes:
     return Request(b"", tuple(specs)).encoded()[1:]
 
 
-async def claim(redis: Redis, own_name: str, patience_s: float = PATIENCE_S) -> None:
+async def claim(redis: Redis, own_name: str, patience_s: float = TIMEOUT_S) -> None:
     """Wait until no older gateway is connected to this database; see `InstanceGuard.wait_until_gone`."""
     await InstanceGuard(redis, own_name).wait_until_gone(patience_s)
 

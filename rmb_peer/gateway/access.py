@@ -134,7 +134,7 @@ def _twins(name: str, text: str, groups: Mapping[str, frozenset[int]]) -> frozen
 
 def _twin(name: str, text: str) -> int:
     if not (name.isascii() and name.isdigit() and 1 <= int(name[:20]) <= TWIN_ID_MAX and len(name) <= 20):
-        raise BadRequest(f"{'group' if '=' in text else 'rule'} {text[:80]!r}: {name[:20]!r} is no twin id")
+        raise BadRequest(f"{'group' if '=' in text else 'rule'} {text[:80]!r}: {name[:20]!r} is not a twin id")
     return int(name)
 
 

@@ -101,7 +101,7 @@ class Gateway:
         self._access = config.access
         self._check_access: Callable[[Arrival], None] | None = None
         """Raises if the access rules deny a request; `None` if there are no rules."""
-        self.reloads.on_changes(("allow", "deny", "group"), self._decide_access)
+        self.reloads.on_changes(("allow", "deny", "group"), self._apply_access_rules)
         self._closed_topics = ClosedTopics()
         self._topics: Topics | None = None
         self.reloads.on_changes(("topic_members", "topic_ticket_file"), self._close_topics)
@@ -110,7 +110,7 @@ class Gateway:
         self._offers = offers
         self._identity = identity
         self._stop = asyncio.Event()
-        self._again = False
+        self._restart = False
         """Whether to restart after stopping."""
         self._failure: OtherError | None = None
         self._tickets = Tickets(config.relay_ticket_file, config.relay)
@@ -126,7 +126,7 @@ class Gateway:
 
     def stop(self) -> None:
         """Request a graceful shutdown."""
-        self._again = False
+        self._restart = False
         self._stop.set()
 
     async def run(self) -> None:
@@ -137,8 +137,8 @@ class Gateway:
             OtherError: Redis or the registry rejects the gateway.
         """
         await self._run_once()
-        while self._again and self._failure is None:
-            self._again = False
+        while self._restart and self._failure is None:
+            self._restart = False
             self._stop.clear()
             await self._run_once()
         if self._failure is not None:
@@ -152,7 +152,7 @@ class Gateway:
             except Stopped:
                 event(_LOG, logging.INFO, "stopped before it ran")
                 return
-            observation = StatusCollector(
+            collector = StatusCollector(
                 queues=queues,
                 journal=self._journal,
                 why_refused=queues.why_refused,
@@ -165,7 +165,7 @@ class Gateway:
             )
             if self._config.http is not None:
                 address = await stack.enter_async_context(
-                    listening(self._config.http, observation, self.redis_url, self._config.status_token_file)
+                    listening(self._config.http, collector, self.redis_url, self._config.status_token_file)
                 )
                 event(_LOG, logging.INFO, "http listening", address=address)
             registry = await stack.enter_async_context(self._registry())
@@ -173,13 +173,13 @@ class Gateway:
             kept = KeptTwins(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
-            own_record = OwnRecord(cache, queues, self._identity, self._wish(), self._registry_label)
+            own_record = OwnRecord(cache, queues, self._identity, self._desired_record(), self._registry_label)
             stack.push_async_callback(own_record.close)
             try:
                 with waiting_for_registry():
                     self.twin = await self._unless_stopped(own_record.find())
                 await self._unless_stopped(queues.announce(self._status(self.twin)))
-                await self._serve(queues, cache, own_record, self.twin, observation, check, workers)
+                await self._serve(queues, cache, own_record, self.twin, collector, check, workers)
             except Stopped:
                 event(_LOG, logging.INFO, "stopped before it ran")
 
@@ -189,7 +189,7 @@ class Gateway:
         cache: CachedRegistry,
         own_record: OwnRecord,
         twin: Twin,
-        observation: StatusCollector,
+        collector: StatusCollector,
         check: Callable[[], Awaitable[None]],
         workers: Workers | None,
     ) -> None:
@@ -211,17 +211,15 @@ class Gateway:
         await self._unless_stopped(keeper.start())
         queues.rollbacks.listeners.append(keeper.write_all)
         relays = Relays(self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max)
-        writer, remembered = OutboxWriter(queues), PendingRequests(queues)
+        writer, pending = OutboxWriter(queues), PendingRequests(queues)
         uid_key = await self._unless_stopped(queues.uid_key())
         async with direct_socket(config.direct_listen, config.iroh_relay) as socket, until_stopped() as tasks:
             endpoint = Endpoint(who, relays, cache, tasks, crypto=workers, journal=journal, keyring=keyring)
-            self._decide_access(config)
+            self._apply_access_rules(config)
             endpoint.admit_by(self._admit)
             known = KnownCommands(queues, lambda name: self._access.names(name)) if config.known_commands_only else None
-            outbound = Outbound(endpoint, queues, remembered, writer, uid_key, journal)
-            inbound = Inbound(
-                endpoint, queues, remembered, writer, tasks, journal, known, LetterRoom(config.dead_letters)
-            )
+            outbound = Outbound(endpoint, queues, pending, writer, uid_key, journal)
+            inbound = Inbound(endpoint, queues, pending, writer, tasks, journal, known, LetterRoom(config.dead_letters))
             topic_store = TopicStore(StoreAddress.of(open_redis(self.redis_url)))
             self._topics = topics = Topics(
                 endpoint,
@@ -236,28 +234,28 @@ class Gateway:
                 denies=lambda twin, command: self._access.denies(twin, command),
             )
             address = StoreAddress.of(open_redis(self.redis_url))
-            observation.ordered = OrderedLists(self._order_socket, config.order_groups, twin.id, address, queues)
-            observation.parts = Parts(endpoint, outbound, Prober(endpoint, time.monotonic, os.urandom), workers, topics)
-            observation.state = "running"
+            collector.ordered = OrderedLists(self._order_socket, config.order_groups, twin.id, address, queues)
+            collector.parts = Parts(endpoint, outbound, Prober(endpoint, time.monotonic, os.urandom), workers, topics)
+            collector.state = "running"
             if workers is not None:
                 tasks.create_task(workers.run())
-            taking = tasks.create_task(outbound.run())
-            talking = tasks.create_task(topics.run())
+            outbound_task = tasks.create_task(outbound.run())
+            topics_task = tasks.create_task(topics.run())
             for work in (
                 inbound.run(),
                 endpoint.run(),
                 keeper.run(),
                 writer.run(),
-                observation.ordered.run(),
+                collector.ordered.run(),
                 Deadlines(queues, time.time, journal).run(),
                 cache.follow(),
-                self._look_after_record(own_record, twin, endpoint.pool.status),
+                self._maintain_record(own_record, twin, endpoint.pool.status),
                 compare_relays(config.relay, config.registry),
-                self._look_after_leases(),
+                self._run_janitor(),
                 queues.dead_letters.run(),
                 queues.service_lists.find_earlier(),
                 journal.run(queues),
-                observation.run(check, endpoint.pool.links_changed),
+                collector.run(check, endpoint.pool.links_changed),
             ):
                 tasks.create_task(work)
             event(
@@ -270,26 +268,26 @@ class Gateway:
             )
             tasks.create_task(report_running(twin.id, endpoint.pool.anyone_connected.is_set))
             await self._stop.wait()
-            observation.state = "stopping"
+            collector.state = "stopping"
             # Graceful shutdown: stop dequeuing, drain in-flight messages, write their outcomes, close the links.
-            taking.cancel()
+            outbound_task.cancel()
             self._topics = None
             topics.say_goodbye()
-            talking.cancel()
+            topics_task.cancel()
             try:
                 async with asyncio.timeout(DRAIN_S_MAX):
                     while not endpoint.idle:  # noqa: ASYNC110 - several conditions, none of them an event
                         await asyncio.sleep(_DRAIN_POLL_S)
                     await writer.flush()
                     await journal.flush(queues)
-                    observation.state = "stopped"
-                    await observation.publish()
+                    collector.state = "stopped"
+                    await collector.publish()
             except TimeoutError:
-                event(_LOG, logging.WARNING, "stopped before everything had ended; the rest goes out at the next start")
+                event(_LOG, logging.WARNING, "drain timed out; the remaining messages are sent at the next start")
             raise Stopped  # the task group cancels the remaining tasks, including lookups
         event(_LOG, logging.INFO, "stopped", **endpoint.counts)
 
-    def _decide_access(self, config: GatewayConfig) -> None:
+    def _apply_access_rules(self, config: GatewayConfig) -> None:
         self._access = config.access
         rules = config.allow or config.deny
         self._check_access = self._access.check_for(self.twin.id) if rules and self.twin is not None else None
@@ -304,13 +302,13 @@ class Gateway:
         if self._check_access is not None:
             self._check_access(request)
 
-    async def _look_after_leases(self) -> None:
+    async def _run_janitor(self) -> None:
         redis = open_redis(self.redis_url)
-        hear_no_more = listen(self._note_lease)
+        unsubscribe = listen(self._note_lease)
         try:
             await Janitor(redis).run()
         finally:
-            hear_no_more()
+            unsubscribe()
             await redis.aclose()
 
     def _note_lease(self, happened: LeaseEvent) -> None:
@@ -324,29 +322,27 @@ class Gateway:
         Raises:
             Stopped: `stop` was called before the step finished.
         """
-        doing, stopped = asyncio.create_task(step), asyncio.create_task(self._stop.wait())
+        step_task, stopped = asyncio.create_task(step), asyncio.create_task(self._stop.wait())
         try:
-            await asyncio.wait({doing, stopped}, return_when=asyncio.FIRST_COMPLETED)
-            if not doing.done():
+            await asyncio.wait({step_task, stopped}, return_when=asyncio.FIRST_COMPLETED)
+            if not step_task.done():
                 raise Stopped
-            return doing.result()
+            return step_task.result()
         finally:
-            doing.cancel()
+            step_task.cancel()
             stopped.cancel()
-            await asyncio.gather(doing, stopped, return_exceptions=True)
+            await asyncio.gather(step_task, stopped, return_exceptions=True)
 
-    async def _look_after_record(
-        self, own_record: OwnRecord, twin: Twin, links: Callable[[], list[LinkStatus]]
-    ) -> None:
+    async def _maintain_record(self, own_record: OwnRecord, twin: Twin, links: Callable[[], list[LinkStatus]]) -> None:
         try:
             await own_record.look_after(twin, links)
         except NewTwinId:
-            self._again = not self._stop.is_set()
+            self._restart = not self._stop.is_set()
         except OtherError as error:
             self._failure = error
         self._stop.set()
 
-    def _wish(self) -> DesiredRecord:
+    def _desired_record(self) -> DesiredRecord:
         config, relays = self._config, self._config.relay_names
         return DesiredRecord(
             relays=chain_relays(relays) if config.substrate else relays,
@@ -386,7 +382,7 @@ class Gateway:
                 redis = await self._unless_stopped(connect(url, name))
             except (ConnectionError, ValueError) as error:
                 raise OtherError(f"no Redis at {public_url(url)} ({error}): start one, or give --redis") from None
-            config, rivals = self._config, InstanceGuard(redis, name)
+            config, guard = self._config, InstanceGuard(redis, name)
             queues = RedisQueues(
                 redis,
                 random_bytes=os.urandom,
@@ -396,7 +392,7 @@ class Gateway:
 
             async def check() -> None:
                 try:
-                    older = await rivals.older()
+                    older = await guard.older()
                 except RedisError:
                     return  # Redis is unavailable; other tasks log that
                 if older:
@@ -405,10 +401,10 @@ class Gateway:
 
             try:
                 try:
-                    await rivals.wait_until_gone()
-                    await check_format(redis, FORMAT, "the store")
+                    await guard.wait_until_gone()
+                    await check_format(redis, FORMAT, "Redis")
                 except RedisError as error:
-                    raise OtherError(f"the store at {public_url(url)} failed: {error}") from None
+                    raise OtherError(f"Redis at {public_url(url)} failed: {error}") from None
                 await queues.dead_letters.note_earlier()
                 yield queues, check
             finally:
@@ -428,16 +424,14 @@ class Gateway:
             await registry.close()
 
     def _relay_urls(self, twin: Twin) -> list[str]:
-        return urls_of_record(twin, self._config.relay, self._wish())
+        return urls_of_record(twin, self._config.relay, self._desired_record())
 
     def _publishes_key(self, twin: Twin) -> bool:
         if twin.public_key == self._identity.public_key:
             return True
         if twin.account != self._identity.account:  # a working key needs no published encryption key
             return False
-        event(
-            _LOG, logging.WARNING, "our record does not show our encryption key, so nothing can be sealed", twin=twin.id
-        )
+        event(_LOG, logging.WARNING, "cannot encrypt: our registry record lacks our encryption key", twin=twin.id)
         return False
 
     def _status(self, twin: Twin) -> dict[str, str]:

@@ -52,7 +52,7 @@ class WrongSetting(BadRequest):
 
 
 @contextmanager
-def _naming(name: str, text: str = "") -> Iterator[None]:
+def _validating(name: str, text: str = "") -> Iterator[None]:
     """Convert a validation error in the block into `WrongSetting` for setting `name`; `text` overrides the message."""
     try:
         yield
@@ -191,7 +191,7 @@ class GatewayConfig:
         from rmb_peer.px.settings import read_settings
 
         assert self.order is not None
-        with _naming("order"):
+        with _validating("order"):
             return read_settings(self.order).socket
 
     def _check_order(self) -> None:
@@ -200,7 +200,7 @@ class GatewayConfig:
             raise WrongSetting("order_groups", "order-groups needs a px member: give --order CONFIG.json, too")
         if len(self.order_groups) > GROUPS_MAX:
             raise WrongSetting("order_groups", f"order-groups may name {GROUPS_MAX} groups")
-        with _naming("order_groups"):
+        with _validating("order_groups"):
             for group in self.order_groups:
                 check_group(group)
 
@@ -214,7 +214,7 @@ class GatewayConfig:
             raise WrongSetting("key_type", f"key-type must be one of {', '.join(KEY_TYPES)}, not {self.key_type!r}")
         if not 1 <= len(self.relay) <= RELAYS_MAX:
             raise WrongSetting("relay", f"the number of relays should not exceed {RELAYS_MAX}, and there must be one")
-        with _naming("relay"):
+        with _validating("relay"):
             for url in self.relay:
                 relay_of_url(url)
         if len(set(self.relay)) != len(self.relay):
@@ -231,23 +231,23 @@ class GatewayConfig:
         if self.log_format not in get_args(LogFormat):
             known = ", ".join(get_args(LogFormat))
             raise WrongSetting("log_format", f"log-format must be one of {known}, not {self.log_format!r}")
-        with _naming("group"):
+        with _validating("group"):
             Access.read((), (), self.group)
-        with _naming("allow"):
+        with _validating("allow"):
             Access.read(self.allow, (), self.group)
-        with _naming("deny"):
+        with _validating("deny"):
             Access.read((), self.deny, self.group)
-        with _naming("topic_members"):
+        with _validating("topic_members"):
             topic_members(self.topic_members, self.group)
         if not 1 <= self.sender_share <= 100:
             raise WrongSetting(
                 "sender_share", f"sender-share must be a percentage from 1 to 100, not {self.sender_share}"
             )
         if self.http is not None:
-            with _naming("http", f"http must be HOST:PORT or PORT, not {self.http[:80]!r}"):
+            with _validating("http", f"http must be HOST:PORT or PORT, not {self.http[:80]!r}"):
                 listen_address(self.http)
         if self.substrate:
-            with _naming("substrate"):
+            with _validating("substrate"):
                 check_node_urls(self.substrate)
             if self.registry is not None:
                 raise WrongSetting("registry", "give either --substrate or --registry, not both")
@@ -259,7 +259,7 @@ class GatewayConfig:
                     "redis", f"redis must be embedded or embedded:PORT (or embedded:socket), not {self.redis!r}"
                 )
         else:
-            with _naming("redis", f"redis must be {FORMS}, or embedded[:PORT]"):
+            with _validating("redis", f"redis must be {FORMS}, or embedded[:PORT]"):
                 normal_url(self.redis)
         return self
 
@@ -412,8 +412,8 @@ _KIND_OF_TYPE: Mapping[Any, _Kind] = {
     int: ("a number, 0 or more", whole_number),
     int | None: ("a number, 0 or more", whole_number),
     bool: ("true or false", switch),
-    str: ("a text", _text),
-    str | None: ("a text", _text),
+    str: ("a string", _text),
+    str | None: ("a string", _text),
     LogFormat: ("a name", _word),
     KeyType: ("a name", _word),
 }

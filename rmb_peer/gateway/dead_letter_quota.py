@@ -21,16 +21,16 @@ class LetterRoom:
         self._entries_max = DEAD_ENTRIES_MAX * SHARE
         self._clock = clock
         self._day = 0
-        self._had: dict[int, tuple[int, int]] = {}
+        self._usage: dict[int, tuple[int, int]] = {}
         """Today's usage by twin, as (entries, bytes)."""
 
     def take(self, twin: int, size_bytes: int) -> bool:
         """Charge one dead letter to a twin's quota; return false if the quota is exhausted."""
         day = int(self._clock() // DAY_S)
         if day != self._day:
-            self._day, self._had = day, {}
-        entries, used_bytes = self._had.get(twin, (0, 0))
+            self._day, self._usage = day, {}
+        entries, used_bytes = self._usage.get(twin, (0, 0))
         if entries >= self._entries_max or (entries and 0 < self._bytes_max < used_bytes + size_bytes):
             return False
-        self._had[twin] = entries + 1, used_bytes + size_bytes
+        self._usage[twin] = entries + 1, used_bytes + size_bytes
         return True

@@ -69,19 +69,19 @@ class Deadlines:
         overdue = await self._queues.overdue(self._wall_clock(), REQUESTS_MAX) or await self._future_dated()
         errors: list[Delivery] = []
         letters: list[DeadLetter] = []
-        over: list[str] = []
+        finished: list[str] = []
         for request in overdue:
             if isinstance(request.waiting, Damaged):
                 letters.append(self._damaged(request, request.waiting))
             if isinstance(request.waiting, Damaged) or not request.silent:
-                over.append(request.uid)
+                finished.append(request.uid)
             else:
                 errors += [self._error(request, twin) for twin in request.silent[: ERRORS_MAX - len(errors)]]
         outcomes = await self._queues.conclude(errors, letters, ())
         for error, outcome in zip(errors, outcomes, strict=True):
             if outcome is not DeliveryResult.REPEATED and error.ending is not None:
                 self._journal.note(error.ending.uid, "expired", twin=error.ending.twin, told=outcome.value)
-        await self._queues.forget(over)
+        await self._queues.forget(finished)
         return len(overdue)
 
     async def _future_dated(self) -> list[Overdue]:
@@ -107,6 +107,6 @@ class Deadlines:
         return Delivery(waiting.reply_to, value, (), 0, RequestEnding.of(waiting, twin, ours=True, kept_s=0))
 
     def _damaged(self, request: Overdue, damaged: Damaged) -> DeadLetter:
-        reason = f"the record of request {request.uid} is damaged: its sender cannot be told that nobody answered"
+        reason = f"the record of request {request.uid} is damaged: the timeout cannot be reported to its caller"
         event(_LOG, logging.ERROR, "damaged record", uid=request.uid)
         return DeadLetter("record", damaged.record, reason, request.uid)

@@ -87,15 +87,15 @@ class Inbound:
         """
         self._endpoint = endpoint
         self._queues = queues
-        self._remembered = remembered
+        self._pending = remembered
         self._writer = writer
         self._tasks = tasks
         self._journal = journal
         self._known = known
-        self._letters = letters or LetterRoom(DeadLetterLimits())
+        self._dead_letter_quota = letters or LetterRoom(DeadLetterLimits())
         self._extra_answers = ExtraAnswers()
         self._ready: list[Arrival] = []
-        self._something_ready = SingleWaiterEvent()
+        self._batch_ready = SingleWaiterEvent()
         self._delivering = False
         self._batches = 0
         self._batch_ended = asyncio.Event()
@@ -106,8 +106,8 @@ class Inbound:
     async def run(self) -> None:
         """Deliver messages to Redis until cancelled. Messages that arrive during a write form the next batch."""
         while True:
-            await self._something_ready.wait()
-            self._something_ready.clear()
+            await self._batch_ready.wait()
+            self._batch_ready.clear()
             batch, self._ready = self._ready, []
             self._delivering = True
             await self._deliver(batch)
@@ -118,13 +118,13 @@ class Inbound:
     def _collect(self, arrival: Arrival) -> None:
         if arrival.large is None:
             self._ready.append(arrival)
-            self._something_ready.set()
+            self._batch_ready.set()
         else:
             self._tasks.create_task(self._deliver_large(arrival))
 
     async def _deliver(self, batch: Sequence[Arrival]) -> None:
         answers = [arrival.envelope.uid for arrival in batch if arrival.kind != "request"]
-        waiting = iter(await self._remembered.recall(answers) if answers else ())
+        waiting = iter(await self._pending.recall(answers) if answers else ())
         await self._learn_commands(batch)
         arrivals, deliveries = [], []
         for arrival in batch:
@@ -145,12 +145,12 @@ class Inbound:
         if arrival.kind == "request":
             light = self._for_service(arrival)
         else:
-            (waiting,) = await self._remembered.recall([arrival.envelope.uid])
+            (waiting,) = await self._pending.recall([arrival.envelope.uid])
             light = self._for_client(arrival, waiting)
         if light is not None:
             value = await asyncio.to_thread(with_dat, light.value, await in_pieces(encoded(arrival.payload)))
             delivery = light._replace(value=value)
-            await self._earlier_ones_delivered()
+            await self._wait_for_earlier_batches()
             (result,) = await self._queues.deliver([delivery])
             self._delivered(arrival, delivery, result)
         arrival.settle()
@@ -159,7 +159,7 @@ class Inbound:
         if self._known is not None:
             await self._known.learn(arrival.envelope.request.command for arrival in batch if arrival.kind == "request")
 
-    async def _earlier_ones_delivered(self) -> None:
+    async def _wait_for_earlier_batches(self) -> None:
         """Wait until all messages collected so far are delivered, to preserve per-sender order."""
         last = self._batches + bool(self._ready) + self._delivering
         while self._batches < last:
@@ -195,7 +195,7 @@ class Inbound:
         envelope = arrival.envelope
         if isinstance(waiting, Damaged):
             event(_LOG, logging.ERROR, "damaged record", uid=envelope.uid)
-            reason = "the record of who waits for this answer is damaged"
+            reason = "the pending-request record for this response is damaged"
             self._writer.add_dead_letter(DeadLetter("received", envelope.SerializeToString(), reason, envelope.uid))
             return None
         if waiting is None:
@@ -242,10 +242,10 @@ class Inbound:
         envelope, source = arrival.envelope, str(arrival.source)
         self._endpoint.counts[result.value] += 1
         if result is DeliveryResult.REPEATED:
-            event(_LOG, logging.DEBUG, "repeat recognised", uid=envelope.uid, source=source)
+            event(_LOG, logging.DEBUG, "dropped a duplicate", uid=envelope.uid, source=source)
             self._journal.note(envelope.uid, "repeated", source=source)
         elif result in (DeliveryResult.LATE, DeliveryResult.GONE):
-            event(_LOG, logging.DEBUG, "nobody waits for this answer any more", uid=envelope.uid, source=source)
+            event(_LOG, logging.DEBUG, "dropped a late response", uid=envelope.uid, source=source)
             self._journal.note(envelope.uid, "late", source=source)
         elif arrival.kind == "request" and result in (DeliveryResult.SHARE_USED, DeliveryResult.NO_ROOM):
             # No dead letter: untrusted senders could evict the others.
@@ -253,9 +253,9 @@ class Inbound:
                 NoRoom(arrival.source.twin if result is DeliveryResult.SHARE_USED else None), envelope
             )
         else:
-            reason = f"the list {delivery.list_name!r} could not take the {arrival.kind}: {result.value}"
+            reason = f"the list {delivery.list_name!r} could not accept the {arrival.kind}: {result.value}"
             self._journal.note(envelope.uid, "not-queued", source=source, list=delivery.list_name, why=reason)
-            if not delivery.sender or self._letters.take(delivery.sender, len(delivery.value)):
+            if not delivery.sender or self._dead_letter_quota.take(delivery.sender, len(delivery.value)):
                 letter = DeadLetter("received", delivery.value, reason, envelope.uid, delivery.list_name)
                 self._writer.add_dead_letter(letter)
             if arrival.kind == "request":

@@ -31,8 +31,8 @@ class KnownCommands:
         """Look up uncached commands in Redis. Await this before testing membership with `in`."""
         now_s = self._clock()
         self._until_s = {command: until_s for command, until_s in self._until_s.items() if until_s > now_s}
-        asked = [command for command in dict.fromkeys(commands) if command not in self]
-        for command, announced in zip(asked, await self._queues.announced(asked), strict=True):
+        uncached = [command for command in dict.fromkeys(commands) if command not in self]
+        for command, announced in zip(uncached, await self._queues.announced(uncached), strict=True):
             if announced:
                 self._until_s[command] = now_s + KEPT_S
 

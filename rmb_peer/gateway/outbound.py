@@ -105,14 +105,14 @@ class Outbound:
         """
         self._endpoint = endpoint
         self._queues = queues
-        self._remembered = remembered
+        self._pending = remembered
         self._writer = writer
         self._uid_key = uid_key
         self._journal = journal
         self._in_flight = 0
         self._in_flight_bytes = 0
-        self._room = asyncio.Event()
-        self._room.set()
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
 
     @property
     def in_flight(self) -> int:
@@ -122,7 +122,7 @@ class Outbound:
     async def run(self) -> None:
         """Dequeue and send messages until cancelled."""
         while True:
-            await self._room.wait()
+            await self._has_capacity.wait()
             await self.handle(await self._queues.take(TAKE_COUNT))
 
     async def handle(self, items: Sequence[TakenItem]) -> None:
@@ -141,38 +141,38 @@ class Outbound:
         # Do not send a request or report an error until its pending-request record is in Redis. Sealing and signing
         # overlap with the write: they take about as long, and not sleeping keeps the CPU caches warm.
         hold = SendBarrier()
-        remembering = asyncio.create_task(self._remember(requests, hold))
+        store_task = asyncio.create_task(self._store_pending(requests, hold))
         try:
             await asyncio.sleep(0)  # let the Redis command be sent
-            await self._submit(outgoing, hold, remembering)
-            await remembering
+            await self._submit(outgoing, hold, store_task)
+            await store_task
         finally:
-            remembering.cancel()
+            store_task.cancel()
 
     async def _submit(
         self,
         outgoing: Sequence[_Outgoing],
         hold: SendBarrier | None = None,
-        remembering: asyncio.Task[None] | None = None,
+        store_task: asyncio.Task[None] | None = None,
     ) -> None:
         count = 0
         for plan in outgoing:
             held = None if plan.waiting is None or plan.taken.remembered else hold
-            ticket = OutboxEntryTracker(plan.taken.entry, len(plan.indices), self._writer)
+            tracker = OutboxEntryTracker(plan.taken.entry, len(plan.indices), self._writer)
             for index in plan.indices:
-                if not self._room.is_set():  # build copies lazily: `dst` and the payload may both be large
-                    if remembering is not None:
-                        await remembering  # frees the capacity of held drafts; raises on failure
-                    await self._room.wait()
-                self._send(plan, ticket, index, held)
+                if not self._has_capacity.is_set():  # build copies lazily: `dst` and the payload may both be large
+                    if store_task is not None:
+                        await store_task  # frees the capacity of held drafts; raises on failure
+                    await self._has_capacity.wait()
+                self._send(plan, tracker, index, held)
                 count += 1
                 if count % YIELD_EVERY == 0 or (count == FIRST_FRAME and count < len(outgoing) <= YIELD_EVERY):
                     await asyncio.sleep(0)
 
-    async def _remember(self, requests: Sequence[PendingRequest], hold: SendBarrier) -> None:
+    async def _store_pending(self, requests: Sequence[PendingRequest], hold: SendBarrier) -> None:
         """Write the pending-request records to Redis, then release the barrier that holds back their messages."""
         await self._queues.remember(requests)
-        self._remembered.keep(requests)
+        self._pending.keep(requests)
         hold.release()
 
     async def _still_open(self, outgoing: list[_Outgoing]) -> list[_Outgoing]:
@@ -193,12 +193,12 @@ class Outbound:
             return self._read_response(taken)
         except MalformedMessage as error:
             if error.responds_to is None or error.responds_to[0].twin == 0:
-                self._refuse(taken, error, error.reply_to, error.reference)
+                self._reject(taken, error, error.reply_to, error.reference)
                 return None
             receiver, uid = error.responds_to
             self._add_dead_letter(taken, error, uid)
             self._journal.note(uid, "refused", code=error.code, why=str(error))
-            return self._explanation(taken, receiver, uid, OtherError(f"the service's answer was unusable: {error}"))
+            return self._error_response(taken, receiver, uid, OtherError(f"the service's answer was unusable: {error}"))
 
     def _read_request(self, taken: TakenItem) -> _Outgoing | None:
         large = large_dat(taken.raw)
@@ -232,10 +232,10 @@ class Outbound:
             elif isinstance(error, RequestExpired) and taken.found_since_s is not None:
                 # An earlier run may have reported some destinations; the same deduplication keys prevent duplicates.
                 for index in range(len(request.destinations)):
-                    self._tell(request.reply_to, request.reference, error, _told_mark(taken, index))
-                self._refuse(taken, error, None, None)
+                    self._report_error(request.reply_to, request.reference, error, _error_dedup_key(taken, index))
+                self._reject(taken, error, None, None)
             else:
-                self._refuse(taken, error, request.reply_to, request.reference)
+                self._reject(taken, error, request.reply_to, request.reference)
             return None
         ttl_s, twins = base.expiration, request.destinations
         deadline_s = base.timestamp + ttl_s + GRACE_S
@@ -259,7 +259,7 @@ class Outbound:
         try:
             envelope = response_envelope(response, once_id(self._uid_key, taken.entry, 0))
         except RmbError as error:
-            self._refuse(taken, error, None, None)
+            self._reject(taken, error, None, None)
             return None
         return _Outgoing(taken, None, envelope, large)
 
@@ -270,7 +270,7 @@ class Outbound:
                 f"payload of {payload_bytes} bytes is too large: relays carry at most {bytes_max} bytes"
             )
 
-    def _send(self, plan: _Outgoing, ticket: OutboxEntryTracker, index: int, hold: SendBarrier | None) -> None:
+    def _send(self, plan: _Outgoing, tracker: OutboxEntryTracker, index: int, hold: SendBarrier | None) -> None:
         envelope, request, signed = plan.envelope, plan.request, False
         if request is None:
             twin = envelope.destination.twin
@@ -282,28 +282,28 @@ class Outbound:
             envelope.destination.twin = twin = request.destinations[index]
             envelope.once, signed = once_id(self._uid_key, plan.taken.entry, index), request.signed
         self._count(1, len(plan.taken.raw))
-        arrived = partial(self._arrived, plan, ticket, envelope.uid, twin)
-        failed, postponed = partial(self._failed, plan, ticket, index), partial(self._postponed, plan)
+        arrived = partial(self._arrived, plan, tracker, envelope.uid, twin)
+        failed, postponed = partial(self._failed, plan, tracker, index), partial(self._postponed, plan)
         self._endpoint.send(Draft(envelope, arrived, failed, plan.large, hold, postponed, plan.shared, signed))
 
-    def _arrived(self, plan: _Outgoing, ticket: OutboxEntryTracker, uid: str, twin: int, reached: Reached) -> None:
+    def _arrived(self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: Reached) -> None:
         """Record the delivery stage that a message reached, and complete the message."""
         self._journal.note(uid, str(reached), twin=twin)
-        self._ended(plan, ticket)
+        self._ended(plan, tracker)
 
     def _postponed(self, plan: _Outgoing, error: RmbError) -> None:
         """Free the in-flight capacity of a response that a relay deferred; it stays in the outbox and is retried."""
         self._journal.note(plan.envelope.uid, "postponed", twin=plan.envelope.destination.twin, why=str(error))
-        self._make_room(plan)
+        self._release_capacity(plan)
         plan.postponed = True
 
-    def _failed(self, plan: _Outgoing, ticket: OutboxEntryTracker, index: int, error: RmbError) -> None:
+    def _failed(self, plan: _Outgoing, tracker: OutboxEntryTracker, index: int, error: RmbError) -> None:
         twin = plan.envelope.destination.twin if plan.request is None else plan.request.destinations[index]
         self._journal.note(plan.envelope.uid, "not-sent", twin=twin, code=error.code, why=str(error))
         if plan.waiting is not None:
             if isinstance(error, BadRequest):  # large payloads are validated late; same handling as a rejection
                 self._add_dead_letter(plan.taken, error, plan.envelope.uid)
-            self._tell_of(plan.waiting, twin, error)
+            self._report_destination_error(plan.waiting, twin, error)
         else:
             self._add_dead_letter(plan.taken, error, plan.envelope.uid)
             if isinstance(error, MessageTooLarge | BadRequest) and not plan.explains:
@@ -313,16 +313,16 @@ class Outbound:
                     if isinstance(error, MessageTooLarge)
                     else OtherError(f"the service's answer was unusable: {error}")
                 )
-                self._make_room(plan)
-                self._send(self._explanation(plan.taken, receiver, uid, problem), ticket, index, None)
+                self._release_capacity(plan)
+                self._send(self._error_response(plan.taken, receiver, uid, problem), tracker, index, None)
                 return
-        self._ended(plan, ticket)
+        self._ended(plan, tracker)
 
-    def _ended(self, plan: _Outgoing, ticket: OutboxEntryTracker) -> None:
-        self._make_room(plan)
-        ticket.one_ended()
+    def _ended(self, plan: _Outgoing, tracker: OutboxEntryTracker) -> None:
+        self._release_capacity(plan)
+        tracker.one_ended()
 
-    def _make_room(self, plan: _Outgoing) -> None:
+    def _release_capacity(self, plan: _Outgoing) -> None:
         if not plan.postponed:
             self._count(-1, -len(plan.taken.raw))
 
@@ -330,13 +330,13 @@ class Outbound:
         self._in_flight += entries
         self._in_flight_bytes += size_bytes
         if self._in_flight >= IN_FLIGHT_ENTRIES_MAX or self._in_flight_bytes >= IN_FLIGHT_BYTES_MAX:
-            self._room.clear()
+            self._has_capacity.clear()
         elif entries < 0:
-            self._room.set()
+            self._has_capacity.set()
 
-    def _refuse(self, taken: TakenItem, error: RmbError, reply_to: str | None, reference: str | None) -> None:
+    def _reject(self, taken: TakenItem, error: RmbError, reply_to: str | None, reference: str | None) -> None:
         if reply_to is not None:
-            self._tell(reply_to, reference, error, f"told:{taken.entry}")
+            self._report_error(reply_to, reference, error, f"told:{taken.entry}")
         uid = self._uid_of(taken)
         self._journal.note(uid, "refused", ref=reference, code=error.code, why=str(error))
         self._add_dead_letter(taken, error, uid)
@@ -354,14 +354,14 @@ class Outbound:
         except MalformedMessage:
             return ""
 
-    def _tell_of(self, waiting: PendingRequest, twin: int, error: RmbError) -> None:
+    def _report_destination_error(self, waiting: PendingRequest, twin: int, error: RmbError) -> None:
         """Report a failure for one destination to the caller, unless that destination already has an outcome."""
         event(_LOG, logging.DEBUG, "told", list=waiting.reply_to, code=error.code, reason=str(error))
         value = self._error_value(waiting.reference, error)
         ending = RequestEnding.of(waiting, twin, ours=True)
         self._writer.send_error(Delivery(waiting.reply_to, value, (), 0, ending))
 
-    def _tell(self, reply_to: str, reference: str | None, error: RmbError, mark: str) -> None:
+    def _report_error(self, reply_to: str, reference: str | None, error: RmbError, mark: str) -> None:
         event(_LOG, logging.DEBUG, "told", list=reply_to, code=error.code, reason=str(error))
         value = self._error_value(reference, error)
         self._writer.send_error(Delivery(reply_to, value, (mark,), TOLD_MARK_TTL_S))
@@ -371,7 +371,7 @@ class Outbound:
             return relay_error(reference, error.code, str(error), int(time.time()))
         return local_error(reference, error.code, str(error))
 
-    def _explanation(self, taken: TakenItem, receiver: Address, uid: str, error: RmbError) -> _Outgoing:
+    def _error_response(self, taken: TakenItem, receiver: Address, uid: str, error: RmbError) -> _Outgoing:
         """Build an error envelope that replaces an unsendable response, so that the caller learns the reason."""
         envelope = Envelope(uid=uid, expiration=ERROR_LIFETIME_S, once=once_id(self._uid_key, taken.entry, 0))
         receiver.write_to(envelope.destination)
@@ -379,6 +379,6 @@ class Outbound:
         return _Outgoing(taken, None, envelope, explains=True)
 
 
-def _told_mark(taken: TakenItem, index: int) -> str:
+def _error_dedup_key(taken: TakenItem, index: int) -> str:
     """Return the deduplication key for an error about copy `index` of an outbox entry."""
     return f"told:{taken.entry}:{index}"

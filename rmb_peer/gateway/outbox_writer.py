@@ -31,40 +31,40 @@ class OutboxWriter:
         self._errors: list[Delivery] = []
         self._letters: list[DeadLetter] = []
         self._entries: list[str] = []
-        self._something = asyncio.Event()
-        self._soon: asyncio.TimerHandle | None = None
+        self._flush_needed = asyncio.Event()
+        self._flush_timer: asyncio.TimerHandle | None = None
         self._writing = asyncio.Lock()
 
     def send_error(self, error: Delivery) -> None:
         """Queue an error for the `ret` list of a local program."""
         self._errors.append(error)
-        self._something.set()
+        self._flush_needed.set()
 
     def add_dead_letter(self, letter: DeadLetter) -> None:
         """Log a dead letter and queue it for writing."""
         event(_LOG, logging.WARNING, "dead letter", kind=letter.kind, reason=letter.reason)
         self._letters.append(letter)
-        self._something.set()
+        self._flush_needed.set()
 
     def acknowledge(self, entries: Iterable[str]) -> None:
         """Queue outbox entries for deletion, no earlier than the errors and dead letters already queued."""
         self._entries += entries
-        if self._soon is None:
-            self._soon = asyncio.get_running_loop().call_later(ACKNOWLEDGE_AFTER_S, self._something.set)
+        if self._flush_timer is None:
+            self._flush_timer = asyncio.get_running_loop().call_later(ACKNOWLEDGE_AFTER_S, self._flush_needed.set)
 
     async def run(self) -> None:
         """Flush batches to Redis until cancelled."""
         while True:
-            await self._something.wait()
+            await self._flush_needed.wait()
             await self.flush()
 
     async def flush(self) -> None:
         """Write all queued errors, dead letters and deletions to Redis."""
         async with self._writing:
-            self._something.clear()
-            if self._soon is not None:
-                self._soon.cancel()
-                self._soon = None
+            self._flush_needed.clear()
+            if self._flush_timer is not None:
+                self._flush_timer.cancel()
+                self._flush_timer = None
             errors, self._errors = self._errors, []
             letters, self._letters = self._letters, []
             entries, self._entries = self._entries, []

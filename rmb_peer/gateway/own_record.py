@@ -27,8 +27,11 @@ from rmb_peer.transport.outgoing_envelope import LinkStatus
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 15.0
 """Backoff range while the registry is unavailable; relays and gateways are often started together."""
 
-KNOWN_PATIENCE_S = 10.0
+KNOWN_TIMEOUT_S = 10.0
 """Startup timeout for the registry if the record is cached from an earlier run. Messages wait during this time."""
+
+KNOWN_PATIENCE_S = KNOWN_TIMEOUT_S
+"""Compatibility alias of `KNOWN_TIMEOUT_S`."""
 
 LOOK_S = 1.0
 """Polling interval for link states, and minimum interval between checks of the registry record."""
@@ -58,9 +61,9 @@ class OwnRecord:
         self._registry = registry
         self._queues = queues
         self._identity = identity
-        self._wish = wish
+        self._desired = wish
         self._label = label
-        self._settling: asyncio.Task[Twin] | None = None
+        self._registration: asyncio.Task[Twin] | None = None
         self._returned = asyncio.Event()
         registry.on_return(self._returned.set)
 
@@ -77,14 +80,14 @@ class OwnRecord:
             known = None  # another key was used before
         if known is not None:
             self._registry.recall(known)
-        self._settling = asyncio.create_task(self._settle(self._wish, logging.WARNING), name="own record")
-        await asyncio.wait({self._settling}, timeout=None if known is None else KNOWN_PATIENCE_S)
-        if known is None or self._settling.done():
-            twin = self._settling.result()
+        self._registration = asyncio.create_task(self._register(self._desired, logging.WARNING), name="own record")
+        await asyncio.wait({self._registration}, timeout=None if known is None else KNOWN_TIMEOUT_S)
+        if known is None or self._registration.done():
+            twin = self._registration.result()
             if known is not None and twin.id != known.id:
                 _warn_of_new_id(twin, known)
             return twin
-        text = "the registry of twins does not answer: going on with our record as it was last seen"
+        text = "the registry of twins does not respond: continuing with our cached record"
         event(_LOG, logging.WARNING, text, twin=known.id)
         return known
 
@@ -95,27 +98,27 @@ class OwnRecord:
             NewTwinId: the twin id has changed.
             OtherError: the registry rejected the registration that `find` started.
         """
-        if self._settling is not None:
-            twin = _told(twin, await self._settling)
-        seen = _changes_of(links())
+        if self._registration is not None:
+            twin = _check_change(twin, await self._registration)
+        seen = _link_snapshot(links())
         while True:
             await asyncio.sleep(LOOK_S)
-            now = _changes_of(links())
+            now = _link_snapshot(links())
             if now == seen and not self._returned.is_set():
                 continue
             seen = now
             self._returned.clear()
             try:
-                twin = _told(twin, await self._settle(self._wish.without_fee(), logging.DEBUG))
+                twin = _check_change(twin, await self._register(self._desired.without_fee(), logging.DEBUG))
             except OtherError as error:
                 event(_LOG, logging.WARNING, "our record may be wrong", twin=twin.id, reason=error.detail)
 
     async def close(self) -> None:
         """Cancel the registration if it is still in progress. Idempotent."""
-        if self._settling is not None:
-            await end_tasks([self._settling])
+        if self._registration is not None:
+            await end_tasks([self._registration])
 
-    async def _settle(self, wish: DesiredRecord, level: int) -> Twin:
+    async def _register(self, wish: DesiredRecord, level: int) -> Twin:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
@@ -131,11 +134,11 @@ class OwnRecord:
 
 
 def _warn_of_new_id(now: Twin, before: Twin) -> None:
-    text = "the registry knows us by another id: tell those who send to this gateway"
+    text = "the registry knows us by another id: notify the peers that send to this gateway"
     event(_LOG, logging.WARNING, text, twin=now.id, before=before.id)
 
 
-def _told(before: Twin, now: Twin) -> Twin:
+def _check_change(before: Twin, now: Twin) -> Twin:
     """Log any change of the record and return `now`; raise `NewTwinId` if the twin id has changed."""
     if now.id != before.id:
         _warn_of_new_id(now, before)
@@ -159,6 +162,6 @@ def urls_of_record(twin: Twin, urls: Sequence[str], wish: DesiredRecord) -> list
     return [*urls, *(f"{scheme}://{name}" for name in others)]
 
 
-def _changes_of(links: Sequence[LinkStatus]) -> list[tuple[str, bool, float]]:
+def _link_snapshot(links: Sequence[LinkStatus]) -> list[tuple[str, bool, float]]:
     """Return a snapshot of link states that changes when a relay connects, disconnects or rejects the gateway."""
     return sorted((link.url, link.connected, link.last_error[0] if link.last_error else 0.0) for link in links)

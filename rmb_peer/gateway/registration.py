@@ -94,7 +94,7 @@ async def settle_own_record(registry: Registry, identity: Identity, wish: Desire
         event(
             _LOG,
             logging.WARNING,
-            "our record lists relays that were not given, and is left so: --overwrite-relays takes them out",
+            "keeping unconfigured relays in our registry record; use --overwrite-relays to remove them",
             twin=record.id,
             recorded=sorted(record.relays),
             ours=sorted(wish.relays),

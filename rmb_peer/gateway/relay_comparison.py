@@ -57,7 +57,7 @@ async def compare_relays(relays: Sequence[str], registry: str | None) -> None:
     seen: list[Seen] = []
 
     async def compare(url: str, *, is_registry: bool) -> None:
-        latest = await _look(url, is_registry=is_registry)
+        latest = await _identify(url, is_registry=is_registry)
         for earlier in seen:
             if (text := complaint(earlier, latest)) is not None:
                 event(_LOG, logging.WARNING, text, one=earlier.url, other=latest.url)
@@ -73,13 +73,13 @@ async def compare_relays(relays: Sequence[str], registry: str | None) -> None:
             tasks.create_task(compare(url, is_registry=False))
 
 
-async def _look(url: str, *, is_registry: bool) -> Seen:
-    pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+async def _identify(url: str, *, is_registry: bool) -> Seen:
+    backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
     while True:
         try:
             if is_registry:
                 return Seen(url, None, await _feed_of(url))
-            offer = await _ask(http_of_relay(url), WELL_KNOWN_PATH)
+            offer = await _get_json(http_of_relay(url), WELL_KNOWN_PATH)
             key = offer.get("relay_key")
             try:
                 feed = await _feed_of(await registry_of_relay(url))
@@ -87,20 +87,20 @@ async def _look(url: str, *, is_registry: bool) -> Seen:
                 feed = None  # the relay's registry is a file or a chain
             return Seen(url, key if isinstance(key, str) else None, feed)
         except RegistryUnavailable:
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
 
 async def _feed_of(registry: str) -> str | None:
-    feed = (await _ask(parse_registry_url(registry).base, "/changes")).get("feed")
+    feed = (await _get_json(parse_registry_url(registry).base, "/changes")).get("feed")
     return feed if isinstance(feed, str) else None
 
 
-async def _ask(base: str, path: str) -> dict[str, Any]:
+async def _get_json(base: str, path: str) -> dict[str, Any]:
     client = JsonClient(base)
     try:
         reply = await client.request("GET", path)
     finally:
         await client.close()
     if reply.status >= 500:
-        raise RegistryUnavailable(f"{base} answered {reply.status}")
+        raise RegistryUnavailable(f"{base} responded with status {reply.status}")
     return reply.body if reply.status == 200 and isinstance(reply.body, dict) else {}

@@ -169,7 +169,7 @@ class StatusCollector:
         if abs(apart_s := self._ahead_of_store_s) <= CLOCK_S_MAX:
             return None
         side = "ahead of" if apart_s > 0 else "behind"
-        return f"this machine is {abs(apart_s)} s {side} its store: set the clock that is wrong, best by NTP"
+        return f"this machine is {abs(apart_s)} s {side} its Redis server: correct the wrong clock, preferably with NTP"
 
     def live(self) -> dict[str, Any]:
         """Return the gateway's current state and counters as a JSON-serialisable dict."""
@@ -225,14 +225,14 @@ class StatusCollector:
     async def readiness(self) -> Readiness:
         """Check that Redis accepts writes and that a probe completes a round trip through the relay."""
         if self.parts is None:
-            return Readiness(False, {"reason": "starting: the registry of twins has not answered yet"})
+            return Readiness(False, {"reason": "starting: the registry of twins has not responded yet"})
         if self.state != "running":
             return Readiness(False, {"reason": self.state})
         began_s = self._clock()
         refusal = await self._why_refused()
         store_ms = round((self._clock() - began_s) * 1000, 2)
         if refusal is not None:
-            return Readiness(False, {"reason": f"the store does not take writes: {refusal}"})
+            return Readiness(False, {"reason": f"Redis rejects writes: {refusal}"})
         probed = await self.parts.prober.probed()
         facts = {"store_ms": store_ms, "probe_s_ago": round(self._clock() - probed.at_s, 1)}
         if probed.took_s is None:
@@ -247,39 +247,42 @@ class StatusCollector:
         twin = str(self.parts.endpoint.who.twin_id) if self.parts else ""
         links = [({"relay": link["url"]}, link) for link in live["relays"]]
         lines = family(
-            "rmb_gateway_info", "gauge", "Which gateway this is.", [({"twin": twin, "version": __version__}, 1)]
+            "rmb_gateway_info",
+            "gauge",
+            "Twin id and version of this gateway.",
+            [({"twin": twin, "version": __version__}, 1)],
         )
         lines += family(
             "rmb_gateway_messages_total",
             "counter",
-            "Steps of messages, by what happened.",
+            "Message events, by type.",
             [({"event": code}, counts.get(code, 0)) for code in CODES],
         )
         if self.parts is not None:
             endings = [({"outcome": name}, number) for name, number in sorted(self.parts.endpoint.counts.items())]
-            lines += family("rmb_gateway_arrivals_total", "counter", "Arrived messages, by how they ended.", endings)
+            lines += family("rmb_gateway_arrivals_total", "counter", "Received messages, by outcome.", endings)
         lines += family("rmb_gateway_link_up", "gauge", "1 while a relay is connected.", _of(links, "connected"))
         rtts = [(labels, link["rtt_ms"] / 1000) for labels, link in links if link["rtt_ms"] is not None]
-        lines += family("rmb_gateway_link_round_trip_seconds", "gauge", "Last ping to a relay and back.", rtts)
+        lines += family("rmb_gateway_link_round_trip_seconds", "gauge", "Latest ping round-trip time.", rtts)
         lines += family(
-            "rmb_gateway_link_unconfirmed", "gauge", "Sent and not yet proven to be read.", _of(links, "unconfirmed")
+            "rmb_gateway_link_unconfirmed", "gauge", "Unacknowledged sent messages.", _of(links, "unconfirmed")
         )
         in_flight, pending = live["in_flight"], live["waiting_for_relay"]
-        lines += family("rmb_gateway_in_flight", "gauge", "Messages on their way out.", [({}, in_flight)])
+        lines += family("rmb_gateway_in_flight", "gauge", "Outgoing messages in flight.", [({}, in_flight)])
         lines += family(
-            "rmb_gateway_waiting_for_relay", "gauge", "Of these: not yet given to a relay.", [({}, pending)]
+            "rmb_gateway_waiting_for_relay", "gauge", "Outgoing messages not yet sent to a relay.", [({}, pending)]
         )
         lines += self.ordered.metrics() if self.ordered else []
         lines += _of_workers(live["workers"])
         lines += _of_topics(live["topics"], live["topic_counts"])
-        lines += family("rmb_gateway_store_up", "gauge", "0 while the store fails.", [({}, not live["store_trouble"])])
+        lines += family("rmb_gateway_store_up", "gauge", "0 while Redis is failing.", [({}, not live["store_trouble"])])
         rollbacks: list[prometheus.Sample] = [({}, live["store_rollbacks"])]
-        lines += family("rmb_gateway_store_rollbacks_total", "counter", "Times that the store lost data.", rollbacks)
+        lines += family("rmb_gateway_store_rollbacks_total", "counter", "Times that Redis lost data.", rollbacks)
         lines += family("rmb_gateway_clock_ok", "gauge", "0 while a clock is wrong.", [({}, not live["clock_problem"])])
         lines += family(
             "rmb_gateway_store_entries",
             "gauge",
-            "What our own streams hold; measured every few seconds.",
+            "Entries in the gateway's own Redis keys, sampled every few seconds.",
             [({"what": name}, number) for name, number in self._depths.items()],
         )
         dropped: list[prometheus.Sample] = [({}, live["journal_dropped"])]
@@ -287,10 +290,10 @@ class StatusCollector:
         probed = self.parts.prober.last if self.parts else None
         if probed is not None:
             ok: list[prometheus.Sample] = [({}, probed.took_s is not None)]
-            lines += family("rmb_gateway_probe_ok", "gauge", "Whether the last probe of /readyz came back.", ok)
+            lines += family("rmb_gateway_probe_ok", "gauge", "1 if the last /readyz probe succeeded.", ok)
             if probed.took_s is not None:
                 took: list[prometheus.Sample] = [({}, probed.took_s)]
-                lines += family("rmb_gateway_probe_seconds", "gauge", "How long it took, there and back.", took)
+                lines += family("rmb_gateway_probe_seconds", "gauge", "Round-trip time of the last probe.", took)
         return prometheus.text_of(lines)
 
     def _link_error(self, error: tuple[float, str] | None) -> dict[str, Any] | None:
@@ -315,11 +318,11 @@ def _of_topics(topics: list[dict[str, Any]], counts: dict[str, int]) -> list[str
     return [
         *family("rmb_gateway_topics", "gauge", "Topics that this gateway takes part in.", numbers),
         *family("rmb_gateway_topic_neighbors", "gauge", "Neighbors in all topics.", [({}, neighbors)]),
-        *family("rmb_gateway_topic_direct_neighbors", "gauge", "Of these, those with a direct link.", [({}, direct)]),
+        *family("rmb_gateway_topic_direct_neighbors", "gauge", "Neighbors with a direct link.", [({}, direct)]),
         *family(
             "rmb_gateway_topic_messages_total",
             "counter",
-            "Messages of topics, by what happened.",
+            "Topic message events, by type.",
             [({"event": name}, number) for name, number in counts.items()],
         ),
     ]
@@ -332,8 +335,6 @@ def _of_workers(workers: dict[str, int] | None) -> list[str]:
     counts = [({"state": state}, workers[state]) for state in ("wanted", "running")]
     return [
         *family("rmb_gateway_workers", "gauge", "Processes of --workers.", counts),
-        *family(
-            "rmb_gateway_workers_jobs", "gauge", "Messages given to workers, not answered.", [({}, workers["jobs"])]
-        ),
+        *family("rmb_gateway_workers_jobs", "gauge", "Jobs pending in worker processes.", [({}, workers["jobs"])]),
         *family("rmb_gateway_workers_replaced_total", "counter", "Workers that died.", [({}, workers["replaced"])]),
     ]

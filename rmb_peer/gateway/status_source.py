@@ -31,38 +31,38 @@ class GatewaySource:
 
     def __init__(self, observation: StatusCollector, redis_url: str) -> None:
         """Create the adapter. Redis at `redis_url` is queried only while the page is being viewed."""
-        self._observation = observation
+        self._collector = observation
         self._redis_url = redis_url
         self._one_at_a_time = asyncio.Lock()
         """Serialises reads, which scan whole streams in a thread; running several at once would only be slower."""
         self._queues: tuple[list[Queue] | None, str | None] = None, None
-        self._next_look_s = 0.0
+        self._next_scan_s = 0.0
 
     def source(self) -> Source:
         """Return the callbacks and chart series that `StatusPage` needs."""
         return Source(self._view, self._numbers, SERIES, self._find)
 
     async def _numbers(self) -> Mapping[str, float]:
-        return numbers_of(self._observation.live())
+        return numbers_of(self._collector.live())
 
     async def _view(self) -> View:
-        readiness = await self._observation.readiness()
+        readiness = await self._collector.readiness()
         async with self._one_at_a_time:
             began_s = time.monotonic()
-            if began_s >= self._next_look_s:
+            if began_s >= self._next_scan_s:
                 self._queues = await asyncio.to_thread(self._read_queues)
-                self._next_look_s = began_s + REST * (time.monotonic() - began_s)
+                self._next_scan_s = began_s + REST * (time.monotonic() - began_s)
             queues, problem = self._queues
-        parts = self._observation.parts
+        parts = self._collector.parts
         twin = None if parts is None else parts.endpoint.who.twin_id
-        return view_of(self._observation.live(), twin, (readiness.ready, readiness.facts), queues, problem)
+        return view_of(self._collector.live(), twin, (readiness.ready, readiness.facts), queues, problem)
 
     async def _find(self, name: str) -> list[dict[str, Any]]:
         async with self._one_at_a_time:
             try:
                 return await asyncio.to_thread(self._read_messages, name)
             except RedisError as error:
-                raise CannotLook(f"the store does not answer: {reason_of(error)}") from None
+                raise CannotLook(f"Redis does not respond: {reason_of(error)}") from None
 
     def _read_queues(self) -> tuple[list[Queue] | None, str | None]:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:

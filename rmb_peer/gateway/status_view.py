@@ -9,10 +9,10 @@ from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shorte
 from rmb_peer.runtime.durations import span_text
 
 SERIES = (
-    Series("sent", "Requests from programs here"),
-    Series("queued", "Requests for services here"),
+    Series("sent", "Requests from local programs"),
+    Series("queued", "Requests for local services"),
     Series("failed", "Messages that failed"),
-    Series("in_flight", "On their way out", is_rate=False),
+    Series("in_flight", "Outgoing messages in flight", is_rate=False),
 )
 
 ROWS_MAX = 100
@@ -75,20 +75,20 @@ def view_of(
 def _problems(live: Mapping[str, Any], store_problem: str | None) -> list[str]:
     found = []
     if store_problem or live["store_trouble"]:
-        found.append(f"The store {store_problem or 'failed: ' + live['store_trouble']}")
+        found.append(f"Redis {store_problem or 'failed: ' + live['store_trouble']}")
     if problem := live.get("clock_problem"):
         found.append(f"Wrong clock: {problem}")
     if rollbacks := live.get("store_rollbacks"):
-        found.append(f"The store was flushed or went back to an earlier state ({rollbacks} since the start)")
+        found.append(f"Redis was flushed or rolled back to an earlier state ({rollbacks} since the start)")
     for relay in live["relays"]:
         if not relay["connected"]:
-            why = relay["last_error"]["text"] if relay["last_error"] else "it has not answered yet"
+            why = relay["last_error"]["text"] if relay["last_error"] else "it has not responded yet"
             found.append(f"{relay['url']} is not connected: {why}")
     if order := live.get("order"):
         if order["trouble"]:
-            found.append(f"Nothing is ordered: {order['trouble']}")
+            found.append(f"Ordered lists are stalled: {order['trouble']}")
         found += [
-            f"The ordered list {one['name']} takes no more: {one['obstacle']}"
+            f"The ordered list {one['name']} is blocked: {one['obstacle']}"
             for one in order["groups"]
             if one["obstacle"]
         ]
@@ -112,9 +112,9 @@ def _relays(live: Mapping[str, Any]) -> Table:
 
 def _waiting(queues: Sequence[Queue] | None) -> Table:
     heads = ("list", "what", "entries", "oldest")
-    title = "What waits here"
+    title = "Queues"
     if queues is None:
-        return Table(title, heads, (), "The store does not say it.")
+        return Table(title, heads, (), "Redis could not be read.")
     full = sorted((queue for queue in queues if queue.entries), key=lambda queue: -(queue.oldest_s or 0))
     rows = [
         (
@@ -126,12 +126,12 @@ def _waiting(queues: Sequence[Queue] | None) -> Table:
         for queue in full
     ]
     shown, note = shortened(rows, ROWS_MAX)
-    return Table(title, heads, shown, "Nothing waits.", note)
+    return Table(title, heads, shown, "All queues are empty.", note)
 
 
 def _refusals(live: Mapping[str, Any]) -> Table:
     rows = tuple((Cell(reason), Cell(str(count))) for reason, count in live["refused"].items() if count)
-    return Table("Requests refused since the start", ("because", "times"), rows, "None.")
+    return Table("Requests rejected since startup", ("reason", "count"), rows, "None.")
 
 
 def _sentence(text: str) -> str:

@@ -31,7 +31,7 @@ local rows = redis.call("XRANGE", KEYS[1], ARGV[1], ARGV[1])
 if #rows == 0 then return 0 end
 if redis.call("LLEN", KEYS[2]) >= tonumber(ARGV[3]) then return 2 end
 redis.call("LPUSH", KEYS[2], ARGV[2])
-redis.call("PERSIST", KEYS[2]) -- the list of a service would go with the youngest request that came by itself
+redis.call("PERSIST", KEYS[2]) -- otherwise a service list would expire with its newest regular request
 redis.call("XDEL", KEYS[1], ARGV[1])
 return 1
 """
@@ -203,7 +203,7 @@ class StoreReader:
                 continue
             if entry is not None:
                 alive = bool(self._redis.exists(keys.ALIVE_PREFIX + worker))
-                yield LeasedRequest(command, worker, alive, _asked_s_ago(entry, now_s)), entry
+                yield LeasedRequest(command, worker, alive, _request_age_s(entry, now_s)), entry
 
     # --- dead letters -------------------------------------------------------------------------------------------------
 
@@ -228,11 +228,11 @@ class StoreReader:
         """
         target = letter.goes_back_to
         if target is None:
-            return "what came from another gateway can only be sent again by its sender"
+            return "a message from another gateway can only be sent again by its sender"
         try:
             done = self._redis.eval(_RETRY, 2, keys.DEAD, target, letter.id, letter.raw, keys.LIST_ENTRIES_MAX)
         except ResponseError as error:
-            return f"the list {target!r} does not take it: {error}"
+            return f"the list {target!r} rejected the message: {error}"
         return {1: None, 2: f"the list {target!r} is full"}.get(done, "it is no longer there")
 
     def purge(self, letters: list[Letter]) -> int:
@@ -269,7 +269,7 @@ class StoreReader:
             oldest = self._redis.lindex(key, -1) if what == "service" else None
             if name == keys.ORDERED or name.startswith(keys.ORDER_PREFIX):
                 what = "to be ordered" if name == keys.ORDERED else "ordered"
-            lists.append(Queue(name, what, self._redis.llen(key), _asked_s_ago(oldest, now_s)))
+            lists.append(Queue(name, what, self._redis.llen(key), _request_age_s(oldest, now_s)))
         return found + sorted(lists, key=lambda queue: (queue.what != "service", queue.name))
 
     def status(self) -> dict[str, Any]:
@@ -376,7 +376,7 @@ def _at_s(entry: str) -> float:
     return int(entry.split("-")[0]) / 1000
 
 
-def _asked_s_ago(entry: bytes | None, now_s: float) -> float | None:
+def _request_age_s(entry: bytes | None, now_s: float) -> float | None:
     """Return a request's age in seconds from its `now` field; `None` if that is missing or invalid."""
     began_s = _object(entry).get("now")
     return round(max(0.0, now_s - began_s), 1) if type(began_s) is int and 0 < began_s < 2**40 else None

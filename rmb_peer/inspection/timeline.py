@@ -59,25 +59,23 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
     for entry in trace.outbox:
         if not noted & {"taken", "resumed", "reply-taken"}:
             steps.append(TimelineStep(entry.at_s, "taken", CODES["taken"], {"ref": entry.reference}, "store", ""))
-        left = "in the outbox: not yet safe with a relay; goes out again after a restart"
+        left = "in the outbox: not yet acknowledged by a relay; resent after a restart"
         steps.append(TimelineStep(entry.at_s, "in-outbox", left, {"entry": entry.id}, "store", ""))
     steps += [
         TimelineStep(letter.at_s, "dead", f"dead letter: {letter.reason}", {"id": letter.id}, "store", "bad")
         for letter in letters
     ]
     for hold in holds:
-        whose = (
-            "a service has it in hand" if hold.alive else "a worker that is gone had it in hand: it will be tried again"
-        )
+        whose = "a service is processing it" if hold.alive else "its worker has died: it will be tried again"
         details = {"command": hold.command, "worker": hold.worker}
         steps.append(TimelineStep(now_s, "in-service", whose, details, "store", ""))
     if pending.deadline_s is not None:
         silent = list(pending.silent)
-        text = f"silence of {_twins(silent)} becomes an error at this time"
+        text = f"the request to {_twins(silent)} times out at this time"
         steps.append(TimelineStep(pending.deadline_s, "deadline", text, {"twins": silent}, "store", ""))
     verdict, summary = _verdict(events, bool(trace.outbox), pending, letters)
     if holds and verdict in ("under way", "unknown"):
-        verdict, summary = "under way", "a service has it in hand"
+        verdict, summary = "under way", "a service is processing it"
     return Timeline(trace.uid, tuple(sorted(steps, key=lambda step: step.at_s)), verdict, summary)
 
 
@@ -104,11 +102,11 @@ def _verdict(
     if failures or (letters and not endings):
         return "failed", _why(failures[-1]) if failures else letters[-1].reason
     if endings:
-        return "answered", "everybody who was asked has answered"
+        return "answered", "all destinations have responded"
     if any(event.code == "refused" for event in events):
         return "failed", _why([event for event in events if event.code == "refused"][-1])
     if in_outbox:
-        return "under way", "taken, and not yet safe with a relay"
+        return "under way", "dequeued, but not yet acknowledged by a relay"
     if not events:
         return "unknown", "nothing is known of it"
     replied = [event for event in events if event.code == "reply-taken"]
@@ -140,6 +138,6 @@ def _why(event: Event) -> str:
 
 def _twins(twins: list[int]) -> str:
     if not twins:
-        return "nobody known"
+        return "an unknown twin"
     shown = ", ".join(map(str, twins[:10])) + (f" and {len(twins) - 10} more" if len(twins) > 10 else "")
     return f"twin{'s' if len(twins) > 1 else ''} {shown}"

@@ -60,7 +60,7 @@ async def serve_pages(
 
         return answer
 
-    async def name_us(request: web.Request, response: web.StreamResponse) -> None:
+    async def set_server_header(request: web.Request, response: web.StreamResponse) -> None:
         response.headers[hdrs.SERVER] = server
 
     app = web.Application()
@@ -68,7 +68,7 @@ async def serve_pages(
         app.router.add_get(path, route(page))
     if add_more is not None:
         add_more(app)
-    app.on_response_prepare.append(name_us)
+    app.on_response_prepare.append(set_server_header)
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
     await runner.setup()
     try:

@@ -26,15 +26,15 @@ def decode(text: str) -> bytes:
         ValueError: the string is not valid base64.
     """
     if not text.isascii():
-        raise ValueError(_foreign(text))
+        raise ValueError(_describe_invalid_char(text))
     if len(text) % 4:
         if text.endswith("="):
-            raise ValueError(_foreign(text) or "has the wrong number of padding characters")
+            raise ValueError(_describe_invalid_char(text) or "has the wrong number of padding characters")
         text += "=" * (-len(text) % 4)
     try:
         data = pybase64.b64decode(text, validate=True)
     except binascii.Error:
-        raise ValueError(_foreign(text) or "has padding where none belongs, or a length that cannot be") from None
+        raise ValueError(_describe_invalid_char(text) or "has misplaced padding or an invalid length") from None
     if len(data) % 3 and (text[-3] not in _NO_BITS_OF_4 if text[-2] == "=" else text[-2] not in _NO_BITS_OF_2):
         raise ValueError("has bits left over in its last character")
     return data
@@ -53,11 +53,11 @@ def encode(data: bytes) -> str:
     return pybase64.b64encode_as_string(data)
 
 
-def _foreign(text: str) -> str:
+def _describe_invalid_char(text: str) -> str:
     """Return an error message about the first non-base64 character; empty if there is none."""
     found = _FOREIGN.search(text)
     if found is None:
         return ""
     if found[0] == " ":
-        return "contains a blank: perhaps a + that a form or a URL has changed"
+        return "contains a space: perhaps a + that a form or a URL has changed"
     return f"contains {found[0]!a}, which is not in the standard alphabet"

@@ -15,8 +15,11 @@ from rmb_peer.protocol.errors import OtherError
 from rmb_peer.queues.keys import GATEWAY_CLIENT_PREFIX
 from rmb_peer.runtime.logs import event, get_logger
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 """Timeout for the connections of a killed predecessor to close; usually that takes milliseconds."""
+
+PATIENCE_S = TIMEOUT_S
+"""Compatibility alias of `TIMEOUT_S`."""
 
 DEAD_IDLE_S = 60
 """Idle time after which another gateway counts as dead; a live one uses Redis every five seconds.
@@ -55,9 +58,9 @@ class InstanceGuard:
         """
         self._redis = redis
         self._own_name = own_name
-        self._may_look = True
+        self._can_list_clients = True
 
-    async def wait_until_gone(self, patience_s: float = PATIENCE_S) -> None:
+    async def wait_until_gone(self, patience_s: float = TIMEOUT_S) -> None:
         """Wait until no older gateway is connected to this database, closing the connections of a dead one.
 
         Args:
@@ -80,7 +83,7 @@ class InstanceGuard:
             for rival in rivals:
                 await self._redis.client_kill_filter(_id=rival["id"])
         except exceptions.ResponseError as error:
-            event(_LOG, logging.WARNING, "could not close them", reason=str(error))
+            event(_LOG, logging.WARNING, "could not close a dead gateway's connections", reason=str(error))
 
     async def older(self) -> list[dict[str, str]]:
         """Return the connections of other gateways to this database, if any of them is older than all of ours.
@@ -90,16 +93,16 @@ class InstanceGuard:
         Raises:
             exceptions.RedisError: Redis is unavailable.
         """
-        if not self._may_look:
+        if not self._can_list_clients:
             return []
         try:
             answer: Any = await self._redis.client_list()
         except exceptions.ResponseError as error:  # NOPERM, or an unknown command at some hosts
-            self._may_look = False
+            self._can_list_clients = False
             event(
                 _LOG,
                 logging.WARNING,
-                "cannot see whether another gateway uses this store: CLIENT LIST is refused",
+                "cannot see whether another gateway uses this Redis database: CLIENT LIST is refused",
                 reason=str(error),
             )
             return []
@@ -107,13 +110,13 @@ class InstanceGuard:
         own = [client for client in clients if client.get("name") == self._own_name]
         if not own:
             return []  # just disconnected; the next check decides
-        asking = next((client for client in own if client.get("cmd", "").startswith("client")), own[0])
+        current = next((client for client in own if client.get("cmd", "").startswith("client")), own[0])
         rivals = [
             client
             for client in clients
             if client.get("name", "").startswith(GATEWAY_CLIENT_PREFIX)
             and client["name"] != self._own_name
-            and client.get("db") == asking.get("db")  # our other connections may not have run SELECT yet
+            and client.get("db") == current.get("db")  # our other connections may not have run SELECT yet
         ]
         oldest = min(int(client["id"]) for client in own)
         return rivals if any(int(rival["id"]) < oldest for rival in rivals) else []
@@ -123,4 +126,4 @@ def describe(rivals: list[dict[str, str]]) -> str:
     """Describe another gateway's connections for a message: address, age and idle time."""
     oldest = max(rivals, key=lambda rival: int(rival["age"]))
     idle_s = min(int(rival["idle"]) for rival in rivals)
-    return f"connected from {oldest['addr']} for {oldest['age']} s, last heard {idle_s} s ago"
+    return f"connected from {oldest['addr']} for {oldest['age']} s, last active {idle_s} s ago"

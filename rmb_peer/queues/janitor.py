@@ -73,7 +73,7 @@ class Janitor:
             period_s: see `PERIOD_S`.
         """
         self._redis = redis
-        self._tell = tell
+        self._notify = tell
         self._period_s = period_s
         self._reclaim = redis.register_script(script_source("reclaim.lua"))
         self._forget = redis.register_script(script_source("forget.lua"))
@@ -89,7 +89,7 @@ class Janitor:
                 failed = False
             except AWAY as error:
                 if not failed:
-                    event(_LOG, logging.WARNING, "cannot look after leases, trying again", reason=str(error))
+                    event(_LOG, logging.WARNING, "cannot check leases, trying again", reason=str(error))
                 failed = True
             await asyncio.sleep(self._period_s)
 
@@ -108,7 +108,7 @@ class Janitor:
         await self._find_unannounced()
         dead = await self._dead_leases()
         for _ in range(ROUNDS_MAX):
-            found = [item for lease in dead if (item := await self._look_into(lease, now_s)) is not None]
+            found = [item for lease in dead if (item := await self._inspect(lease, now_s)) is not None]
             # Entries are pushed to the end that workers pop from, so the oldest goes last.
             dead = []
             for item in sorted(found, key=lambda item: item.fate.sent_at_s, reverse=True):
@@ -142,7 +142,7 @@ class Janitor:
         for name in sorted(names):
             lease = leases.parse_lease(name.decode(errors="replace"))
             if lease is None or lease.list_name.encode() != name:
-                event(_LOG, logging.WARNING, "no name of a lease list; forgotten", name=repr(name[:100]))
+                event(_LOG, logging.WARNING, "removed an invalid lease list name", name=repr(name[:100]))
                 await self._redis.srem(keys.LEASES, name)
             else:
                 announced.append(lease)
@@ -158,7 +158,7 @@ class Janitor:
                 await self._redis.expire(keys.ALIVE_PREFIX + worker, int(LEASE_S_MAX))
         return [lease for lease in announced if left_s[lease.worker] == _NO_SUCH_KEY]
 
-    async def _look_into(self, lease: LeaseList, now_s: int) -> _Abandoned | None:
+    async def _inspect(self, lease: LeaseList, now_s: int) -> _Abandoned | None:
         entry = await cast(Awaitable[bytes | None], self._redis.lindex(lease.list_name, 0))
         if entry is None:
             await self._forget(keys=[keys.LEASES, lease.list_name, keys.ALIVE_PREFIX + lease.worker])
@@ -176,7 +176,7 @@ class Janitor:
 
     async def _end_lease(self, item: _Abandoned, now_s: int) -> bool:
         lease, fate = item.lease, item.fate
-        done = await self._carry_out(
+        done = await self._reclaim_entry(
             lease.command, fate, now_s, held_in=lease.list_name, by="lease", identity=item.digest,
             alive=keys.ALIVE_PREFIX + lease.worker, tries_key=keys.TRIES_PREFIX + item.digest, life_s=item.life_s,
         )  # fmt: skip
@@ -200,11 +200,11 @@ class Janitor:
         match = _MEMBER.match(member)
         begin = match.end() + int(match[2]) if match else 0
         if match is None or begin > len(member):
-            event(_LOG, logging.WARNING, "no entry that waits for its next try; forgotten", member=repr(member[:100]))
+            event(_LOG, logging.WARNING, "removed an invalid retry entry", member=repr(member[:100]))
             return await self._redis.zrem(keys.LATER, member)
         command = member[match.end() : begin].decode(errors="surrogateescape")
         fate = leases.overdue(member[begin:], now_s)
-        done = await self._carry_out(
+        done = await self._reclaim_entry(
             command, fate, now_s, held_in=keys.LATER, by="pause", identity=member, alive=keys.LATER,
             tries_key=keys.LATER, begin=begin + 1, life_s=await self._life_s(member[begin:], now_s),
         )  # fmt: skip
@@ -212,7 +212,7 @@ class Janitor:
             self._report(fate, command, "")
         return done
 
-    async def _carry_out(
+    async def _reclaim_entry(
         self,
         command: str,
         fate: TryAgain | GiveUp | None,
@@ -247,7 +247,7 @@ class Janitor:
                 ],
             )  # fmt: skip
         except ResponseError as error:
-            event(_LOG, logging.ERROR, "the store keeps unfinished work", queue=repr(queue), reason=str(error))
+            event(_LOG, logging.ERROR, "cannot reclaim a leased request", queue=repr(queue), reason=str(error))
             return None
         return int(answer)
 
@@ -255,9 +255,9 @@ class Janitor:
         if isinstance(fate, TryAgain):
             when = f"again in {fate.pause_s:g} s" if fate.pause_s else "again at once"
             detail = f"{fate.tries} unfinished so far, {when}"
-            self._tell(LeaseEvent(LeaseStep.RETURNED, fate.uid, command, worker, detail))
+            self._notify(LeaseEvent(LeaseStep.RETURNED, fate.uid, command, worker, detail))
         else:
-            self._tell(LeaseEvent(LeaseStep.GIVEN_UP, fate.uid, command, worker, fate.reason))
+            self._notify(LeaseEvent(LeaseStep.GIVEN_UP, fate.uid, command, worker, fate.reason))
 
 
 def _number(value: bytes | None, default: int) -> int:

@@ -23,21 +23,21 @@ CODES = {
     "resumed": "found in the outbox by a new run",
     "refused": "refused before sending",
     "sealed": "sealed and signed",
-    "postponed": "a relay wants it later",
+    "postponed": "deferred by a relay",
     "not-sent": "could not be sent",
     "read-by-relay": "a relay has read it",
     "stored-at-relay": "a relay has stored it",
     "stored-at-peer": "the other gateway has stored it",
     "received": "received and verified",
     "queued": "pushed to the service's list",
-    "repeated": "recognised as a repeat",
+    "repeated": "dropped as a duplicate",
     "service-failed": "a worker left it unfinished",
-    "reply-taken": "the service's answer was taken",
+    "reply-taken": "the service's response was dequeued",
     "answered": "answered",
     "answered-error": "answered with an error",
-    "late": "an answer came after its destination had ended",
+    "late": "a response arrived too late",
     "expired": "no answer in time",
-    "not-queued": "its list could not take it",
+    "not-queued": "could not be pushed to its list",
 }
 """The description of each event code. Only an acknowledged link (rmb.2) reports `stored-at-…`."""
 
@@ -89,7 +89,7 @@ class Journal:
         self._lines = bytearray()
         """Unwritten events as JSON lines, which use less CPU cache than objects would."""
         self._pending = 0
-        self._something = asyncio.Event()
+        self._has_events = asyncio.Event()
         self._failing = False
 
     @property
@@ -117,7 +117,7 @@ class Journal:
             line = dumps((at_ms, uid[:TEXT_CHARS_MAX], code, fields), None, OPT_APPEND_NEWLINE)
         self._lines += line
         if not self._pending:
-            self._something.set()
+            self._has_events.set()
         if self._pending < PENDING_EVENTS_MAX:
             self._pending += 1
         else:
@@ -127,7 +127,7 @@ class Journal:
     async def run(self, queues: LocalQueues) -> None:
         """Flush recorded events to Redis periodically, until cancelled."""
         while True:
-            await self._something.wait()
+            await self._has_events.wait()
             await asyncio.sleep(WRITE_EVERY_S)
             await self.flush(queues)
 
@@ -138,7 +138,7 @@ class Journal:
             self._lines[:] = rest
             self._pending -= len(events)
             if not self._pending:
-                self._something.clear()
+                self._has_events.clear()
             try:
                 await queues.append_journal(pack_json(events), self._limits, self._wall_clock())
             except JournalFailed as error:

@@ -54,11 +54,11 @@ class LightMessage(NamedTuple):
             for begin in range(0, last, PIECE_TEXT_BYTES):
                 piece = pybase64.b64decode(text[begin : begin + PIECE_TEXT_BYTES], validate=True)
                 if len(piece) != PIECE_BYTES:
-                    raise ValueError("has characters or padding where none belong, or a length that cannot be")
+                    raise ValueError("has invalid characters, misplaced padding or an invalid length")
                 into += piece
                 yield
         except binascii.Error:
-            raise ValueError("has characters or padding where none belong, or a length that cannot be") from None
+            raise ValueError("has invalid characters, misplaced padding or an invalid length") from None
         try:
             into += base64_text.decode(str(text[last:], "utf-8"))
         except UnicodeDecodeError:

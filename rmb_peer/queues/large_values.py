@@ -69,7 +69,7 @@ class LargeValues:
         if self._in_pieces:
             self._in_pieces = await self._put_in_pieces(value, mark, name)
         if not self._in_pieces:
-            await self._all_or_nothing(("RPUSH", name, value), ("EXPIRE", name, PARCEL_S))
+            await self._transaction(("RPUSH", name, value), ("EXPIRE", name, PARCEL_S))
         return name
 
     async def _put_in_pieces(self, value: bytes, mark: str, name: str) -> bool:
@@ -79,7 +79,7 @@ class LargeValues:
         last = (len(value) - 1) // PIECE_BYTES * PIECE_BYTES
         # Write the last chunk first. That allocates the whole string once, and the length then reveals any chunk
         # written after an eviction.
-        await self._all_or_nothing(("SETRANGE", text, last, bytes(view[last:])), ("EXPIRE", text, PARCEL_S))
+        await self._transaction(("SETRANGE", text, last, bytes(view[last:])), ("EXPIRE", text, PARCEL_S))
         for start in range(0, last, PIECE_BYTES):
             piece = bytes(view[start : start + PIECE_BYTES])
             length = await self._store.call(("SETRANGE", text, start, piece), large=True)
@@ -90,7 +90,7 @@ class LargeValues:
         pattern = keys.PARCEL_TEXT_PREFIX + "*"
         return bool(await self._store.run(script, (mark, pattern, len(value), PARCEL_S)) == 1)
 
-    async def _all_or_nothing(self, *commands: Command) -> None:
+    async def _transaction(self, *commands: Command) -> None:
         wrapped: list[Command] = [("MULTI",), *commands, ("EXEC",)]
         answers = await self._store.answers_of([pack(command, large=True) for command in wrapped])
         refused = [answer for answer in answers[:-1] if isinstance(answer, exceptions.RedisError)]

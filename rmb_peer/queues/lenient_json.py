@@ -75,7 +75,7 @@ def request_fields(fields: Fields) -> Fields:
     """
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "exp": _lifetime, "now": _unix_time, "dst": _twins, "dat": _base64,
-        "shm": _whole,
+        "shm": _join_surrogates,
         **dict.fromkeys(("ref", "cmd", "tag", "ret"), _text),
     }  # fmt: skip
     return _changed(fields, changes)
@@ -85,7 +85,7 @@ def response_fields(fields: Fields) -> Fields:
     """Coerce the fields of a service's response to their schema types where the meaning is unambiguous."""
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "now": _unix_time, "dst": lambda _, value: address(value), "dat": _base64,
-        "ref": _text, "shm": _whole, "err": _error,
+        "ref": _text, "shm": _join_surrogates, "err": _error,
     }  # fmt: skip
     return _changed(fields, changes)
 
@@ -93,7 +93,7 @@ def response_fields(fields: Fields) -> Fields:
 def topic_fields(fields: Fields) -> Fields:
     """Coerce the fields of a publication or subscription to their schema types where the meaning is unambiguous."""
     changes: dict[str, Callable[[str, Any], Any]] = {
-        "ver": _integer, "now": _unix_time, "exp": _lifetime, "last": _integer, "dat": _base64, "shm": _whole,
+        "ver": _integer, "now": _unix_time, "exp": _lifetime, "last": _integer, "dat": _base64, "shm": _join_surrogates,
         **dict.fromkeys(("ref", "top", "ret"), _text),
         **dict.fromkeys(("from", "via"), lambda name, value: value if value is None else _twins(name, value)),
     }  # fmt: skip
@@ -102,7 +102,7 @@ def topic_fields(fields: Fields) -> Fields:
 
 def ordered_fields(fields: Fields) -> Fields:
     """Coerce the fields of an ordered-list message to their schema types where the meaning is unambiguous."""
-    return _changed(fields, {"dat": _base64, "shm": _whole, **dict.fromkeys(("ref", "grp", "ret"), _text)})
+    return _changed(fields, {"dat": _base64, "shm": _join_surrogates, **dict.fromkeys(("ref", "grp", "ret"), _text)})
 
 
 def readable(value: object) -> str | None:
@@ -131,17 +131,17 @@ def _changed(fields: Fields, changes: dict[str, Callable[[str, Any], Any]]) -> F
 
 
 def _text(name: str, value: Any) -> Any:
-    return _whole(name, value) if isinstance(value, str) else readable(value) or value
+    return _join_surrogates(name, value) if isinstance(value, str) else readable(value) or value
 
 
-def _whole(name: str, value: Any) -> Any:
+def _join_surrogates(name: str, value: Any) -> Any:
     """Join surrogate pairs in a string and reject lone surrogates. Other types are returned unchanged."""
     if not isinstance(value, str):
         return value
     try:
         return value.encode("utf-16-le", "surrogatepass").decode("utf-16-le")
     except UnicodeDecodeError:
-        raise BadRequest(f"`{name}` holds half of a character: was a text cut within an emoji?") from None
+        raise BadRequest(f"`{name}` holds half of a character: was a string cut within an emoji?") from None
 
 
 def _integer(_: str, value: Any) -> Any:

@@ -49,7 +49,7 @@ async def connect(url: str, client_name: str | None = None) -> Redis:
     except (exceptions.RedisError, TimeoutError) as error:
         await redis.aclose()
         silent = str(error) in ("", "no answer")
-        raise ConnectionError("it does not answer" if silent else str(error)) from None
+        raise ConnectionError("it does not respond" if silent else str(error)) from None
     await redis.aclose()
     raise OtherError(f"cannot use Redis at {public_url(url)}: {unfit}")
 
@@ -61,7 +61,7 @@ async def _why_unfit(redis: Redis) -> str | None:
     if server.too_old is not None:
         return server.too_old
     if server.eviction is not None:
-        event(_LOG, logging.WARNING, f"the store {server.eviction}")
+        event(_LOG, logging.WARNING, f"Redis {server.eviction}")
     async with asyncio.timeout(ANSWER_S_MAX):
         with contextlib.suppress(exceptions.NoPermissionError):
             await cast(Awaitable[Any], redis.ping())  # connect now: `instance_guard` compares connection ids

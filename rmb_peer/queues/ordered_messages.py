@@ -62,7 +62,7 @@ def check_group(name: str) -> str:
         BadRequest: the name is invalid.
     """
     if not _GROUP.fullmatch(name):
-        raise BadRequest(f"{name[:40]!a} is no name of a group: use up to 128 letters, digits, _ . and -")
+        raise BadRequest(f"{name[:40]!a} is not a valid group name: use up to 128 letters, digits, _ . and -")
     return name
 
 
@@ -158,7 +158,7 @@ def _request(fields: dict[str, Any]) -> OrderedRequest:
 def _short_text(fields: dict[str, Any], name: str) -> str | None:
     text = json_fields.optional_text(fields, name)
     if text is not None and len(text) > TEXT_CHARS_MAX:
-        raise BadRequest(f"`{name}` may have {TEXT_CHARS_MAX} characters")
+        raise BadRequest(f"`{name}` may have at most {TEXT_CHARS_MAX} characters")
     return text
 
 

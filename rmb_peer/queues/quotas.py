@@ -64,7 +64,7 @@ class _ServiceList:
     until_s: float = 0.0
     entries: list[tuple[int, int]] = field(default_factory=list)
     of_twin: dict[int, int] = field(default_factory=dict)
-    under_way: int = 0
+    in_flight: int = 0
 
 
 class SenderQuotas:
@@ -103,12 +103,12 @@ class SenderQuotas:
         """
         self._added += 1
         if self._added % FORGET_EVERY == 0:
-            for _ in self._look_around(2 * FORGET_EVERY, now_s):
+            for _ in self._sweep(2 * FORGET_EVERY, now_s):
                 pass
         found = self._list(name, until_s)
         self._count(found, twin, size_bytes + ENTRY_BYTES)
         found.entries.append((twin, size_bytes + ENTRY_BYTES))
-        found.under_way += 1
+        found.in_flight += 1
         if LONG_LIFE_S < until_s - now_s < math.inf:
             self._marks.setdefault(int(until_s // HOUR_S) + 1, Counter())[twin] += MARKS_BYTES
             self._add(twin, MARKS_BYTES)
@@ -118,21 +118,21 @@ class SenderQuotas:
         """Confirm the oldest in-flight push to a list; `length` is the list's length after that push."""
         found = self._lists.get(name)
         if found is not None:
-            found.under_way -= 1
+            found.in_flight -= 1
             self.measured(name, length)
 
     def not_pushed(self, name: str, twin: int, size_bytes: int) -> None:
         """Refund the quota that `add` charged for a message that was not pushed."""
         found, entry = self._lists.get(name), (twin, size_bytes + ENTRY_BYTES)
         if found is not None and entry in found.entries:
-            found.under_way -= 1
+            found.in_flight -= 1
             found.entries.remove(entry)
             self._count(found, twin, -entry[1])
 
     def measured(self, name: str, length: int) -> None:
         """Update a list's accounting from its actual length, refunding the oldest entries as popped."""
         found = self._lists.get(name)
-        taken = 0 if found is None else len(found.entries) - found.under_way - length
+        taken = 0 if found is None else len(found.entries) - found.in_flight - length
         if found is not None and taken > 0:
             for twin, size_bytes in found.entries[:taken]:
                 self._count(found, twin, -size_bytes)
@@ -145,7 +145,7 @@ class SenderQuotas:
         of the limit, so that they cannot block all other commands.
         """
         known = self._list(name, until_s)
-        older = length - len(known.entries) + known.under_way
+        older = length - len(known.entries) + known.in_flight
         if older > 0:
             each = size_bytes // length + ENTRY_BYTES
             if not expires and not self._keep_overdue:
@@ -156,7 +156,7 @@ class SenderQuotas:
     def to_measure(self, count: int, now_s: float) -> list[str]:
         """Return up to `count` lists whose length should be checked in Redis, least recently checked first."""
         names: list[str] = []
-        for name in self._look_around(OVERDUE_AT_ONCE, now_s):
+        for name in self._sweep(OVERDUE_AT_ONCE, now_s):
             if self._lists[name].entries:
                 names.append(name)
             if len(names) == count:
@@ -171,7 +171,7 @@ class SenderQuotas:
             found.until_s = math.inf if self._keep_overdue else until_s
         return found
 
-    def _look_around(self, count: int, now_s: float) -> Iterator[str]:
+    def _sweep(self, count: int, now_s: float) -> Iterator[str]:
         """Check up to `count` lists round-robin: drop the accounting of expired ones, and yield the other names."""
         for hour in [hour for hour in self._marks if hour * HOUR_S <= now_s]:
             for twin, size_bytes in self._marks.pop(hour).items():

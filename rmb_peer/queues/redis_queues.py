@@ -235,7 +235,7 @@ class RedisQueues(LocalQueues):
         if not (deliveries or letters or entries):
             return []
         large_entries = self._taker.large.intersection(entries) if self._taker.large else ()
-        arguments = self._endings(letters, entries, large_entries) if letters or entries else [*_NO_ENDINGS]
+        arguments = self._outcome_arguments(letters, entries, large_entries) if letters or entries else [*_NO_ENDINGS]
         large = bool(letters) and any(len(letter.raw) >= LARGE_BYTES for letter in letters)
         parcels = []
         for delivery, life_s in zip(deliveries, lives_s, strict=True):
@@ -259,12 +259,12 @@ class RedisQueues(LocalQueues):
             else:
                 length = 0
                 outcomes.append(DeliveryResult.FAILED)
-                event(_LOG, logging.ERROR, "the store refused a push", list=delivery.list_name, reason=str(answer))
+                event(_LOG, logging.ERROR, "Redis rejected a push", list=delivery.list_name, reason=str(answer))
             if delivery.sender:
                 self.service_lists.pushed(delivery, length)
         return outcomes
 
-    def _endings(
+    def _outcome_arguments(
         self, letters: Sequence[DeadLetter], entries: Sequence[str], large_entries: Collection[str]
     ) -> list[bytes | str | int | float]:
         """Return the leading arguments of `deliver.lua`: the dead letters to add and the outbox entries to delete."""

@@ -20,8 +20,8 @@ from rmb_peer.store.script import Script
 RETRY_S_FIRST, RETRY_S_MAX = 0.05, 2.0
 """Backoff range while Redis is unavailable; a local server restarts within a second or two."""
 
-_AWAY = (exceptions.ConnectionError, exceptions.TimeoutError, TimeoutError)
-_PASSING_ERRORS = (
+_UNAVAILABLE = (exceptions.ConnectionError, exceptions.TimeoutError, TimeoutError)
+_TRANSIENT_ERRORS = (
     "BUSY",
     "CLUSTERDOWN",
     "LOADING",
@@ -37,7 +37,7 @@ _PASSING_ERRORS = (
 They clear by themselves or through the operator (a full disk, a key of the wrong type in place of a list).
 """
 
-_PASSING_CLASSES = (
+_TRANSIENT_CLASSES = (
     exceptions.ClusterDownError,
     exceptions.MasterDownError,
     exceptions.NoPermissionError,
@@ -95,36 +95,36 @@ class RetryingStore:
         Raises:
             exceptions.RedisError: a permanent error.
         """
-        pauses: Backoff | None = None
+        backoff: Backoff | None = None
         try:
             while True:
                 if error is not None:
                     self._failed(error)
-                    if pauses is None:
-                        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+                    if backoff is None:
+                        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
                         self._waiting += 1
-                    await asyncio.sleep(pauses.next_s())
+                    await asyncio.sleep(backoff.next_s())
                 try:
                     result = await attempt()
                     break
                 except (exceptions.RedisError, TimeoutError) as failure:
                     error = failure
         finally:
-            self._waiting -= pauses is not None
+            self._waiting -= backoff is not None
         self._succeeded()
         return result
 
     def _failed(self, error: Exception) -> None:
-        if not isinstance(error, _AWAY + _PASSING_CLASSES) and not str(error).startswith(_PASSING_ERRORS):
+        if not isinstance(error, _UNAVAILABLE + _TRANSIENT_CLASSES) and not str(error).startswith(_TRANSIENT_ERRORS):
             raise error
         reason = reason_of(error)
         if self.trouble is None:
-            away = isinstance(error, _AWAY) and not isinstance(error, exceptions.AuthenticationError)
-            text = "the store is away, waiting for it" if away else "the store refuses, waiting for it"
+            unavailable = isinstance(error, _UNAVAILABLE) and not isinstance(error, exceptions.AuthenticationError)
+            text = "Redis is unavailable, waiting for it" if unavailable else "Redis rejects commands, waiting for it"
             event(_LOG, logging.WARNING, text, reason=reason)
         self.trouble = reason
 
     def _succeeded(self) -> None:
         if self.trouble is not None and not self._waiting:
-            event(_LOG, logging.WARNING, "the store is back")
+            event(_LOG, logging.WARNING, "Redis is back")
             self.trouble = None

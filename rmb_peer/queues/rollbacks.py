@@ -58,7 +58,7 @@ class Rollbacks:
         event(
             _LOG,
             logging.ERROR,
-            "the store has lost data: it was flushed, or went back to an earlier state",
+            "Redis has lost data: it was flushed, or went back to an earlier state",
             effect="messages that it held may be lost or repeated; new messages are not affected",
             advice="if it crashed, set `appendonly yes`",
         )

@@ -42,7 +42,7 @@ class ServiceLists:
     def __init__(self, store: StoreClient, limits: WaitingLimits) -> None:
         """Use the given Redis client; the caller closes it."""
         self._store = store
-        self._waiting = SenderQuotas(limits)
+        self._quotas = SenderQuotas(limits)
         self._measured_s = -math.inf
 
     async def admit(self, deliveries: Sequence[Delivery], store: RetryingStore) -> list[int | DeliveryResult]:
@@ -60,10 +60,10 @@ class ServiceLists:
             marks = {
                 mark for one, life in zip(deliveries, admitted, strict=True) if type(life) is int for mark in one.marks
             }
-            seen = await store.until_done(partial(self._look_again, [deliveries[number] for number in refused]))
-            for number, is_repeat in zip(refused, seen, strict=True):
+            seen = await store.until_done(partial(self._recheck, [deliveries[number] for number in refused]))
+            for number, is_duplicate in zip(refused, seen, strict=True):
                 one = deliveries[number]
-                repeated = is_repeat or not marks.isdisjoint(one.marks)
+                repeated = is_duplicate or not marks.isdisjoint(one.marks)
                 admitted[number] = DeliveryResult.REPEATED if repeated else self._admit(one)
         return admitted
 
@@ -71,33 +71,33 @@ class ServiceLists:
         if not request.sender:
             return 0
         name, size_bytes = request.list_name, len(request.value)
-        refusal = self._waiting.refusal(name, request.sender, size_bytes)
+        refusal = self._quotas.refusal(name, request.sender, size_bytes)
         if refusal is not None:
             return refusal
         now_s = time.monotonic()
         until_s = math.inf if request.stays else now_s + request.ttl_s
-        life_s = self._waiting.add(name, request.sender, size_bytes, until_s, now_s)
+        life_s = self._quotas.add(name, request.sender, size_bytes, until_s, now_s)
         return max(1, math.ceil(life_s - _ROUNDING_S)) if life_s < math.inf else NO_END
 
-    async def _look_again(self, refused: Sequence[Delivery]) -> list[bool]:
+    async def _recheck(self, refused: Sequence[Delivery]) -> list[bool]:
         """Return which rejected deliveries are duplicates, and refresh the accounting from the actual list lengths."""
         now_s, names = time.monotonic(), list[str]()
         if now_s - self._measured_s >= MEASURE_EVERY_S:
             self._measured_s = now_s
-            names = self._waiting.to_measure(MEASURED_AT_ONCE, now_s)
+            names = self._quotas.to_measure(MEASURED_AT_ONCE, now_s)
         commands: list[Command] = [("LLEN", name) for name in names]
         commands += (("EXISTS", keys.PROBE, *(keys.SEEN_PREFIX + mark for mark in one.marks)) for one in refused)
-        answers = await self._ask(commands)
+        answers = await self._query_integers(commands)
         for name, length in zip(names, answers, strict=False):
-            self._waiting.measured(name, length)
+            self._quotas.measured(name, length)
         return [bool(seen) for seen in answers[len(names) :]]
 
     def pushed(self, request: Delivery, length: int) -> None:
         """Record the result of an admitted push: the list's new length, or 0 if the push failed."""
         if length:
-            self._waiting.pushed(request.list_name, length)
+            self._quotas.pushed(request.list_name, length)
         else:
-            self._waiting.not_pushed(request.list_name, request.sender, len(request.value))
+            self._quotas.not_pushed(request.list_name, request.sender, len(request.value))
 
     async def find_earlier(self) -> None:
         """Scan Redis once for requests queued by an earlier run and count them against the limit; best effort."""
@@ -115,13 +115,13 @@ class ServiceLists:
         commands: list[Command] = []
         for name in names:
             commands += (("LLEN", name), ("TTL", name), ("MEMORY", "USAGE", name))
-        answers = await self._ask(commands)
+        answers = await self._query_integers(commands)
         now_s = time.monotonic()
         for name, length, left_s, size_bytes in zip(names, answers[::3], answers[1::3], answers[2::3], strict=True):
             until_s = now_s + (left_s if left_s > 0 else LIFE_S_MAX)
-            self._waiting.found(name.decode(errors="replace"), length, size_bytes, until_s, expires=left_s > 0)
+            self._quotas.found(name.decode(errors="replace"), length, size_bytes, until_s, expires=left_s > 0)
 
-    async def _ask(self, commands: Sequence[Command]) -> list[int]:
+    async def _query_integers(self, commands: Sequence[Command]) -> list[int]:
         """Run commands that return integers as a pipeline; a missing key or an error yields 0."""
         if not commands:
             return []

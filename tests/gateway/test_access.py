@@ -47,7 +47,9 @@ def test_rules(rules: dict[str, list[str]], twin: int, command: str, may: bool) 
 )
 def test_what_is_no_rule_is_shown(text: str) -> None:
     """A rule that means nothing must not let everybody in, or nobody."""
-    with pytest.raises(BadRequest, match=r"expected TWINS:COMMANDS|is no twin id|there is no group 'x'; known are ops"):
+    with pytest.raises(
+        BadRequest, match=r"expected TWINS:COMMANDS|is not a twin id|there is no group 'x'; known are ops"
+    ):
         Access.read([text], (), ["ops=7"])
 
 
@@ -80,7 +82,7 @@ def test_rules_in_a_file(text: str, allow: tuple[str, ...], group: tuple[str, ..
     [
         ({"allow": ["nobody:x"]}, "file: rule 'nobody:x': there is no group 'nobody'; known are none"),
         ({"deny": ["x"]}, "file: rule 'x': expected TWINS:COMMANDS"),
-        ({"group": {"ops": ["x"]}}, "file: group 'ops=x': 'x' is no twin id"),
+        ({"group": {"ops": ["x"]}}, "file: group 'ops=x': 'x' is not a twin id"),
         ({"allow": 7}, "allow must be a list of rules"),
     ],
 )

@@ -37,7 +37,7 @@ def test_a_later_source_wins() -> None:
         ({"relay": ["ws://r", "ws://r"]}, "a relay is listed twice"),
         ({"key-type": "rsa"}, "key-type must be one of sr25519, ed25519, not 'rsa'"),
         ({"redis": "localhost"}, "redis must be redis://"),
-        ({"redis": 5}, "redis must be a text"),
+        ({"redis": 5}, "redis must be a string"),
         ({"debug": "x"}, "debug must be a number"),
         ({"debug": True}, "debug must be a number"),
         ({"workers": -1}, "workers must be a number, 0 or more"),

@@ -352,7 +352,7 @@ async def test_a_full_service_list_is_answered() -> None:
         assert answer.error.message.startswith("queue of command 'busy' is full (10000 requests wait)")
         assert len(s.node.memory.lists["msgbus.busy"]) == keys.LIST_ENTRIES_MAX
         await s.node.until(lambda: s.node.memory.dead)
-        assert s.node.memory.dead[0].reason == "the list 'msgbus.busy' could not take the request: full"
+        assert s.node.memory.dead[0].reason == "the list 'msgbus.busy' could not accept the request: full"
 
 
 async def test_a_twin_that_has_its_share_is_refused() -> None:
@@ -380,7 +380,7 @@ async def test_a_full_ret_list_keeps_the_answer_as_a_dead_letter() -> None:
             s.node.memory.push("my-ret", b"x")
         await s.peer.send(s.peer.response(request, b"1"))
         await s.node.until(lambda: s.node.memory.dead)
-        assert s.node.memory.dead[0].reason == "the list 'my-ret' could not take the response: full"
+        assert s.node.memory.dead[0].reason == "the list 'my-ret' could not accept the response: full"
 
 
 @pytest.mark.parametrize("frame", [b"", b"\x00", b"noise", bytes(1000), b"\x0a\xff"])
@@ -489,9 +489,9 @@ async def test_messages_that_wait_for_the_store_are_bounded_by_their_bytes(monke
         monkeypatch.setattr(s.node.queues, "deliver", away)
         for _ in range(20):
             await s.peer.send(s.peer.request(s.node.twin.id, "test.echo", bytes(5000)))
-        await s.node.until(lambda: not s.node.endpoint._receiver._room.is_set())
+        await s.node.until(lambda: not s.node.endpoint._receiver._has_capacity.is_set())
         await s.node.until(lambda: len(s.node.pool.inbox) > 10)
-        assert s.node.endpoint._receiver._unsettled_bytes < 20_000
+        assert s.node.endpoint._receiver._unacked_bytes < 20_000
         back.set()
         for _ in range(20):
             await s.node.popped("msgbus.test.echo")

@@ -71,7 +71,7 @@ async def test_a_wrong_clock_is_named_until_it_is_corrected(caplog: Any) -> None
         store_clock=store_clock,
     )
     await observation.publish()
-    assert "7200 s ahead of its store" in (await store.published.get())["clock_problem"]
+    assert "7200 s ahead of its Redis" in (await store.published.get())["clock_problem"]
     assert "wrong clock" in caplog.text
     now_s = 1000.0
     await observation.publish()

@@ -15,10 +15,10 @@ def test_not_ready() -> None:
     """Starting is no failure yet; everything else is, with the reason."""
     starting = view_of(live(state="starting"), None, (False, {"reason": "starting: no answer yet"}), None, None)
     assert (starting.title, starting.tone, starting.state) == ("Gateway", "wait", "Starting: no answer yet")
-    assert starting.tables[1].empty == "The store does not say it."
+    assert starting.tables[1].empty == "Redis could not be read."
     broken = view_of(live(), 7, (False, {"reason": "messages do not flow: no relay"}), [], "refuses writes: OOM")
     assert (broken.tone, broken.state) == ("bad", "Messages do not flow: no relay")
-    assert broken.problems == ("The store refuses writes: OOM",)
+    assert broken.problems == ("Redis refuses writes: OOM",)
 
 
 def test_problems() -> None:
@@ -34,9 +34,9 @@ def test_problems() -> None:
 
 def test_ordered_lists_that_stand_still() -> None:
     groups = [{"name": "well", "obstacle": None}, {"name": "bookings", "obstacle": "full"}]
-    for trouble, told in ((None, ()), ("no majority", ("Nothing is ordered: no majority",))):
+    for trouble, told in ((None, ()), ("no majority", ("Ordered lists are stalled: no majority",))):
         view = view_of(live(order={"trouble": trouble, "groups": groups}), 7, (True, {"relay_ms": 1.0}), [], None)
-        assert view.problems == (*told, "The ordered list bookings takes no more: full")
+        assert view.problems == (*told, "The ordered list bookings is blocked: full")
 
 
 def test_what_waits() -> None:

@@ -86,7 +86,7 @@ def test_who_has_it_in_hand() -> None:
     """A lease is the present: its worker is named, and the message is under way until it is answered."""
     made = story(events("received", "queued"), holds=[LeasedRequest("work", "w1", True, 3.0)])
     assert (made.steps[-1].code, made.steps[-1].details["worker"]) == ("in-service", "w1")
-    assert (made.verdict, made.summary) == ("under way", "a service has it in hand")
+    assert (made.verdict, made.summary) == ("under way", "a service is processing it")
     gone = story(events("received", "queued"), holds=[LeasedRequest("work", "w1", False, 3.0)])
     assert "tried again" in gone.steps[-1].text
     assert story(events("reply-taken"), holds=[LeasedRequest("work", "w1", True, 3.0)]).verdict == "answered"

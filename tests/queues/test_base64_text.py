@@ -21,19 +21,19 @@ def test_round_trip_with_and_without_padding(data: bytes) -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("a", "length that cannot be"),
+        ("a", "invalid length"),
         ("aGVsbG8==", "wrong number of padding"),
         ("aGVsbG8===", "padding"),
         ("=", "wrong number of padding"),
-        ("====", "padding where none belongs"),
-        ("aGVs bG8=", "a blank: perhaps a +"),
-        ("aGVsbG8= ", "a blank"),
+        ("====", "misplaced padding"),
+        ("aGVs bG8=", "a space: perhaps a +"),
+        ("aGVsbG8= ", "a space"),
         ("aGVsbG8=\n", r"contains '\\n'"),
         ("aGVsbG9=", "bits left over"),
         ("aGVsbG9", "bits left over"),
         ("-_-_", "contains '-'"),
         ("é", r"contains '\\xe9'"),
-        ("AA=A", "padding where none belongs"),
+        ("AA=A", "misplaced padding"),
     ],
 )
 def test_anything_else_is_an_error(text: str, reason: str) -> None:

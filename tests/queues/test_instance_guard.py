@@ -88,7 +88,7 @@ async def test_a_store_that_shows_no_clients_is_used(url: str, rule: str, caplog
     rivals = InstanceGuard(client, FIRST)
     await rivals.wait_until_gone()
     assert await rivals.older() == []
-    assert caplog.text.count("cannot see whether another gateway uses this store") == 1
+    assert caplog.text.count("cannot see whether another gateway uses this Redis database") == 1
     await client.aclose()
     await admin.aclose()
 
@@ -102,4 +102,4 @@ async def test_a_refusal_without_a_code(caplog: pytest.LogCaptureFixture) -> Non
 
     redis: Any = Hosted()
     assert await InstanceGuard(redis, FIRST).older() == []
-    assert "cannot see whether another gateway uses this store" in caplog.text
+    assert "cannot see whether another gateway uses this Redis database" in caplog.text

@@ -78,7 +78,7 @@ def test_base64_of_all_writers(payload: bytes, width: int, line_end: str, for_ur
         (request(exp=math.inf), "malformed request: `exp` must be an integer"),
         (request(exp=True), "malformed request: `exp` must be an integer"),
         (request(dst=[True]), "malformed request: `dst` must be a list of twin ids"),
-        (request(dat="aGVs bG8="), "malformed request: `dat` is not standard base64: it contains a blank"),
+        (request(dat="aGVs bG8="), "malformed request: `dat` is not standard base64: it contains a space"),
         (USUAL[:-1] + b",}", "not JSON: "),
         (USUAL[:-1], "not JSON: "),
         (str(json.loads(USUAL)).encode(), "not JSON: "),

@@ -40,7 +40,7 @@ async def test_a_store_that_may_throw_messages_away(tmp_path: Path, caplog: pyte
         await admin.config_set("maxmemory", "100mb")
         await admin.config_set("maxmemory-policy", "allkeys-lru")
         await (await connect(server.url)).aclose()
-    assert "the store may throw away messages when memory is full: maxmemory-policy is allkeys-lru" in caplog.text
+    assert "Redis may throw away messages when memory is full: maxmemory-policy is allkeys-lru" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -70,6 +70,6 @@ async def test_something_that_does_not_answer_is_no_store(monkeypatch: pytest.Mo
         ended.set()
 
     async with scripted(say_nothing) as port, asyncio.timeout(60):
-        with pytest.raises(ConnectionError, match="does not answer"):
+        with pytest.raises(ConnectionError, match="does not respond"):
             await connect(f"redis://127.0.0.1:{port}")
         await ended.wait()

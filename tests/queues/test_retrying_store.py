@@ -36,7 +36,7 @@ async def test_a_store_that_only_answers_reads_is_not_back(
     full = False
     assert await writing[1] == "OK"
     assert retrying.trouble is None
-    assert caplog.text.count("the store refuses, waiting for it") == caplog.text.count("the store is back") == 1
+    assert caplog.text.count("Redis rejects commands, waiting for it") == caplog.text.count("Redis is back") == 1
 
 
 async def test_an_error_that_stays_is_raised() -> None:

@@ -96,7 +96,7 @@ async def test_keys_that_are_written_once_return(redis, start, flushed, caplog):
     await put_back(redis, {} if flushed else copy)
     await queues.publish(b"3")
     await queues.publish(b"4")
-    assert queues.rollbacks.count == caplog.text.count("the store has lost data") == 1
+    assert queues.rollbacks.count == caplog.text.count("Redis has lost data") == 1
     assert await redis.mget(keys.UID_KEY, keys.OWN_RECORD) == [key, b"record"]
     assert (await redis.hget(keys.STATUS, "twin"), await redis.hget(keys.FORMAT, "version")) == (b"7", b"1")
 

@@ -69,8 +69,8 @@ class Negotiation:
         self._exchange = exchange
         self._connected = connected
         self._tasks = tasks
-        self._held_room = Allowance(HELD_MAX, HELD_BYTES_MAX)
-        self._room = Allowance(LOCKED_MAX, LOCKED_BYTES_MAX)
+        self._held_limit = Allowance(HELD_MAX, HELD_BYTES_MAX)
+        self._locked_limit = Allowance(LOCKED_MAX, LOCKED_BYTES_MAX)
 
     async def answer(self, request: Arrival) -> Answer:
         """Handle `rmb.prekey`: return the signed local prekey, or the key of the epoch whose id is the payload.
@@ -98,30 +98,30 @@ class Negotiation:
         if contact.address not in self.held:
             self.held[contact.address] = []
             self._tasks.create_task(self._ask_prekey(contact))
-        has_room = answer_bytes is None or self._held_room.enter(answer_bytes)
-        self.held[contact.address].append((then, answer_bytes if has_room else None))
-        if not has_room:
+        has_capacity = answer_bytes is None or self._held_limit.enter(answer_bytes)
+        self.held[contact.address].append((then, answer_bytes if has_capacity else None))
+        if not has_capacity:
             steps, self.held[contact.address] = self.held[contact.address], []
-            self._release(steps, "too many messages wait for one")
+            self._release(steps, "too many messages are waiting for a prekey")
 
     def _release(self, steps: list[tuple[Callable[[str], None], int | None]], trouble: str) -> None:
         for step, answer_bytes in steps:
             if answer_bytes is not None:
-                self._held_room.leave(answer_bytes)
+                self._held_limit.leave(answer_bytes)
             step(trouble)
 
     async def _ask_prekey(self, contact: Contact) -> None:
         await self._connected.wait()
         answered, was_pinned = False, self.keyring.is_pinned(contact.address)
         try:
-            answer = await self._ask(contact.address, b"", FAIL_FAST)
+            answer = await self._request(contact.address, b"", FAIL_FAST)
         except RmbError as error:
             trouble = str(error)
         else:
             answered, trouble = answer.epoch is not None, answer.envelope.error.message
             refused = answer.source == contact.address and answer.envelope.error.code == InvalidSignature.code
             if refused and not answered:
-                trouble = "it speaks format 1 only"
+                trouble = "it supports only format 1"
                 self.keyring.lift_pin(contact, int(time.time()))
         suspicious = contact.in_doubt and not answered
         self.keyring.asked(contact, int(time.time()), answered=answered)
@@ -139,11 +139,13 @@ class Negotiation:
         `then` is also called if the key cannot be obtained or the queue is full.
         """
         assert arrival.epoch is not None
-        is_question = arrival.envelope.uid.startswith(QUESTION_UID_PREFIX)  # others may be waiting for this message
-        name = arrival.epoch if is_question else arrival.source
+        is_prekey_message = arrival.envelope.uid.startswith(
+            QUESTION_UID_PREFIX
+        )  # others may be waiting for this message
+        name = arrival.epoch if is_prekey_message else arrival.source
         lane = self.locked.get(name, ())
         waits = bool(lane) or arrival.epoch.cipher is None
-        if not waits or len(lane) >= LOCKED_OF_ONE_MAX or not self._room.enter(arrival.size_bytes):
+        if not waits or len(lane) >= LOCKED_OF_ONE_MAX or not self._locked_limit.enter(arrival.size_bytes):
             then(arrival)
         elif lane:
             self.locked[name].append(arrival)
@@ -161,17 +163,17 @@ class Negotiation:
                 asked.add(epoch)
                 await self._ask_key(epoch)
             arrival = lane.popleft()
-            self._room.leave(arrival.size_bytes)
+            self._locked_limit.leave(arrival.size_bytes)
             then(arrival)
         del self.locked[name]
 
     async def _ask_key(self, epoch: ReceivingEpoch) -> None:
         try:
-            epoch.take_key((await self._ask(epoch.source, epoch.head.id, None)).payload)
+            epoch.take_key((await self._request(epoch.source, epoch.head.id, None)).payload)
         except RmbError as error:
             event(_LOG, logging.DEBUG, "the key of an epoch is lost", source=str(epoch.source), reason=str(error))
 
-    async def _ask(self, whom: Address, payload: bytes, tags: str | None) -> Arrival:
+    async def _request(self, whom: Address, payload: bytes, tags: str | None) -> Arrival:
         uid = QUESTION_UID_PREFIX + os.urandom(16).hex()
         request = Envelope(uid=uid, expiration=LIFETIME_S, tags=tags, plain=payload)
         request.request.command = PREKEY_COMMAND

@@ -90,7 +90,7 @@ class Keeper:
                 await asyncio.sleep(LOOK_S)
                 self._changed.set()
                 await self._publish()
-                self._warn_of_end(time.time())
+                self._warn_of_expiry(time.time())
                 self._warn_of_clock()
 
     def write_all(self) -> None:
@@ -105,12 +105,12 @@ class Keeper:
             text = "replaced a prekey that is dated in the future: the clock was ahead then, or is behind now"
             event(_LOG, logging.WARNING, text, ahead_s=before_s - self._dated_s)
 
-    def _warn_of_end(self, now_s: float) -> None:
+    def _warn_of_expiry(self, now_s: float) -> None:
         for key in self._twin.keys:
             days = int((key.until_s - now_s) / _DAY_S)
             if key.key == self._keyring.own.current.signer and days < WARN_DAYS and time.monotonic() >= self._warn_at_s:
                 self._warn_at_s = time.monotonic() + _DAY_S
-                text = "our working key ends soon: restart with one that `rmb-peer keys rotate` has made"
+                text = "our working key expires soon: restart with a new one from `rmb-peer keys rotate`"
                 event(_LOG, logging.WARNING, text, days_left=days)
 
     async def _keep_written(self) -> None:
@@ -161,7 +161,7 @@ class Keeper:
 
     def _warn(self, error: Exception) -> None:
         if not self._failing:
-            event(_LOG, logging.WARNING, "the store does not keep prekeys now", reason=str(error))
+            event(_LOG, logging.WARNING, "cannot read or write prekeys in Redis", reason=str(error))
         self._failing = True
 
     async def _publish(self) -> None:

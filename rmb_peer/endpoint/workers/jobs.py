@@ -133,7 +133,7 @@ def result_of(kind: int, body: bytes) -> Result:
     try:
         text = body.decode()
     except UnicodeDecodeError:
-        raise UnknownJob("a result with a text that is no UTF-8") from None
+        raise UnknownJob("the error message of a result is not valid UTF-8") from None
     if kind in _ERRORS_WITH_TEXT:
         return _ERRORS_WITH_TEXT[kind](text)
     if kind in _ERRORS:
@@ -153,7 +153,7 @@ def decode_keys(body: bytes) -> tuple[bytes, KeyType]:
         UnknownJob: the bytes are invalid; the message does not disclose them.
     """
     if len(body) != 1 + MINI_SECRET_BYTES or body[0] >= len(KEY_TYPES):
-        raise UnknownJob("these are no keys")
+        raise UnknownJob("the frame does not contain valid keys")
     return body[1:], KEY_TYPES[body[0]]
 
 

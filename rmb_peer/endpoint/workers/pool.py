@@ -76,7 +76,7 @@ _LOG = get_logger("workers")
 
 
 @dataclass
-class _Place:
+class _Slot:
     """A slot in the worker pool, with the state of the process that currently fills it."""
 
     number: int
@@ -154,9 +154,9 @@ class Workers(Crypto):
         self._silent_looks_max = silent_looks_max
         self._start_s_max = start_s_max
         self._stage = Stage(self._do_here)
-        self._places = [_Place(number) for number in range(1, count + 1)]
-        self._something = asyncio.Event()
-        self._roomy = asyncio.Event()
+        self._slots = [_Slot(number) for number in range(1, count + 1)]
+        self._work_available = asyncio.Event()
+        self._capacity_freed = asyncio.Event()
         self._replaced = 0
 
     @property
@@ -166,12 +166,12 @@ class Workers(Crypto):
     @property
     def pids(self) -> list[int]:
         """The process ids of the workers that accept jobs."""
-        return [place.pid for place in self._places if place.up and place.pid is not None]
+        return [slot.pid for slot in self._slots if slot.up and slot.pid is not None]
 
     def status(self) -> WorkersStatus:
         """Return the current worker and job counts."""
-        running = sum(place.up for place in self._places)
-        return WorkersStatus(len(self._places), running, self._stage.jobs, self._replaced)
+        running = sum(slot.up for slot in self._slots)
+        return WorkersStatus(len(self._slots), running, self._stage.jobs, self._replaced)
 
     def seal(
         self,
@@ -194,12 +194,12 @@ class Workers(Crypto):
         self._stage.put_result(twin, OPEN, result, done)
 
     async def sealed(self, lane: int) -> None:
-        await self._come_out(-lane, SEAL)
+        await self._drain_lane(-lane, SEAL)
 
     async def opened(self, twin: int) -> None:
-        await self._come_out(twin, OPEN)
+        await self._drain_lane(twin, OPEN)
 
-    async def _come_out(self, lane: int, kind: int) -> None:
+    async def _drain_lane(self, lane: int, kind: int) -> None:
         out = asyncio.get_running_loop().create_future()
         self._stage.put_result(lane, kind, b"", lambda result: None if out.done() else out.set_result(None))
         await out
@@ -213,12 +213,12 @@ class Workers(Crypto):
 
     async def room(self) -> None:
         while not self._stage.has_room(OPEN):
-            self._roomy.clear()
-            await self._roomy.wait()
+            self._capacity_freed.clear()
+            await self._capacity_freed.wait()
 
     def _submit(self, lane: int, job: Job, done: Callable[[Result], None]) -> None:
         self._stage.submit(lane, job, done)
-        self._something.set()
+        self._work_available.set()
 
     def _do_here(self, job: Job) -> Result:
         return result_of(*carry_out(self._identity, job))
@@ -231,8 +231,8 @@ class Workers(Crypto):
         Raises:
             OSError: a process cannot be started.
         """
-        for place in self._places:
-            await self._spawn(place)
+        for slot in self._slots:
+            await self._spawn(slot)
 
     async def ready(self) -> None:
         """Wait until every worker has confirmed the keys.
@@ -240,115 +240,115 @@ class Workers(Crypto):
         Raises:
             BadRequest: a worker failed to start.
         """
-        for place in self._places:
+        for slot in self._slots:
             try:
-                await self._greet(place)
+                await self._await_ready(slot)
             except OSError as error:
-                raise cannot_start(len(self._places), str(error)) from None
+                raise cannot_start(len(self._slots), str(error)) from None
 
     async def run(self) -> None:
         """Dispatch jobs and replace failed workers until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._give())
-            tasks.create_task(self._look())
-            for place in self._places:
-                tasks.create_task(self._keep(place))
+            tasks.create_task(self._dispatch())
+            tasks.create_task(self._watchdog())
+            for slot in self._slots:
+                tasks.create_task(self._supervise(slot))
 
     async def close(self) -> None:
         """Kill all worker processes; they hold no state that needs saving."""
-        for place in self._places:
-            await self._end(place)
+        for slot in self._slots:
+            await self._end(slot)
 
-    async def _give(self) -> None:
+    async def _dispatch(self) -> None:
         stage = self._stage
         while True:
-            await self._something.wait()
-            self._something.clear()
+            await self._work_available.wait()
+            self._work_available.clear()
             while stage.waiting:
-                up = [place for place in self._places if place.up and place.reachable]
-                free = [place for place in up if stage.can_take(place.number)]
+                up = [slot for slot in self._slots if slot.up and slot.reachable]
+                free = [slot for slot in up if stage.can_take(slot.number)]
                 if free:
-                    place = min(free, key=lambda place: stage.held_by(place.number))
-                    place.write(encode_all(stage.take(place.number)))
+                    slot = min(free, key=lambda slot: stage.held_by(slot.number))
+                    slot.write(encode_all(stage.take(slot.number)))
                 elif up:
                     break  # the next result wakes this loop
                 else:
                     stage.do_here(BATCH_JOBS)
-                    self._tell_room()
+                    self._signal_capacity()
                     await asyncio.sleep(0)
 
-    async def _look(self) -> None:
+    async def _watchdog(self) -> None:
         while True:
             await asyncio.sleep(self._look_every_s)
-            for place in self._places:
-                silent = place.up and place.answers == place.seen_answers and self._stage.held_by(place.number)
-                place.silent_looks = place.silent_looks + 1 if silent else 0
-                place.seen_answers = place.answers
-                if place.silent_looks >= self._silent_looks_max and not place.why:
-                    place.why = f"it answered nothing for {place.silent_looks * self._look_every_s:g} s"
-                    _kill(place)
+            for slot in self._slots:
+                silent = slot.up and slot.answers == slot.seen_answers and self._stage.held_by(slot.number)
+                slot.silent_looks = slot.silent_looks + 1 if silent else 0
+                slot.seen_answers = slot.answers
+                if slot.silent_looks >= self._silent_looks_max and not slot.why:
+                    slot.why = f"it returned no result for {slot.silent_looks * self._look_every_s:g} s"
+                    _kill(slot)
 
-    async def _keep(self, place: _Place) -> None:
-        pauses = Backoff(RESTART_S_FIRST, RESTART_S_MAX, random.random)
+    async def _supervise(self, slot: _Slot) -> None:
+        backoff = Backoff(RESTART_S_FIRST, RESTART_S_MAX, random.random)
         while True:
-            if place.up:
-                self._something.set()
-                answers = place.answers
-                reason = await self._hear(place)
-                if place.answers > answers:
-                    pauses.reset()
-                await self._lose(place, reason)
-            await asyncio.sleep(pauses.next_s())
+            if slot.up:
+                self._work_available.set()
+                answers = slot.answers
+                reason = await self._read_results(slot)
+                if slot.answers > answers:
+                    backoff.reset()
+                await self._handle_failure(slot, reason)
+            await asyncio.sleep(backoff.next_s())
             try:
-                await self._spawn(place)
-                await self._greet(place)
-                event(_LOG, logging.INFO, "worker started", worker=place.number, pid=place.pid)
+                await self._spawn(slot)
+                await self._await_ready(slot)
+                event(_LOG, logging.INFO, "worker started", worker=slot.number, pid=slot.pid)
             except OSError as error:
-                event(_LOG, logging.WARNING, "worker cannot be started", worker=place.number, reason=str(error))
-                await self._end(place)
+                event(_LOG, logging.WARNING, "worker cannot be started", worker=slot.number, reason=str(error))
+                await self._end(slot)
 
-    async def _lose(self, place: _Place, reason: str) -> None:
+    async def _handle_failure(self, slot: _Slot, reason: str) -> None:
         """Kill and reap a failed worker, requeue its jobs, and log the reason."""
-        pid = place.pid
-        await self._end(place)
+        pid = slot.pid
+        await self._end(slot)
         self._replaced += 1
-        jobs = self._stage.lost(place.number)
+        jobs = self._stage.lost(slot.number)
         event(
             _LOG,
             logging.WARNING,
             "worker ended: its jobs go to others, and it is started again",
-            worker=place.number,
+            worker=slot.number,
             pid=pid,
-            reason=place.why or reason,
+            reason=slot.why or reason,
             jobs=jobs,
         )
-        self._something.set()
-        self._tell_room()
+        self._work_available.set()
+        self._signal_capacity()
 
-    async def _hear(self, place: _Place) -> str:
+    async def _read_results(self, slot: _Slot) -> str:
         """Read a worker's results until its pipe closes or it sends garbage; return the reason."""
         frames = FrameReader()
-        while data := await _read(place):
+        while data := await _read(slot):
             try:
                 for frame in frames.feed(data):
-                    self._stage.answered(place.number, frame)
-                    place.answers += 1
+                    self._stage.answered(slot.number, frame)
+                    slot.answers += 1
             except (BrokenPipeData, UnknownJob) as error:
-                return f"it does not answer as a worker does: {error}"
-            self._something.set()
-            self._tell_room()
-        return await _ending_of(place)
+                return f"it sent an invalid response: {error}"
+            self._work_available.set()
+            self._signal_capacity()
+        return await _describe_exit(slot)
 
-    def _tell_room(self) -> None:
+    def _signal_capacity(self) -> None:
         if self._stage.has_room(OPEN):
-            self._roomy.set()
+            self._capacity_freed.set()
 
-    async def _spawn(self, place: _Place) -> None:
-        place.why, place.silent_looks = "", 0
+    async def _spawn(self, slot: _Slot) -> None:
+        slot.why, slot.silent_looks = "", 0
         ours, theirs = socket.socketpair()
         with theirs:
             try:
-                place.process = await asyncio.create_subprocess_exec(
+                slot.process = await asyncio.create_subprocess_exec(
                     *self._command,
                     env=_environment(),
                     stdin=theirs.fileno(),
@@ -358,36 +358,36 @@ class Workers(Crypto):
             except BaseException:
                 ours.close()
                 raise
-        place.reader, place.writer = await asyncio.open_connection(sock=ours)
-        place.write(encode(0, KEYS, encode_keys(self._identity)))
+        slot.reader, slot.writer = await asyncio.open_connection(sock=ours)
+        slot.write(encode(0, KEYS, encode_keys(self._identity)))
 
-    async def _greet(self, place: _Place) -> None:
+    async def _await_ready(self, slot: _Slot) -> None:
         """Wait for a new worker to confirm the keys, and mark it as up.
 
         Raises:
             OSError: the worker exited, timed out or sent an invalid reply.
         """
-        assert place.reader is not None
+        assert slot.reader is not None
         try:
             async with asyncio.timeout(self._start_s_max):
-                answer = await place.reader.readexactly(HEAD.size)
+                answer = await slot.reader.readexactly(HEAD.size)
         except TimeoutError:
             raise OSError(f"it did not start within {self._start_s_max:g} s") from None
         except (asyncio.IncompleteReadError, ConnectionError):
-            raise OSError(await _ending_of(place)) from None
+            raise OSError(await _describe_exit(slot)) from None
         if answer != encode(0, READY, b""):
-            raise OSError("it does not answer as a worker does")
-        place.up = True
+            raise OSError("it sent an invalid response")
+        slot.up = True
 
-    async def _end(self, place: _Place) -> None:
-        place.up = False
-        if place.writer is not None:
-            place.writer.transport.abort()
-            place.writer = None
-        if place.process is not None:
-            _kill(place)
-            await place.process.wait()
-            place.process = None
+    async def _end(self, slot: _Slot) -> None:
+        slot.up = False
+        if slot.writer is not None:
+            slot.writer.transport.abort()
+            slot.writer = None
+        if slot.process is not None:
+            _kill(slot)
+            await slot.process.wait()
+            slot.process = None
 
 
 @asynccontextmanager
@@ -426,30 +426,30 @@ def _environment() -> dict[str, str]:
     return with_own_packages(kept)
 
 
-def _kill(place: _Place) -> None:
-    if place.process is not None and place.process.returncode is None:
+def _kill(slot: _Slot) -> None:
+    if slot.process is not None and slot.process.returncode is None:
         with contextlib.suppress(ProcessLookupError):  # already exited, but not yet reaped
-            place.process.kill()
+            slot.process.kill()
 
 
-async def _read(place: _Place) -> bytes:
+async def _read(slot: _Slot) -> bytes:
     """Read the next bytes from a worker's pipe; empty if the pipe was closed or reset."""
-    assert place.reader is not None
+    assert slot.reader is not None
     try:
-        return await place.reader.read(READ_BYTES)
+        return await slot.reader.read(READ_BYTES)
     except ConnectionError:
         return b""
 
 
-async def _ending_of(place: _Place) -> str:
+async def _describe_exit(slot: _Slot) -> str:
     """Wait for a worker whose pipe has closed to exit, killing it if necessary, and describe its exit status."""
-    assert place.process is not None
+    assert slot.process is not None
     try:
         async with asyncio.timeout(END_S_MAX):
-            code = await place.process.wait()
+            code = await slot.process.wait()
     except TimeoutError:
-        _kill(place)  # still running, but useless without its pipe
-        code = await place.process.wait()
+        _kill(slot)  # still running, but useless without its pipe
+        code = await slot.process.wait()
     if code == EXIT_NOISE:
         return "it could not read what it was sent"
     if code < 0:

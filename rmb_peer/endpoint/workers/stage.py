@@ -43,7 +43,7 @@ class _Entry:
         self.result: Result | None = None
 
 
-class _Share:
+class _Assignment:
     """The jobs currently assigned to one worker, and their total size."""
 
     __slots__ = ("entries", "size_bytes")
@@ -80,7 +80,7 @@ class Stage:
         self._next_number = 1
         self._waiting: deque[_Entry] = deque()
         self._lanes: dict[Hashable, deque[_Entry]] = {}
-        self._shares: dict[int, _Share] = {}
+        self._assignments: dict[int, _Assignment] = {}
         self._load: dict[int, list[int]] = {}
         self.jobs = 0
 
@@ -100,13 +100,13 @@ class Stage:
 
     def held_by(self, worker: int) -> int:
         """Return the number of jobs assigned to a worker."""
-        share = self._shares.get(worker)
-        return len(share.entries) if share else 0
+        assignment = self._assignments.get(worker)
+        return len(assignment.entries) if assignment else 0
 
     def can_take(self, worker: int) -> bool:
         """Return whether a worker's window has capacity for another job."""
-        share = self._shares.get(worker)
-        return share is None or (len(share.entries) < WINDOW_JOBS and share.size_bytes < WINDOW_BYTES)
+        assignment = self._assignments.get(worker)
+        return assignment is None or (len(assignment.entries) < WINDOW_JOBS and assignment.size_bytes < WINDOW_BYTES)
 
     def submit(self, lane: Hashable, job: Job, done: Callable[[Result], None]) -> None:
         """Queue a job.
@@ -125,12 +125,12 @@ class Stage:
 
     def take(self, worker: int) -> list[Frame]:
         """Assign a batch of the oldest queued jobs to a worker, within its window, and return their frames."""
-        share = self._shares.setdefault(worker, _Share())
+        assignment = self._assignments.setdefault(worker, _Assignment())
         batch: list[Frame] = []
         while self._waiting and len(batch) < BATCH_JOBS and self.can_take(worker):
             entry = self._waiting.popleft()
-            share.entries[entry.number] = entry
-            share.size_bytes += len(entry.job.body)
+            assignment.entries[entry.number] = entry
+            assignment.size_bytes += len(entry.job.body)
             batch.append(Frame(entry.number, entry.job.kind, entry.job.body))
         return batch
 
@@ -140,12 +140,12 @@ class Stage:
         Raises:
             UnknownJob: the job is not assigned to this worker, or the frame is not a result.
         """
-        share = self._shares.get(worker)
-        if share is None or frame.number not in share.entries:
+        assignment = self._assignments.get(worker)
+        if assignment is None or frame.number not in assignment.entries:
             raise UnknownJob("a result for a job that this worker does not have")
         result = result_of(frame.kind, frame.body)
-        entry = share.entries.pop(frame.number)
-        share.size_bytes -= len(entry.job.body)
+        entry = assignment.entries.pop(frame.number)
+        assignment.size_bytes -= len(entry.job.body)
         self._finish(entry, result)
 
     def lost(self, worker: int) -> int:
@@ -153,10 +153,10 @@ class Stage:
 
         A job that has reached `LOSSES_MAX` runs in this process instead.
         """
-        share = self._shares.pop(worker, None)
-        if share is None:
+        assignment = self._assignments.pop(worker, None)
+        if assignment is None:
             return 0
-        entries = list(share.entries.values())  # in assignment order
+        entries = list(assignment.entries.values())  # in assignment order
         for entry in entries:
             entry.losses += 1
         self._waiting.extendleft(reversed([entry for entry in entries if entry.losses < LOSSES_MAX]))

@@ -56,8 +56,8 @@ class Access:
         """
         if self.token is not None:
             return "welcome" if _same(_password(headers.get("Authorization", "")), self.token) else "who are you"
-        passed_on = any(name in headers for name in _OF_PROXIES)
-        is_local = not passed_on and _is_local(peer) and _names_us(headers.get("Host", ""))
+        proxied = any(name in headers for name in _OF_PROXIES)
+        is_local = not proxied and _is_local(peer) and _is_loopback_host(headers.get("Host", ""))
         return "welcome" if self.at_machine and is_local else "closed"
 
 
@@ -69,7 +69,12 @@ def may_be_rebound(peer: str | None, headers: Mapping[str, str]) -> bool:
     HTTPS and localhost URLs, where rebinding does not work.
     """
     is_browser = "Accept-Language" in headers or headers.get("User-Agent", "").startswith("Mozilla/")
-    return is_browser and "Sec-Fetch-Mode" not in headers and _is_local(peer) and not _names_us(headers.get("Host", ""))
+    return (
+        is_browser
+        and "Sec-Fetch-Mode" not in headers
+        and _is_local(peer)
+        and not _is_loopback_host(headers.get("Host", ""))
+    )
 
 
 def is_from_the_page(headers: Mapping[str, str]) -> bool:
@@ -111,7 +116,7 @@ def _is_local(peer: str | None) -> bool:
     return address.is_loopback or bool(mapped and mapped.is_loopback)
 
 
-def _names_us(host: str) -> bool:
+def _is_loopback_host(host: str) -> bool:
     name = host.rpartition(":")[0] if host.rpartition(":")[2].isdigit() else host
     return name.lower() == "localhost" or _is_local(name.strip("[]"))
 

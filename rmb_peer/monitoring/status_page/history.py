@@ -34,11 +34,11 @@ class History:
 
     def __init__(self, series: tuple[Series, ...]) -> None:
         self._series = series
-        self._looks: deque[tuple[float, Mapping[str, float]]] = deque(maxlen=STEPS + 1)
+        self._samples: deque[tuple[float, Mapping[str, float]]] = deque(maxlen=STEPS + 1)
 
     def add(self, at_s: float, numbers: Mapping[str, float]) -> None:
         """Record a sample of all values, taken at `at_s` in monotonic seconds."""
-        self._looks.append((at_s, numbers))
+        self._samples.append((at_s, numbers))
 
     def charts(self) -> tuple[Chart, ...]:
         """Return a chart for each series. The first sample serves only as the baseline of the first rate."""
@@ -47,10 +47,10 @@ class History:
         )
 
     def _values(self, series: Series) -> list[float | None]:
-        looks = list(self._looks)
+        samples = list(self._samples)
         return [
             self._rate(series.name, before, now) if series.is_rate else now[1].get(series.name)
-            for before, now in pairwise(looks)
+            for before, now in pairwise(samples)
         ]
 
     def _rate(

@@ -29,7 +29,7 @@ NAME_CHARS_MAX = 300
 """Maximum length of a search term; uids and references in the journal are no longer than this."""
 
 CLOSED = (
-    "This page is for those at the machine. Open it there, or from here through `ssh -L {port}:localhost:{port} HOST` "
+    "This page is for local clients only. Open it there, or from here through `ssh -L {port}:localhost:{port} HOST` "
     "at http://localhost:{port}. With --status-token-file it opens from anywhere."
 )
 """The body of the 403 response for remote clients."""
@@ -84,7 +84,7 @@ class StatusPage:
         self._hidden = hidden
         self._history = History(source.series)
         self._viewers = 0
-        self._looking = asyncio.Lock()
+        self._view_lock = asyncio.Lock()
         self._last: tuple[float, bytes] | None = None
         self._stopping = asyncio.Event()
 
@@ -95,7 +95,7 @@ class StatusPage:
         app.router.add_get("/page/where", self._guarded(self._where))
         app.router.add_post("/page/retry", self._guarded(self._retry))
         app.router.add_get("/page/{file}", self._guarded(self._file))
-        app.cleanup_ctx.append(self._remember)
+        app.cleanup_ctx.append(self._run_sampler)
         app.on_shutdown.append(self._stop)
 
     def _guarded(
@@ -112,17 +112,19 @@ class StatusPage:
                 case "closed":
                     return web.Response(status=403, text=CLOSED.format(port=port))
                 case _:
-                    asking = {hdrs.WWW_AUTHENTICATE: 'Basic realm="status: any name, and the token", charset="UTF-8"'}
-                    return web.Response(status=401, text="this page needs the token of its operator", headers=asking)
+                    challenge = {
+                        hdrs.WWW_AUTHENTICATE: 'Basic realm="status: any name, and the token", charset="UTF-8"'
+                    }
+                    return web.Response(status=401, text="this page needs the token of its operator", headers=challenge)
 
         return answer
 
     async def _page(self, request: web.Request) -> web.StreamResponse:
-        return _file_answer("page.html", "text/html")
+        return _file_response("page.html", "text/html")
 
     async def _file(self, request: web.Request) -> web.StreamResponse:
         name = request.match_info["file"]
-        return _file_answer(name, _FILES[name]) if name in _FILES else web.Response(status=404, text="page not found")
+        return _file_response(name, _FILES[name]) if name in _FILES else web.Response(status=404, text="page not found")
 
     async def _where(self, request: web.Request) -> web.StreamResponse:
         name = request.query.get("name", "").strip()
@@ -136,7 +138,7 @@ class StatusPage:
 
     async def _retry(self, request: web.Request) -> web.StreamResponse:
         if not is_from_the_page(request.headers):
-            return web.Response(status=403, text="only the status page itself may ask for this", headers=_HEADERS)
+            return web.Response(status=403, text="only the status page itself may request this", headers=_HEADERS)
         try:
             if self._source.retry is None or not await self._source.retry(request.query.get("name", "")):
                 return web.Response(status=409, text="nothing waits for it any more", headers=_HEADERS)
@@ -154,7 +156,7 @@ class StatusPage:
             await response.prepare(request)
             sent = b""
             while not self._stopping.is_set():
-                view = await self._look()
+                view = await self._view_json()
                 await response.write(b": still here\n\n" if view == sent else b"data: " + view + b"\n\n")
                 sent = view
                 with suppress(TimeoutError):
@@ -166,21 +168,21 @@ class StatusPage:
             self._viewers -= 1
         return response
 
-    async def _look(self) -> bytes:
+    async def _view_json(self) -> bytes:
         """Return the current view as JSON, cached for half of `LOOK_S` and shared by all viewers."""
-        async with self._looking:
+        async with self._view_lock:
             now_s = time.monotonic()
             if self._last is None or now_s - self._last[0] >= LOOK_S / 2:
                 view = replace(await self._source.view(), charts=self._history.charts())
                 self._last = time.monotonic(), orjson.dumps(view)
             return self._last[1]
 
-    async def _remember(self, app: web.Application) -> AsyncIterator[None]:
-        remembering = asyncio.create_task(self._take_numbers())
+    async def _run_sampler(self, app: web.Application) -> AsyncIterator[None]:
+        sampler = asyncio.create_task(self._sample_forever())
         yield
-        await end_tasks([remembering])
+        await end_tasks([sampler])
 
-    async def _take_numbers(self) -> None:
+    async def _sample_forever(self) -> None:
         while True:
             self._history.add(time.monotonic(), await self._source.numbers())
             await asyncio.sleep(STEP_S)
@@ -189,6 +191,6 @@ class StatusPage:
         self._stopping.set()
 
 
-def _file_answer(name: str, content_type: str) -> web.Response:
+def _file_response(name: str, content_type: str) -> web.Response:
     text = files(__package__).joinpath(name).read_text(encoding="utf-8")
     return web.Response(text=text, content_type=content_type, headers=_HEADERS)

@@ -156,5 +156,5 @@ def test_keys_travel_and_are_in_no_text(key_type: KeyType) -> None:
     assert identity.mini.hex() not in repr(identity)
     assert repr(identity.mini) not in repr(identity)
     for noise in (b"", b"\xff" + bytes(32), encode_keys(identity) + b"1"):
-        with pytest.raises(UnknownJob, match=r"^these are no keys$"):
+        with pytest.raises(UnknownJob, match=r"^the frame does not contain valid keys$"):
             decode_keys(noise)

@@ -117,7 +117,7 @@ async def test_a_hung_worker_is_ended_and_its_work_done(caplog: pytest.LogCaptur
         os.kill(pid, signal.SIGSTOP)
         assert await opened(workers, 50) == [b"%d" % number for number in range(50)]
         await until(lambda: pids(workers) and pid not in pids(workers))
-    assert any("answered nothing for 1 s" in str(vars(record).get("fields")) for record in caplog.records)
+    assert any("no result for 1 s" in str(vars(record).get("fields")) for record in caplog.records)
 
 
 async def test_signals_for_the_gateway_do_not_end_workers() -> None:
@@ -151,7 +151,7 @@ async def test_noise_from_a_worker_is_not_believed(noise: str, caplog: pytest.Lo
     async with running(Workers(1, US, command=command, look_every_s=0.05, silent_looks_max=10)) as workers:
         assert await opened(workers, 5) == [b"0", b"1", b"2", b"3", b"4"]
     reasons = [str(vars(record).get("fields", {}).get("reason")) for record in caplog.records]
-    assert any("it does not answer as a worker does" in reason or "answered nothing" in reason for reason in reasons)
+    assert any("invalid response" in reason or "no result" in reason for reason in reasons)
 
 
 async def test_noise_towards_a_worker_ends_it() -> None:
@@ -171,7 +171,7 @@ async def test_noise_towards_a_worker_ends_it() -> None:
     ("command", "why"),
     [
         ((sys.executable, "-c", "raise SystemExit(9)"), "it ended with code 9"),
-        ((sys.executable, "-c", "import os; os.write(0, bytes(99)); input()"), "it does not answer as a worker does"),
+        ((sys.executable, "-c", "import os; os.write(0, bytes(99)); input()"), "it sent an invalid response"),
         ((sys.executable, "-c", "import time; time.sleep(1000)"), "it did not start within 0.5 s"),
     ],
 )

@@ -47,7 +47,7 @@ STEP = {"source": "journal", "details": {"twin": 12}}
 MESSAGE = {
     "uid": "0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11",
     "verdict": "answered",
-    "summary": "everybody who was asked has answered",
+    "summary": "all destinations have responded",
     "steps": [
         {"at_s": NOW_S, "code": "taken", "text": "taken from the program's list", "tone": "", **STEP},
         {"at_s": NOW_S + 0.021, "code": "answered", "text": "answered", "tone": "good", **STEP},
