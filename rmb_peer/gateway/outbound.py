@@ -1,7 +1,7 @@
-"""Redis lists -> relay: what happens to a message that a program pushed, in order (spec rmb 5.2, 5.4, 5.5).
+"""The outbound path: sends messages from local programs' Redis lists to relays (spec rmb 5.2, 5.4, 5.5).
 
-take -> read -> remember who waits, and meanwhile seal and sign a draft for each destination -> send -> acknowledge.
-When a message cannot go out, its sender gets an error on its `ret` list, and the message is kept as a dead letter.
+Steps: dequeue, parse, store the pending request while sealing and signing one draft per destination, send, acknowledge.
+A message that cannot be sent becomes a dead letter, and its caller gets an error on the `ret` list.
 """
 
 import asyncio
@@ -37,50 +37,52 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.outgoing_envelope import Reached
 
 TAKE_COUNT = 256
-"""Items in one take: enough that the round trip does not count, and few enough to keep latency low."""
+"""Dequeue batch size: large enough to amortise the round trip, small enough to keep latency low."""
 
 IN_FLIGHT_ENTRIES_MAX = 4096
-"""Outbox entries under way at once: four windows of a link."""
+"""Maximum outbox entries in flight: four link windows."""
 
 IN_FLIGHT_BYTES_MAX = 64 * 1024 * 1024
-"""The same in bytes: four of the largest messages."""
+"""Maximum bytes in flight: four messages of maximum size."""
 
 TOLD_MARK_TTL_S = 3600
-"""How long it is remembered that a caller was told of a failure: longer than any message lives."""
+"""Lifetime of the deduplication key of an error sent to a local caller; longer than any message's lifetime."""
 
 YIELD_EVERY = 32
-"""Messages after which other work gets its turn: signing this many takes one to two milliseconds. They leave in one
-frame; half as many would wake relay and receiver twice as often."""
+"""Number of messages after which sending yields to the event loop; signing them takes 1 to 2 ms.
+
+They are sent in one frame. Half as many would wake the relay and the receiver twice as often.
+"""
 
 FIRST_FRAME = 8
-"""Messages of a small batch that leave ahead of the rest, so that relay and receiver work while we do."""
+"""Number of messages of a small batch that are sent early, so that relay and receiver work in parallel with signing."""
 
 _LOG = get_logger("gateway")
 
 
 @dataclass(slots=True, eq=False)
 class _Outgoing:
-    """One taken item, ready to be sent: for a request the destination and `once` are still missing."""
+    """A dequeued message that is ready to send. A request's destination and `once` are set later, per copy."""
 
     taken: TakenItem
     request: OutgoingRequest | None
     envelope: Envelope
     large: LargeDat | None = None
-    """The payload, when it is large: then the envelope has none."""
+    """The payload if it is large; the envelope then has none."""
     waiting: PendingRequest | None = None
-    """For a request: who waits for it."""
+    """The pending-request record; `None` for a response."""
     indices: Sequence[int] = (0,)
-    """Which of its messages are made: for a request positions in `dst`."""
+    """The copies to send; for a request, indices into `dst`."""
     explains: bool = False
-    """Whether this only says why the real answer does not come."""
+    """Whether this is an error that replaces an unsendable response."""
     shared: SharedPayload | None = None
-    """For a request to several twins."""
+    """The payload shared by the copies of a request to several twins."""
     postponed: bool = False
-    """For an answer: whether a relay wants it later. Until then others have its room."""
+    """Whether a relay has deferred this response. It then no longer counts against the in-flight limit."""
 
 
 class Outbound:
-    """Takes what local programs push, and sends it."""
+    """The sender of messages that local programs push to Redis."""
 
     def __init__(
         self,
@@ -91,90 +93,90 @@ class Outbound:
         uid_key: bytes,
         journal: Journal,
     ) -> None:
-        """Set up.
+        """Create the outbound path; `run` starts it.
 
         Args:
             endpoint: seals, signs and sends.
-            queues: the store.
-            remembered: is told who waits.
-            writer: writes how messages ended.
+            queues: the local programs' Redis lists.
+            remembered: the in-memory cache of pending requests.
+            writer: writes the outcomes of messages.
             uid_key: see `LocalQueues.uid_key`.
-            journal: is told what happens.
+            journal: records message events.
         """
         self._endpoint = endpoint
         self._queues = queues
-        self._remembered = remembered
+        self._pending = remembered
         self._writer = writer
         self._uid_key = uid_key
         self._journal = journal
         self._in_flight = 0
         self._in_flight_bytes = 0
-        self._room = asyncio.Event()
-        self._room.set()
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
 
     @property
     def in_flight(self) -> int:
-        """Entries taken and not yet ended."""
+        """The number of dequeued messages that have no outcome yet."""
         return self._in_flight
 
     async def run(self) -> None:
-        """Take and send until cancelled."""
+        """Dequeue and send messages until cancelled."""
         while True:
-            await self._room.wait()
+            await self._has_capacity.wait()
             await self.handle(await self._queues.take(TAKE_COUNT))
 
     async def handle(self, items: Sequence[TakenItem]) -> None:
-        """Send a batch of taken items."""
+        """Send a batch of dequeued items."""
         plans = [plan for plan in map(self._read, items) if plan is not None]
         if len(plans) < len(items):
-            # What comes before the last remembered entry counts as remembered, so the refusals are written first: a new
-            # run would take a refused one for one whose deadline tells.
+            # Write the rejections first. Every entry up to the last recorded request counts as recorded, so after a
+            # crash the next run would otherwise expect a deadline to report a rejected entry.
             await self._writer.flush()
         outgoing = await self._still_open(plans)
         requests = [plan.waiting for plan in outgoing if plan.waiting is not None and not plan.taken.remembered]
         if not requests:
             await self._submit(outgoing)
-            await asyncio.sleep(0)  # they leave before the store is asked for more
+            await asyncio.sleep(0)  # let them be sent before the next dequeue
             return
-        # Nothing leaves, and nobody is told, before it is written down who waits. But sealing and signing need not wait
-        # for that: they take about as long as the store does, and a gateway that does not sleep stays in the caches.
+        # Do not send a request or report an error until its pending-request record is in Redis. Sealing and signing
+        # overlap with the write: they take about as long, and not sleeping keeps the CPU caches warm.
         hold = SendBarrier()
-        remembering = asyncio.create_task(self._remember(requests, hold))
+        store_task = asyncio.create_task(self._store_pending(requests, hold))
         try:
-            await asyncio.sleep(0)  # its command leaves
-            await self._submit(outgoing, hold, remembering)
-            await remembering
+            await asyncio.sleep(0)  # let the Redis command be sent
+            await self._submit(outgoing, hold, store_task)
+            await store_task
         finally:
-            remembering.cancel()
+            store_task.cancel()
 
     async def _submit(
         self,
         outgoing: Sequence[_Outgoing],
         hold: SendBarrier | None = None,
-        remembering: asyncio.Task[None] | None = None,
+        store_task: asyncio.Task[None] | None = None,
     ) -> None:
         count = 0
         for plan in outgoing:
             held = None if plan.waiting is None or plan.taken.remembered else hold
-            ticket = OutboxEntryTracker(plan.taken.entry, len(plan.indices), self._writer)
+            tracker = OutboxEntryTracker(plan.taken.entry, len(plan.indices), self._writer)
             for index in plan.indices:
-                if not self._room.is_set():  # each is made when there is room: `dst` may be long, and the payload too
-                    if remembering is not None:
-                        await remembering  # what is held takes room until then; and raises if it fails
-                    await self._room.wait()
-                self._send(plan, ticket, index, held)
+                if not self._has_capacity.is_set():  # build copies lazily: `dst` and the payload may both be large
+                    if store_task is not None:
+                        await store_task  # frees the capacity of held drafts; raises on failure
+                    await self._has_capacity.wait()
+                self._send(plan, tracker, index, held)
                 count += 1
                 if count % YIELD_EVERY == 0 or (count == FIRST_FRAME and count < len(outgoing) <= YIELD_EVERY):
                     await asyncio.sleep(0)
 
-    async def _remember(self, requests: Sequence[PendingRequest], hold: SendBarrier) -> None:
-        """Write down who waits, then let the messages leave."""
+    async def _store_pending(self, requests: Sequence[PendingRequest], hold: SendBarrier) -> None:
+        """Write the pending-request records to Redis, then release the barrier that holds back their messages."""
         await self._queues.remember(requests)
-        self._remembered.keep(requests)
+        self._pending.keep(requests)
         hold.release()
 
     async def _still_open(self, outgoing: list[_Outgoing]) -> list[_Outgoing]:
-        """Of what an earlier run remembered only send what is open."""
+        """Filter requests recorded by an earlier run down to the destinations that have no outcome yet."""
         again = [(plan, plan.waiting) for plan in outgoing if plan.taken.remembered and plan.waiting is not None]
         if not again:
             return outgoing
@@ -191,12 +193,12 @@ class Outbound:
             return self._read_response(taken)
         except MalformedMessage as error:
             if error.responds_to is None or error.responds_to[0].twin == 0:
-                self._refuse(taken, error, error.reply_to, error.reference)
+                self._reject(taken, error, error.reply_to, error.reference)
                 return None
             receiver, uid = error.responds_to
             self._add_dead_letter(taken, error, uid)
             self._journal.note(uid, "refused", code=error.code, why=str(error))
-            return self._explanation(taken, receiver, uid, OtherError(f"the service's answer was unusable: {error}"))
+            return self._error_response(taken, receiver, uid, OtherError(f"the service's answer was unusable: {error}"))
 
     def _read_request(self, taken: TakenItem) -> _Outgoing | None:
         large = large_dat(taken.raw)
@@ -226,14 +228,14 @@ class Outbound:
             base = request_envelope(request, uid, request.now_s or taken.found_since_s or 0)
         except RmbError as error:
             if isinstance(error, RequestExpired) and taken.remembered:
-                self._writer.acknowledge((taken.entry,))  # its deadline tells of those that are silent
+                self._writer.acknowledge((taken.entry,))  # its deadline reports the open destinations
             elif isinstance(error, RequestExpired) and taken.found_since_s is not None:
-                # An earlier run may have told of some destinations already: the same marks, so that nobody hears twice.
+                # An earlier run may have reported some destinations; the same deduplication keys prevent duplicates.
                 for index in range(len(request.destinations)):
-                    self._tell(request.reply_to, request.reference, error, _told_mark(taken, index))
-                self._refuse(taken, error, None, None)
+                    self._report_error(request.reply_to, request.reference, error, _error_dedup_key(taken, index))
+                self._reject(taken, error, None, None)
             else:
-                self._refuse(taken, error, request.reply_to, request.reference)
+                self._reject(taken, error, request.reply_to, request.reference)
             return None
         ttl_s, twins = base.expiration, request.destinations
         deadline_s = base.timestamp + ttl_s + GRACE_S
@@ -244,7 +246,7 @@ class Outbound:
         large = large_dat(taken.raw)
         response = parse_response(taken.raw if large is None else large.message.light)
         if response.error is not None:
-            large = None  # then the payload does not count
+            large = None  # an error has no payload
         receiver = response.destination.twin
         if _LOG.isEnabledFor(logging.DEBUG):
             event(_LOG, logging.DEBUG, "taken", uid=response.uid, destinations=[receiver])
@@ -257,7 +259,7 @@ class Outbound:
         try:
             envelope = response_envelope(response, once_id(self._uid_key, taken.entry, 0))
         except RmbError as error:
-            self._refuse(taken, error, None, None)
+            self._reject(taken, error, None, None)
             return None
         return _Outgoing(taken, None, envelope, large)
 
@@ -268,7 +270,7 @@ class Outbound:
                 f"payload of {payload_bytes} bytes is too large: relays carry at most {bytes_max} bytes"
             )
 
-    def _send(self, plan: _Outgoing, ticket: OutboxEntryTracker, index: int, hold: SendBarrier | None) -> None:
+    def _send(self, plan: _Outgoing, tracker: OutboxEntryTracker, index: int, hold: SendBarrier | None) -> None:
         envelope, request, signed = plan.envelope, plan.request, False
         if request is None:
             twin = envelope.destination.twin
@@ -280,28 +282,28 @@ class Outbound:
             envelope.destination.twin = twin = request.destinations[index]
             envelope.once, signed = once_id(self._uid_key, plan.taken.entry, index), request.signed
         self._count(1, len(plan.taken.raw))
-        arrived = partial(self._arrived, plan, ticket, envelope.uid, twin)
-        failed, postponed = partial(self._failed, plan, ticket, index), partial(self._postponed, plan)
+        arrived = partial(self._arrived, plan, tracker, envelope.uid, twin)
+        failed, postponed = partial(self._failed, plan, tracker, index), partial(self._postponed, plan)
         self._endpoint.send(Draft(envelope, arrived, failed, plan.large, hold, postponed, plan.shared, signed))
 
-    def _arrived(self, plan: _Outgoing, ticket: OutboxEntryTracker, uid: str, twin: int, reached: Reached) -> None:
-        """It is known how far the message has come."""
+    def _arrived(self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: Reached) -> None:
+        """Record the delivery stage that a message reached, and complete the message."""
         self._journal.note(uid, str(reached), twin=twin)
-        self._ended(plan, ticket)
+        self._ended(plan, tracker)
 
     def _postponed(self, plan: _Outgoing, error: RmbError) -> None:
-        """It stays in the outbox, and goes out again."""
+        """Free the in-flight capacity of a response that a relay deferred; it stays in the outbox and is retried."""
         self._journal.note(plan.envelope.uid, "postponed", twin=plan.envelope.destination.twin, why=str(error))
-        self._make_room(plan)
+        self._release_capacity(plan)
         plan.postponed = True
 
-    def _failed(self, plan: _Outgoing, ticket: OutboxEntryTracker, index: int, error: RmbError) -> None:
+    def _failed(self, plan: _Outgoing, tracker: OutboxEntryTracker, index: int, error: RmbError) -> None:
         twin = plan.envelope.destination.twin if plan.request is None else plan.request.destinations[index]
         self._journal.note(plan.envelope.uid, "not-sent", twin=twin, code=error.code, why=str(error))
         if plan.waiting is not None:
-            if isinstance(error, BadRequest):  # found out late, because the payload is large; else as in `_refuse`
+            if isinstance(error, BadRequest):  # large payloads are validated late; same handling as a rejection
                 self._add_dead_letter(plan.taken, error, plan.envelope.uid)
-            self._tell_of(plan.waiting, twin, error)
+            self._report_destination_error(plan.waiting, twin, error)
         else:
             self._add_dead_letter(plan.taken, error, plan.envelope.uid)
             if isinstance(error, MessageTooLarge | BadRequest) and not plan.explains:
@@ -311,16 +313,16 @@ class Outbound:
                     if isinstance(error, MessageTooLarge)
                     else OtherError(f"the service's answer was unusable: {error}")
                 )
-                self._make_room(plan)
-                self._send(self._explanation(plan.taken, receiver, uid, problem), ticket, index, None)
+                self._release_capacity(plan)
+                self._send(self._error_response(plan.taken, receiver, uid, problem), tracker, index, None)
                 return
-        self._ended(plan, ticket)
+        self._ended(plan, tracker)
 
-    def _ended(self, plan: _Outgoing, ticket: OutboxEntryTracker) -> None:
-        self._make_room(plan)
-        ticket.one_ended()
+    def _ended(self, plan: _Outgoing, tracker: OutboxEntryTracker) -> None:
+        self._release_capacity(plan)
+        tracker.one_ended()
 
-    def _make_room(self, plan: _Outgoing) -> None:
+    def _release_capacity(self, plan: _Outgoing) -> None:
         if not plan.postponed:
             self._count(-1, -len(plan.taken.raw))
 
@@ -328,13 +330,13 @@ class Outbound:
         self._in_flight += entries
         self._in_flight_bytes += size_bytes
         if self._in_flight >= IN_FLIGHT_ENTRIES_MAX or self._in_flight_bytes >= IN_FLIGHT_BYTES_MAX:
-            self._room.clear()
+            self._has_capacity.clear()
         elif entries < 0:
-            self._room.set()
+            self._has_capacity.set()
 
-    def _refuse(self, taken: TakenItem, error: RmbError, reply_to: str | None, reference: str | None) -> None:
+    def _reject(self, taken: TakenItem, error: RmbError, reply_to: str | None, reference: str | None) -> None:
         if reply_to is not None:
-            self._tell(reply_to, reference, error, f"told:{taken.entry}")
+            self._report_error(reply_to, reference, error, f"told:{taken.entry}")
         uid = self._uid_of(taken)
         self._journal.note(uid, "refused", ref=reference, code=error.code, why=str(error))
         self._add_dead_letter(taken, error, uid)
@@ -344,7 +346,7 @@ class Outbound:
         self._writer.add_dead_letter(DeadLetter(taken.kind, taken.raw, str(error), uid))
 
     def _uid_of(self, taken: TakenItem) -> str:
-        """The uid by which people ask for it; empty where a service's answer names none."""
+        """Return the uid of a dequeued item, for the journal and dead letters; empty for a malformed response."""
         if taken.kind == "request":
             return request_uid(self._uid_key, taken.entry)
         try:
@@ -352,14 +354,14 @@ class Outbound:
         except MalformedMessage:
             return ""
 
-    def _tell_of(self, waiting: PendingRequest, twin: int, error: RmbError) -> None:
-        """Tell of one destination, unless it has ended already."""
+    def _report_destination_error(self, waiting: PendingRequest, twin: int, error: RmbError) -> None:
+        """Report a failure for one destination to the caller, unless that destination already has an outcome."""
         event(_LOG, logging.DEBUG, "told", list=waiting.reply_to, code=error.code, reason=str(error))
         value = self._error_value(waiting.reference, error)
         ending = RequestEnding.of(waiting, twin, ours=True)
         self._writer.send_error(Delivery(waiting.reply_to, value, (), 0, ending))
 
-    def _tell(self, reply_to: str, reference: str | None, error: RmbError, mark: str) -> None:
+    def _report_error(self, reply_to: str, reference: str | None, error: RmbError, mark: str) -> None:
         event(_LOG, logging.DEBUG, "told", list=reply_to, code=error.code, reason=str(error))
         value = self._error_value(reference, error)
         self._writer.send_error(Delivery(reply_to, value, (mark,), TOLD_MARK_TTL_S))
@@ -369,14 +371,14 @@ class Outbound:
             return relay_error(reference, error.code, str(error), int(time.time()))
         return local_error(reference, error.code, str(error))
 
-    def _explanation(self, taken: TakenItem, receiver: Address, uid: str, error: RmbError) -> _Outgoing:
-        """In place of an answer that cannot be sent: the requester waits for it and hears why it does not come."""
+    def _error_response(self, taken: TakenItem, receiver: Address, uid: str, error: RmbError) -> _Outgoing:
+        """Build an error envelope that replaces an unsendable response, so that the caller learns the reason."""
         envelope = Envelope(uid=uid, expiration=ERROR_LIFETIME_S, once=once_id(self._uid_key, taken.entry, 0))
         receiver.write_to(envelope.destination)
         envelope.error.code, envelope.error.message = error.code, str(error)
         return _Outgoing(taken, None, envelope, explains=True)
 
 
-def _told_mark(taken: TakenItem, index: int) -> str:
-    """The mark of an error about one of the messages made from an entry."""
+def _error_dedup_key(taken: TakenItem, index: int) -> str:
+    """Return the deduplication key for an error about copy `index` of an outbox entry."""
     return f"told:{taken.entry}:{index}"

@@ -1,4 +1,4 @@
-"""Finds mistakes in a choice of relays that no relay alone can see: one relay under two names, or two registries."""
+"""Detection of configuration errors that span relays: one relay under two URLs, or two different registries."""
 
 import asyncio
 import logging
@@ -15,7 +15,7 @@ from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 from rmb_peer.runtime.logs import event, get_logger
 
 RETRY_S_FIRST, RETRY_S_MAX = 5.0, 300.0
-"""Pauses while a relay does not answer."""
+"""Backoff range while a relay does not respond."""
 
 ONE_RELAY = "two URLs lead to one relay, and each connection ends the other: give one of them"
 TWO_REGISTRIES = "these use different registries of twins, so one does not know us: start that relay with --registry"
@@ -25,12 +25,12 @@ _LOG = get_logger("gateway")
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What tells relays and registries apart.
+    """The identity of a relay or registry, as reported by that server.
 
     Attributes:
-        url: where we asked.
-        relay_key: of the relay; `None` for a registry, and for relays of other makes.
-        feed: names the data of the registry that it uses; `None` when that is no hosted one.
+        url: the URL that was queried.
+        relay_key: the relay's key; `None` for a registry and for other relay implementations.
+        feed: the change-feed id of the registry in use; `None` if that is not a hosted registry.
     """
 
     url: str
@@ -39,7 +39,7 @@ class Seen:
 
 
 def complaint(one: Seen, other: Seen) -> str | None:
-    """What is wrong with using both; `None` if nothing is. Pure."""
+    """Return a warning if two servers are the same relay or use different registries, otherwise `None`."""
     if one.relay_key is not None and one.relay_key == other.relay_key:
         return ONE_RELAY
     if one.feed is not None and other.feed is not None and one.feed != other.feed:
@@ -48,16 +48,16 @@ def complaint(one: Seen, other: Seen) -> str | None:
 
 
 async def compare_relays(relays: Sequence[str], registry: str | None) -> None:
-    """Ask each relay once, as soon as it answers, and log what does not fit together.
+    """Query each relay, retrying until it responds, and log conflicts between the relays and the registry.
 
     Args:
-        relays: their URLs.
-        registry: URL of the registry that we were given; `None` when the relays name it.
+        relays: relay URLs.
+        registry: the configured registry URL; `None` if the relays advertise it.
     """
     seen: list[Seen] = []
 
     async def compare(url: str, *, is_registry: bool) -> None:
-        latest = await _look(url, is_registry=is_registry)
+        latest = await _identify(url, is_registry=is_registry)
         for earlier in seen:
             if (text := complaint(earlier, latest)) is not None:
                 event(_LOG, logging.WARNING, text, one=earlier.url, other=latest.url)
@@ -73,34 +73,34 @@ async def compare_relays(relays: Sequence[str], registry: str | None) -> None:
             tasks.create_task(compare(url, is_registry=False))
 
 
-async def _look(url: str, *, is_registry: bool) -> Seen:
-    pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+async def _identify(url: str, *, is_registry: bool) -> Seen:
+    backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
     while True:
         try:
             if is_registry:
                 return Seen(url, None, await _feed_of(url))
-            offer = await _ask(http_of_relay(url), WELL_KNOWN_PATH)
+            offer = await _get_json(http_of_relay(url), WELL_KNOWN_PATH)
             key = offer.get("relay_key")
             try:
                 feed = await _feed_of(await registry_of_relay(url))
             except RegistryRefused:
-                feed = None  # it uses a file or a chain
+                feed = None  # the relay's registry is a file or a chain
             return Seen(url, key if isinstance(key, str) else None, feed)
         except RegistryUnavailable:
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
 
 async def _feed_of(registry: str) -> str | None:
-    feed = (await _ask(parse_registry_url(registry).base, "/changes")).get("feed")
+    feed = (await _get_json(parse_registry_url(registry).base, "/changes")).get("feed")
     return feed if isinstance(feed, str) else None
 
 
-async def _ask(base: str, path: str) -> dict[str, Any]:
+async def _get_json(base: str, path: str) -> dict[str, Any]:
     client = JsonClient(base)
     try:
         reply = await client.request("GET", path)
     finally:
         await client.close()
     if reply.status >= 500:
-        raise RegistryUnavailable(f"{base} answered {reply.status}")
+        raise RegistryUnavailable(f"{base} responded with status {reply.status}")
     return reply.body if reply.status == 200 and isinstance(reply.body, dict) else {}

@@ -1,7 +1,7 @@
-"""Builds the timeline of one message from the journal and from durable state. Pure.
+"""Construction of a message's timeline from the journal and from durable state. No I/O.
 
-The journal is advisory and may lack the last steps of a killed gateway. Outbox, pending requests and dead letters are
-durable; where they differ from the journal, they decide the verdict.
+The journal is best effort and may lack the last events of a killed gateway. The outbox, pending requests and dead
+letters are durable, and take precedence for the verdict.
 """
 
 from collections.abc import Sequence
@@ -22,12 +22,12 @@ _ENDINGS = {"answered", "answered-error", "expired", "not-sent"}
 
 @dataclass(frozen=True, slots=True)
 class TimelineStep:
-    """One line of a timeline.
+    """One line of a message's timeline.
 
     Attributes:
-        at_s: Unix seconds; for a deadline in the future.
-        code: machine-readable.
-        text: for people.
+        at_s: Unix seconds; in the future for a deadline.
+        code: a machine-readable event code.
+        text: a human-readable description.
         details: JSON values.
         source: "journal", or "store" for durable state.
         tone: "good", "bad" or "".
@@ -43,7 +43,7 @@ class TimelineStep:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """All steps of one message, oldest first, and its state."""
+    """The history of one message, oldest step first, with a verdict on its current state."""
 
     uid: str
     steps: tuple[TimelineStep, ...]
@@ -52,37 +52,35 @@ class Timeline:
 
 
 def timeline(trace: Trace, now_s: float) -> Timeline:
-    """The story of a message; `now_s` is Unix seconds."""
+    """Build a message's timeline and verdict from its trace; `now_s` is Unix seconds."""
     events, pending, letters, holds = trace.events, trace.pending, trace.letters, trace.holds
     steps = [_step(event) for event in events]
     noted = {event.code for event in events}
     for entry in trace.outbox:
         if not noted & {"taken", "resumed", "reply-taken"}:
             steps.append(TimelineStep(entry.at_s, "taken", CODES["taken"], {"ref": entry.reference}, "store", ""))
-        left = "in the outbox: not yet safe with a relay; goes out again after a restart"
+        left = "in the outbox: not yet acknowledged by a relay; resent after a restart"
         steps.append(TimelineStep(entry.at_s, "in-outbox", left, {"entry": entry.id}, "store", ""))
     steps += [
         TimelineStep(letter.at_s, "dead", f"dead letter: {letter.reason}", {"id": letter.id}, "store", "bad")
         for letter in letters
     ]
     for hold in holds:
-        whose = (
-            "a service has it in hand" if hold.alive else "a worker that is gone had it in hand: it will be tried again"
-        )
+        whose = "a service is processing it" if hold.alive else "its worker has died: it will be tried again"
         details = {"command": hold.command, "worker": hold.worker}
         steps.append(TimelineStep(now_s, "in-service", whose, details, "store", ""))
     if pending.deadline_s is not None:
         silent = list(pending.silent)
-        text = f"silence of {_twins(silent)} becomes an error at this time"
+        text = f"the request to {_twins(silent)} times out at this time"
         steps.append(TimelineStep(pending.deadline_s, "deadline", text, {"twins": silent}, "store", ""))
     verdict, summary = _verdict(events, bool(trace.outbox), pending, letters)
     if holds and verdict in ("under way", "unknown"):
-        verdict, summary = "under way", "a service has it in hand"
+        verdict, summary = "under way", "a service is processing it"
     return Timeline(trace.uid, tuple(sorted(steps, key=lambda step: step.at_s)), verdict, summary)
 
 
 def as_json(message: Timeline) -> dict[str, Any]:
-    """One message as JSON values."""
+    """Convert a timeline to a JSON-serialisable dict."""
     steps = [{name: getattr(step, name) for name in step.__slots__} for step in message.steps]
     return {"uid": message.uid, "verdict": message.verdict, "summary": message.summary, "steps": steps}
 
@@ -104,11 +102,11 @@ def _verdict(
     if failures or (letters and not endings):
         return "failed", _why(failures[-1]) if failures else letters[-1].reason
     if endings:
-        return "answered", "everybody who was asked has answered"
+        return "answered", "all destinations have responded"
     if any(event.code == "refused" for event in events):
         return "failed", _why([event for event in events if event.code == "refused"][-1])
     if in_outbox:
-        return "under way", "taken, and not yet safe with a relay"
+        return "under way", "dequeued, but not yet acknowledged by a relay"
     if not events:
         return "unknown", "nothing is known of it"
     replied = [event for event in events if event.code == "reply-taken"]
@@ -120,7 +118,7 @@ def _verdict(
 
 
 def _without_late_copies(events: Sequence[Event]) -> list[Event]:
-    """Leave out repeats that could not be sent after their destination had answered: no error was sent for them."""
+    """Drop "not-sent" events of retransmissions to twins that had already responded; the caller saw no error."""
     answered: set[str] = set()
     kept = []
     for event in events:
@@ -140,6 +138,6 @@ def _why(event: Event) -> str:
 
 def _twins(twins: list[int]) -> str:
     if not twins:
-        return "nobody known"
+        return "an unknown twin"
     shown = ", ".join(map(str, twins[:10])) + (f" and {len(twins) - 10} more" if len(twins) > 10 else "")
     return f"twin{'s' if len(twins) > 1 else ''} {shown}"

@@ -1,6 +1,6 @@
-"""Reading JSON objects strictly: the right type or an error that names the field (spec rmb appendix B).
+"""Strict, typed access to the fields of JSON objects, with errors that name the field (spec rmb appendix B).
 
-Shared by both halves of the Redis API: what gateways read and what local programs read.
+Used by both sides of the Redis API: gateways and local programs.
 """
 
 from typing import Any
@@ -15,10 +15,10 @@ U64_MAX = 2**64 - 1
 
 
 def object_of(raw: bytes) -> dict[str, Any]:
-    """The object that a JSON text is.
+    """Parse a JSON document that must be an object.
 
     Raises:
-        BadRequest: it is no JSON, or no object.
+        BadRequest: the bytes are not JSON, or not an object.
     """
     try:
         value = orjson.loads(raw)
@@ -30,46 +30,46 @@ def object_of(raw: bytes) -> dict[str, Any]:
 
 
 def text(fields: dict[str, Any], name: str) -> str:
-    """A text that must be there.
+    """Return a required string field.
 
     Raises:
-        BadRequest: it is missing or no text.
+        BadRequest: the field is missing or not a string.
     """
     value = fields.get(name)
     if not isinstance(value, str):
-        raise BadRequest(f"`{name}` must be a text")
+        raise _invalid(fields, name, "a string")
     return value
 
 
 def optional_text(fields: dict[str, Any], name: str) -> str | None:
-    """A text, or `None` when it is missing or null.
+    """Return an optional string field; `None` if it is missing or null.
 
     Raises:
-        BadRequest: it is something else.
+        BadRequest: the field has another type.
     """
     value = fields.get(name)
     if value is not None and not isinstance(value, str):
-        raise BadRequest(f"`{name}` must be a text or null")
+        raise BadRequest(f"`{name}` must be a string or null")
     return value
 
 
 def integer(fields: dict[str, Any], name: str, most: int) -> int:
-    """An integer from 0 to `most` that must be there; neither `true` nor `300.0` is one.
+    """Return a required integer field in the range 0 to `most`; `true` and `300.0` are rejected.
 
     Raises:
-        BadRequest: it is missing or something else.
+        BadRequest: the field is missing, not an integer, or out of range.
     """
     value = fields.get(name)
     if type(value) is not int or not 0 <= value <= most:  # bool is an int to isinstance
-        raise BadRequest(f"`{name}` must be an integer from 0 to {most}")
+        raise _invalid(fields, name, f"an integer from 0 to {most}")
     return value
 
 
 def payload(fields: dict[str, Any]) -> bytes:
-    """The decoded `dat`.
+    """Return the base64-decoded `dat` field.
 
     Raises:
-        BadRequest: it is missing or no standard base64.
+        BadRequest: `dat` is missing or not standard base64.
     """
     try:
         return base64_text.decode(text(fields, "dat"))
@@ -78,14 +78,19 @@ def payload(fields: dict[str, Any]) -> bytes:
 
 
 def error_of(fields: dict[str, Any]) -> tuple[int, str] | None:
-    """Code and text of `err`, or `None` when it is missing or null (spec rmb 5.4).
+    """Return the code and message of the `err` field; `None` if it is missing or null (spec rmb 5.4).
 
     Raises:
-        BadRequest: it is something else.
+        BadRequest: `err` is malformed.
     """
     value = fields.get("err")
     if value is None:
         return None
     if not isinstance(value, dict):
-        raise BadRequest('`err` must be null or an object {"code": number, "message": text}')
+        raise BadRequest('`err` must be null or an object {"code": number, "message": string}')
     return integer(value, "code", U32_MAX), text(value, "message")
+
+
+def _invalid(fields: dict[str, Any], name: str, expected: str) -> BadRequest:
+    """Build the error for a required field that is absent or has an invalid value."""
+    return BadRequest(f"`{name}` must be {expected}" if name in fields else f"`{name}` is missing: expected {expected}")

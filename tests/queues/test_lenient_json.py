@@ -51,7 +51,7 @@ def test_numbers_are_texts_where_a_text_is_wanted() -> None:
     """References and lists are often numbers; digits are never lost."""
     read = parse_request(request(ref=18446744073709551615, ret=17, cmd=5))
     assert (read.reference, read.reply_to, read.command) == ("18446744073709551615", "17", "5")
-    with pytest.raises(MalformedMessage, match="`ref` must be a text or null"):
+    with pytest.raises(MalformedMessage, match="`ref` must be a string or null"):
         parse_request(request(ref=10**30))
 
 
@@ -78,7 +78,7 @@ def test_base64_of_all_writers(payload: bytes, width: int, line_end: str, for_ur
         (request(exp=math.inf), "malformed request: `exp` must be an integer"),
         (request(exp=True), "malformed request: `exp` must be an integer"),
         (request(dst=[True]), "malformed request: `dst` must be a list of twin ids"),
-        (request(dat="aGVs bG8="), "malformed request: `dat` is not standard base64: it contains a blank"),
+        (request(dat="aGVs bG8="), "malformed request: `dat` is not standard base64: it contains a space"),
         (USUAL[:-1] + b",}", "not JSON: "),
         (USUAL[:-1], "not JSON: "),
         (str(json.loads(USUAL)).encode(), "not JSON: "),

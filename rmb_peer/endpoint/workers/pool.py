@@ -1,7 +1,7 @@
-"""Worker processes: starts, feeds, watches and replaces them. `stage` decides which one does what, and in which order.
+"""The worker pool: starts, feeds, monitors and replaces worker processes. `stage` assigns and orders the jobs.
 
-The keys reach a worker through its socket only. A worker that ends, hangs or writes noise is replaced, and its jobs go
-to the others; while there is none the jobs are done here, so that messages move on, if slower.
+A worker receives the keys only through its socket. A worker that exits, hangs or writes garbage is replaced, and its
+jobs are reassigned. While no worker is running, jobs run in the gateway process.
 """
 
 import asyncio
@@ -44,39 +44,40 @@ from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.logs import event, get_logger
 
 JOB_BYTES_MAX = 16 * 1024
-"""Larger envelopes are sealed or opened here, in their order. Measured: to copy 16 KiB to a worker and back costs the
-gateway about as much as the work (for 100 bytes it is a third, for 64 KiB more than all of it)."""
+"""Size above which envelopes are sealed or opened in the gateway process, still in order.
+
+Measured: copying 16 KiB to a worker and back costs about as much as the work (100 bytes: a third; 64 KiB: more).
+"""
 
 START_S_MAX = 60.0
-"""Longest wait for a new worker to take the keys. It needs 0.1 s; a loaded machine more."""
+"""Startup timeout of a worker, until it confirms the keys. It usually needs 0.1 s, more on a loaded machine."""
 
 SILENT_S_MAX = 10.0
-"""How long a worker that has jobs may answer none of them. The largest message takes about 0.1 s."""
+"""Time without a result after which a worker with jobs counts as hung. The largest message takes about 0.1 s."""
 
 LOOK_EVERY_S = 1.0
-"""How often the pool checks whether workers answer. It counts checks, not seconds, so that a machine that was asleep
-does not take its workers for dead."""
+"""Interval of the watchdog for hung workers. It counts checks, not seconds, so a system suspend kills no worker."""
 
 RESTART_S_FIRST, RESTART_S_MAX = 0.1, 15.0
-"""Pauses before a worker is replaced. They start again with the shortest when a worker has answered. Estimate."""
+"""Backoff range for restarting a worker; reset once a worker has returned a result. An estimate."""
 
 END_S_MAX = 1.0
-"""How long to wait for the exit code of a process whose pipe has closed, before it is killed. Estimate."""
+"""How long a process whose pipe has closed may take to exit before it is killed. An estimate."""
 
 READ_BYTES = 256 * 1024
-"""As in `worker`."""
+"""Maximum bytes per read from a worker's pipe, as in `worker`."""
 
 COMMAND = (*PYTHON, "-m", "rmb_peer.endpoint.workers.worker")
 
 _OUR_VARIABLES = "RMB_"
-"""What they begin with. Some hold secrets, and a worker needs none of them."""
+"""Prefix of the environment variables that are withheld from workers, because some hold secrets."""
 
 _LOG = get_logger("workers")
 
 
 @dataclass
-class _Place:
-    """The place of one worker, and the process that has it now."""
+class _Slot:
+    """A slot in the worker pool, with the state of the process that currently fills it."""
 
     number: int
     process: asyncio.subprocess.Process | None = None
@@ -87,7 +88,7 @@ class _Place:
     seen_answers: int = 0
     silent_looks: int = 0
     why: str = ""
-    """Why we ended it, if we did."""
+    """The reason why the pool killed the process; empty if it did not."""
 
     @property
     def pid(self) -> int | None:
@@ -95,24 +96,27 @@ class _Place:
 
     @property
     def reachable(self) -> bool:
-        """Whether its end of the pipe is open, as far as the event loop knows."""
+        """Whether the pipe to the worker is open, as far as the event loop knows."""
         return self.writer is not None and not self.writer.transport.is_closing()
 
     def write(self, data: bytes) -> None:
-        """Send, if it is reachable: uvloop raises where asyncio forgets. What it does not get, it has not answered."""
+        """Write to the worker, or drop the data if the pipe is closed, where uvloop would raise.
+
+        Dropped jobs stay pending and are reassigned.
+        """
         if self.writer is not None and self.reachable:
             self.writer.write(data)
 
 
 @dataclass(frozen=True, slots=True)
 class WorkersStatus:
-    """How the workers are doing.
+    """A snapshot of the worker pool's state.
 
     Attributes:
-        wanted: how many there should be.
-        running: how many take jobs.
-        jobs: waiting or being done.
-        replaced: workers that ended and should not have.
+        wanted: the configured number of workers.
+        running: workers that accept jobs.
+        jobs: jobs queued or in progress.
+        replaced: workers that exited unexpectedly.
     """
 
     wanted: int
@@ -122,7 +126,7 @@ class WorkersStatus:
 
 
 class Workers(Crypto):
-    """Several workers of one twin."""
+    """A `Crypto` implementation backed by a pool of worker processes."""
 
     def __init__(
         self,
@@ -134,14 +138,14 @@ class Workers(Crypto):
         silent_looks_max: int = int(SILENT_S_MAX / LOOK_EVERY_S),
         start_s_max: float = START_S_MAX,
     ) -> None:
-        """Start none yet; see `open_workers`.
+        """Create the pool without starting any process; see `open_workers`.
 
         Args:
-            count: how many.
-            identity: the keys that they get.
-            command: what starts one.
+            count: the number of workers.
+            identity: the keys that the workers receive.
+            command: the command line that starts a worker.
             look_every_s: see `LOOK_EVERY_S`.
-            silent_looks_max: looks without an answer after which a worker counts as hung.
+            silent_looks_max: watchdog checks without a result after which a worker counts as hung.
             start_s_max: see `START_S_MAX`.
         """
         self._identity = identity
@@ -150,9 +154,9 @@ class Workers(Crypto):
         self._silent_looks_max = silent_looks_max
         self._start_s_max = start_s_max
         self._stage = Stage(self._do_here)
-        self._places = [_Place(number) for number in range(1, count + 1)]
-        self._something = asyncio.Event()
-        self._roomy = asyncio.Event()
+        self._slots = [_Slot(number) for number in range(1, count + 1)]
+        self._work_available = asyncio.Event()
+        self._capacity_freed = asyncio.Event()
         self._replaced = 0
 
     @property
@@ -161,13 +165,13 @@ class Workers(Crypto):
 
     @property
     def pids(self) -> list[int]:
-        """Processes that take jobs."""
-        return [place.pid for place in self._places if place.up and place.pid is not None]
+        """The process ids of the workers that accept jobs."""
+        return [slot.pid for slot in self._slots if slot.up and slot.pid is not None]
 
     def status(self) -> WorkersStatus:
-        """Counts for people."""
-        running = sum(place.up for place in self._places)
-        return WorkersStatus(len(self._places), running, self._stage.jobs, self._replaced)
+        """Return the current worker and job counts."""
+        running = sum(slot.up for slot in self._slots)
+        return WorkersStatus(len(self._slots), running, self._stage.jobs, self._replaced)
 
     def seal(
         self,
@@ -190,12 +194,12 @@ class Workers(Crypto):
         self._stage.put_result(twin, OPEN, result, done)
 
     async def sealed(self, lane: int) -> None:
-        await self._come_out(-lane, SEAL)
+        await self._drain_lane(-lane, SEAL)
 
     async def opened(self, twin: int) -> None:
-        await self._come_out(twin, OPEN)
+        await self._drain_lane(twin, OPEN)
 
-    async def _come_out(self, lane: int, kind: int) -> None:
+    async def _drain_lane(self, lane: int, kind: int) -> None:
         out = asyncio.get_running_loop().create_future()
         self._stage.put_result(lane, kind, b"", lambda result: None if out.done() else out.set_result(None))
         await out
@@ -209,12 +213,12 @@ class Workers(Crypto):
 
     async def room(self) -> None:
         while not self._stage.has_room(OPEN):
-            self._roomy.clear()
-            await self._roomy.wait()
+            self._capacity_freed.clear()
+            await self._capacity_freed.wait()
 
     def _submit(self, lane: int, job: Job, done: Callable[[Result], None]) -> None:
         self._stage.submit(lane, job, done)
-        self._something.set()
+        self._work_available.set()
 
     def _do_here(self, job: Job) -> Result:
         return result_of(*carry_out(self._identity, job))
@@ -222,180 +226,180 @@ class Workers(Crypto):
     # --- processes ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Start the processes, without waiting until they are ready.
+        """Start the worker processes without waiting until they are ready.
 
         Raises:
-            OSError: the operating system starts none.
+            OSError: a process cannot be started.
         """
-        for place in self._places:
-            await self._spawn(place)
+        for slot in self._slots:
+            await self._spawn(slot)
 
     async def ready(self) -> None:
-        """Wait until each has taken the keys.
+        """Wait until every worker has confirmed the keys.
 
         Raises:
-            BadRequest: one did not; says why, and what to do.
+            BadRequest: a worker failed to start.
         """
-        for place in self._places:
+        for slot in self._slots:
             try:
-                await self._greet(place)
+                await self._await_ready(slot)
             except OSError as error:
-                raise cannot_start(len(self._places), str(error)) from None
+                raise cannot_start(len(self._slots), str(error)) from None
 
     async def run(self) -> None:
-        """Give out jobs, replace what ends; until cancelled."""
+        """Dispatch jobs and replace failed workers until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._give())
-            tasks.create_task(self._look())
-            for place in self._places:
-                tasks.create_task(self._keep(place))
+            tasks.create_task(self._dispatch())
+            tasks.create_task(self._watchdog())
+            for slot in self._slots:
+                tasks.create_task(self._supervise(slot))
 
     async def close(self) -> None:
-        """End all processes. They hold nothing that would have to be saved."""
-        for place in self._places:
-            await self._end(place)
+        """Kill all worker processes; they hold no state that needs saving."""
+        for slot in self._slots:
+            await self._end(slot)
 
-    async def _give(self) -> None:
+    async def _dispatch(self) -> None:
         stage = self._stage
         while True:
-            await self._something.wait()
-            self._something.clear()
+            await self._work_available.wait()
+            self._work_available.clear()
             while stage.waiting:
-                up = [place for place in self._places if place.up and place.reachable]
-                free = [place for place in up if stage.can_take(place.number)]
+                up = [slot for slot in self._slots if slot.up and slot.reachable]
+                free = [slot for slot in up if stage.can_take(slot.number)]
                 if free:
-                    place = min(free, key=lambda place: stage.held_by(place.number))
-                    place.write(encode_all(stage.take(place.number)))
+                    slot = min(free, key=lambda slot: stage.held_by(slot.number))
+                    slot.write(encode_all(stage.take(slot.number)))
                 elif up:
-                    break  # their answers wake us
+                    break  # the next result wakes this loop
                 else:
                     stage.do_here(BATCH_JOBS)
-                    self._tell_room()
+                    self._signal_capacity()
                     await asyncio.sleep(0)
 
-    async def _look(self) -> None:
+    async def _watchdog(self) -> None:
         while True:
             await asyncio.sleep(self._look_every_s)
-            for place in self._places:
-                silent = place.up and place.answers == place.seen_answers and self._stage.held_by(place.number)
-                place.silent_looks = place.silent_looks + 1 if silent else 0
-                place.seen_answers = place.answers
-                if place.silent_looks >= self._silent_looks_max and not place.why:
-                    place.why = f"it answered nothing for {place.silent_looks * self._look_every_s:g} s"
-                    _kill(place)
+            for slot in self._slots:
+                silent = slot.up and slot.answers == slot.seen_answers and self._stage.held_by(slot.number)
+                slot.silent_looks = slot.silent_looks + 1 if silent else 0
+                slot.seen_answers = slot.answers
+                if slot.silent_looks >= self._silent_looks_max and not slot.why:
+                    slot.why = f"it returned no result for {slot.silent_looks * self._look_every_s:g} s"
+                    _kill(slot)
 
-    async def _keep(self, place: _Place) -> None:
-        pauses = Backoff(RESTART_S_FIRST, RESTART_S_MAX, random.random)
+    async def _supervise(self, slot: _Slot) -> None:
+        backoff = Backoff(RESTART_S_FIRST, RESTART_S_MAX, random.random)
         while True:
-            if place.up:
-                self._something.set()
-                answers = place.answers
-                reason = await self._hear(place)
-                if place.answers > answers:
-                    pauses.reset()
-                await self._lose(place, reason)
-            await asyncio.sleep(pauses.next_s())
+            if slot.up:
+                self._work_available.set()
+                answers = slot.answers
+                reason = await self._read_results(slot)
+                if slot.answers > answers:
+                    backoff.reset()
+                await self._handle_failure(slot, reason)
+            await asyncio.sleep(backoff.next_s())
             try:
-                await self._spawn(place)
-                await self._greet(place)
-                event(_LOG, logging.INFO, "worker started", worker=place.number, pid=place.pid)
+                await self._spawn(slot)
+                await self._await_ready(slot)
+                event(_LOG, logging.INFO, "worker started", worker=slot.number, pid=slot.pid)
             except OSError as error:
-                event(_LOG, logging.WARNING, "worker cannot be started", worker=place.number, reason=str(error))
-                await self._end(place)
+                event(_LOG, logging.WARNING, "worker cannot be started", worker=slot.number, reason=str(error))
+                await self._end(slot)
 
-    async def _lose(self, place: _Place, reason: str) -> None:
-        """A worker has ended, or must."""
-        pid = place.pid
-        await self._end(place)
+    async def _handle_failure(self, slot: _Slot, reason: str) -> None:
+        """Kill and reap a failed worker, requeue its jobs, and log the reason."""
+        pid = slot.pid
+        await self._end(slot)
         self._replaced += 1
-        jobs = self._stage.lost(place.number)
+        jobs = self._stage.lost(slot.number)
         event(
             _LOG,
             logging.WARNING,
             "worker ended: its jobs go to others, and it is started again",
-            worker=place.number,
+            worker=slot.number,
             pid=pid,
-            reason=place.why or reason,
+            reason=slot.why or reason,
             jobs=jobs,
         )
-        self._something.set()
-        self._tell_room()
+        self._work_available.set()
+        self._signal_capacity()
 
-    async def _hear(self, place: _Place) -> str:
-        """Take results until there are no more; returns why there are none."""
+    async def _read_results(self, slot: _Slot) -> str:
+        """Read a worker's results until its pipe closes or it sends garbage; return the reason."""
         frames = FrameReader()
-        while data := await _read(place):
+        while data := await _read(slot):
             try:
                 for frame in frames.feed(data):
-                    self._stage.answered(place.number, frame)
-                    place.answers += 1
+                    self._stage.answered(slot.number, frame)
+                    slot.answers += 1
             except (BrokenPipeData, UnknownJob) as error:
-                return f"it does not answer as a worker does: {error}"
-            self._something.set()
-            self._tell_room()
-        return await _ending_of(place)
+                return f"it sent an invalid response: {error}"
+            self._work_available.set()
+            self._signal_capacity()
+        return await _describe_exit(slot)
 
-    def _tell_room(self) -> None:
+    def _signal_capacity(self) -> None:
         if self._stage.has_room(OPEN):
-            self._roomy.set()
+            self._capacity_freed.set()
 
-    async def _spawn(self, place: _Place) -> None:
-        place.why, place.silent_looks = "", 0
+    async def _spawn(self, slot: _Slot) -> None:
+        slot.why, slot.silent_looks = "", 0
         ours, theirs = socket.socketpair()
         with theirs:
             try:
-                place.process = await asyncio.create_subprocess_exec(
+                slot.process = await asyncio.create_subprocess_exec(
                     *self._command,
                     env=_environment(),
                     stdin=theirs.fileno(),
                     stdout=asyncio.subprocess.DEVNULL,
-                    start_new_session=True,  # Ctrl-C is for us
+                    start_new_session=True,  # only the gateway should receive Ctrl-C
                 )
             except BaseException:
                 ours.close()
                 raise
-        place.reader, place.writer = await asyncio.open_connection(sock=ours)
-        place.write(encode(0, KEYS, encode_keys(self._identity)))
+        slot.reader, slot.writer = await asyncio.open_connection(sock=ours)
+        slot.write(encode(0, KEYS, encode_keys(self._identity)))
 
-    async def _greet(self, place: _Place) -> None:
-        """Wait for the answer to the keys.
+    async def _await_ready(self, slot: _Slot) -> None:
+        """Wait for a new worker to confirm the keys, and mark it as up.
 
         Raises:
-            OSError: it does not come; says why.
+            OSError: the worker exited, timed out or sent an invalid reply.
         """
-        assert place.reader is not None
+        assert slot.reader is not None
         try:
             async with asyncio.timeout(self._start_s_max):
-                answer = await place.reader.readexactly(HEAD.size)
+                answer = await slot.reader.readexactly(HEAD.size)
         except TimeoutError:
             raise OSError(f"it did not start within {self._start_s_max:g} s") from None
         except (asyncio.IncompleteReadError, ConnectionError):
-            raise OSError(await _ending_of(place)) from None
+            raise OSError(await _describe_exit(slot)) from None
         if answer != encode(0, READY, b""):
-            raise OSError("it does not answer as a worker does")
-        place.up = True
+            raise OSError("it sent an invalid response")
+        slot.up = True
 
-    async def _end(self, place: _Place) -> None:
-        place.up = False
-        if place.writer is not None:
-            place.writer.transport.abort()
-            place.writer = None
-        if place.process is not None:
-            _kill(place)
-            await place.process.wait()
-            place.process = None
+    async def _end(self, slot: _Slot) -> None:
+        slot.up = False
+        if slot.writer is not None:
+            slot.writer.transport.abort()
+            slot.writer = None
+        if slot.process is not None:
+            _kill(slot)
+            await slot.process.wait()
+            slot.process = None
 
 
 @asynccontextmanager
 async def open_workers(
     count: int, identity: Identity, command: Sequence[str] = COMMAND
 ) -> AsyncIterator[Workers | None]:
-    """Start workers; they end with the context. `None` when none are wanted.
+    """Run a worker pool for the duration of the context; yield `None` if `count` is 0.
 
-    They need about 0.1 s, in which the caller can do something else: call `ready` later.
+    Workers need about 0.1 s to start, so the caller can do other work first and call `ready` later.
 
     Raises:
-        BadRequest: none can be started; says why, and what to do.
+        BadRequest: a worker process cannot be started.
     """
     if not count:
         yield None
@@ -412,40 +416,40 @@ async def open_workers(
 
 
 def cannot_start(count: int, why: str) -> BadRequest:
-    """The error of a gateway that was told to use workers and cannot."""
+    """Build the error for a gateway that cannot start its configured workers."""
     return BadRequest(f"workers is {count}, and a worker process cannot be started: {why}; 0 works without any")
 
 
 def _environment() -> dict[str, str]:
-    """Ours without what may hold secrets, and so that the worker's code is the one that runs here."""
+    """Return a worker's environment: no `RMB_` variables (they may hold secrets), and the gateway's own packages."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(_OUR_VARIABLES)}
     return with_own_packages(kept)
 
 
-def _kill(place: _Place) -> None:
-    if place.process is not None and place.process.returncode is None:
-        with contextlib.suppress(ProcessLookupError):  # it has ended, and we are about to hear of it
-            place.process.kill()
+def _kill(slot: _Slot) -> None:
+    if slot.process is not None and slot.process.returncode is None:
+        with contextlib.suppress(ProcessLookupError):  # already exited, but not yet reaped
+            slot.process.kill()
 
 
-async def _read(place: _Place) -> bytes:
-    """What has come from a worker; nothing when it has ended, whatever it left unread."""
-    assert place.reader is not None
+async def _read(slot: _Slot) -> bytes:
+    """Read the next bytes from a worker's pipe; empty if the pipe was closed or reset."""
+    assert slot.reader is not None
     try:
-        return await place.reader.read(READ_BYTES)
+        return await slot.reader.read(READ_BYTES)
     except ConnectionError:
         return b""
 
 
-async def _ending_of(place: _Place) -> str:
-    """What the operating system says about a process whose pipe has closed."""
-    assert place.process is not None
+async def _describe_exit(slot: _Slot) -> str:
+    """Wait for a worker whose pipe has closed to exit, killing it if necessary, and describe its exit status."""
+    assert slot.process is not None
     try:
         async with asyncio.timeout(END_S_MAX):
-            code = await place.process.wait()
+            code = await slot.process.wait()
     except TimeoutError:
-        _kill(place)  # it has closed its pipe and lives on: of no use
-        code = await place.process.wait()
+        _kill(slot)  # still running, but useless without its pipe
+        code = await slot.process.wait()
     if code == EXIT_NOISE:
         return "it could not read what it was sent"
     if code < 0:

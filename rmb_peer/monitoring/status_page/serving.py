@@ -1,7 +1,6 @@
-"""Serves a status page from an aiohttp application: the page, its events, the search for a message, "retry now".
+"""The aiohttp routes of a status page: static files, server-sent events, message search and "retry now".
 
-What is shown is worked out once for all who look, and only while somebody does. Numbers for the charts are taken all
-the time.
+The view is computed once for all viewers, and only while there is one. Chart values are sampled continuously.
 """
 
 import asyncio
@@ -21,19 +20,19 @@ from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.runtime.tasks import end_tasks
 
 LOOK_S = 2.0
-"""Time between two events."""
+"""Interval between updates sent to an open page."""
 
 VIEWERS_MAX = 32
-"""Pages that are open at once; each holds a connection."""
+"""Maximum concurrently open pages; each holds a connection."""
 
 NAME_CHARS_MAX = 300
-"""Longest name of a message that is looked for; a uid or reference in the journal is not longer."""
+"""Maximum length of a search term; uids and references in the journal are no longer than this."""
 
 CLOSED = (
-    "This page is for those at the machine. Open it there, or from here through `ssh -L {port}:localhost:{port} HOST` "
+    "This page is for local clients only. Open it there, or from here through `ssh -L {port}:localhost:{port} HOST` "
     "at http://localhost:{port}. With --status-token-file it opens from anywhere."
 )
-"""What others read."""
+"""The body of the 403 response for remote clients."""
 
 _ENDS = ("peername", "sockname")
 _FILES = {"page.css": "text/css", "page.js": "text/javascript"}
@@ -47,20 +46,19 @@ _HEADERS = {
 
 
 class CannotLook(Exception):
-    """What is asked for cannot be found out or done now; the text says why."""
+    """A search or retry from the status page cannot be carried out now; the message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """What fills a page.
+    """The callbacks through which a program supplies the content of its status page.
 
     Attributes:
-        view: what there is to see now, without the charts.
-        numbers: the numbers that the charts are made of.
-        series: the charts.
-        find: what is known of the messages with a name, as JSON values, or `CannotLook`; `None` if nothing can be found
-            here.
-        retry: tries at once what a cell names, and says whether that waits at all, or raises `CannotLook`.
+        view: returns the current content, without the charts.
+        numbers: returns the current values for the charts.
+        series: the chart definitions.
+        find: returns the messages that match a name as JSON values, or raises `CannotLook`; `None` disables search.
+        retry: retries the item that a cell names and returns whether it was waiting, or raises `CannotLook`.
     """
 
     view: Callable[[], Awaitable[View]]
@@ -71,33 +69,33 @@ class Source:
 
 
 class StatusPage:
-    """The page of one program."""
+    """The HTTP handlers of one program's status page."""
 
     def __init__(self, source: Source, access: Access, *, hidden: bool = False) -> None:
-        """Set up.
+        """Create the page; `add_to` registers it.
 
         Args:
-            source: fills it.
-            access: who may see it.
-            hidden: whether strangers are not even told that there is a page.
+            source: supplies the content.
+            access: the access policy.
+            hidden: respond to denied clients with 404 instead of 403.
         """
         self._source = source
         self._access = access
         self._hidden = hidden
         self._history = History(source.series)
         self._viewers = 0
-        self._looking = asyncio.Lock()
+        self._view_lock = asyncio.Lock()
         self._last: tuple[float, bytes] | None = None
         self._stopping = asyncio.Event()
 
     def add_to(self, app: web.Application) -> None:
-        """Register the paths. The numbers are taken while the application runs."""
+        """Register the page's routes, and sample chart values while the application runs."""
         app.router.add_get("/", self._guarded(self._page))
         app.router.add_get("/page/events", self._guarded(self._events))
         app.router.add_get("/page/where", self._guarded(self._where))
         app.router.add_post("/page/retry", self._guarded(self._retry))
         app.router.add_get("/page/{file}", self._guarded(self._file))
-        app.cleanup_ctx.append(self._remember)
+        app.cleanup_ctx.append(self._run_sampler)
         app.on_shutdown.append(self._stop)
 
     def _guarded(
@@ -114,17 +112,19 @@ class StatusPage:
                 case "closed":
                     return web.Response(status=403, text=CLOSED.format(port=port))
                 case _:
-                    asking = {hdrs.WWW_AUTHENTICATE: 'Basic realm="status: any name, and the token", charset="UTF-8"'}
-                    return web.Response(status=401, text="this page needs the token of its operator", headers=asking)
+                    challenge = {
+                        hdrs.WWW_AUTHENTICATE: 'Basic realm="status: any name, and the token", charset="UTF-8"'
+                    }
+                    return web.Response(status=401, text="this page needs the token of its operator", headers=challenge)
 
         return answer
 
     async def _page(self, request: web.Request) -> web.StreamResponse:
-        return _file_answer("page.html", "text/html")
+        return _file_response("page.html", "text/html")
 
     async def _file(self, request: web.Request) -> web.StreamResponse:
         name = request.match_info["file"]
-        return _file_answer(name, _FILES[name]) if name in _FILES else web.Response(status=404, text="page not found")
+        return _file_response(name, _FILES[name]) if name in _FILES else web.Response(status=404, text="page not found")
 
     async def _where(self, request: web.Request) -> web.StreamResponse:
         name = request.query.get("name", "").strip()
@@ -138,7 +138,7 @@ class StatusPage:
 
     async def _retry(self, request: web.Request) -> web.StreamResponse:
         if not is_from_the_page(request.headers):
-            return web.Response(status=403, text="only the status page itself may ask for this", headers=_HEADERS)
+            return web.Response(status=403, text="only the status page itself may request this", headers=_HEADERS)
         try:
             if self._source.retry is None or not await self._source.retry(request.query.get("name", "")):
                 return web.Response(status=409, text="nothing waits for it any more", headers=_HEADERS)
@@ -147,7 +147,7 @@ class StatusPage:
         return web.Response(status=204, headers=_HEADERS)
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
-        """Server-sent events: a `View` each, whenever it has changed."""
+        """Stream the `View` to a client as server-sent events whenever it changes."""
         if self._viewers >= VIEWERS_MAX:
             return web.Response(status=503, text=f"{VIEWERS_MAX} pages are open already", headers={"Retry-After": "10"})
         response = web.StreamResponse(headers={**_HEADERS, hdrs.CONTENT_TYPE: "text/event-stream"})
@@ -156,7 +156,7 @@ class StatusPage:
             await response.prepare(request)
             sent = b""
             while not self._stopping.is_set():
-                view = await self._look()
+                view = await self._view_json()
                 await response.write(b": still here\n\n" if view == sent else b"data: " + view + b"\n\n")
                 sent = view
                 with suppress(TimeoutError):
@@ -168,21 +168,21 @@ class StatusPage:
             self._viewers -= 1
         return response
 
-    async def _look(self) -> bytes:
-        """The view as JSON, worked out at most every `LOOK_S`."""
-        async with self._looking:
+    async def _view_json(self) -> bytes:
+        """Return the current view as JSON, cached for half of `LOOK_S` and shared by all viewers."""
+        async with self._view_lock:
             now_s = time.monotonic()
             if self._last is None or now_s - self._last[0] >= LOOK_S / 2:
                 view = replace(await self._source.view(), charts=self._history.charts())
                 self._last = time.monotonic(), orjson.dumps(view)
             return self._last[1]
 
-    async def _remember(self, app: web.Application) -> AsyncIterator[None]:
-        remembering = asyncio.create_task(self._take_numbers())
+    async def _run_sampler(self, app: web.Application) -> AsyncIterator[None]:
+        sampler = asyncio.create_task(self._sample_forever())
         yield
-        await end_tasks([remembering])
+        await end_tasks([sampler])
 
-    async def _take_numbers(self) -> None:
+    async def _sample_forever(self) -> None:
         while True:
             self._history.add(time.monotonic(), await self._source.numbers())
             await asyncio.sleep(STEP_S)
@@ -191,6 +191,6 @@ class StatusPage:
         self._stopping.set()
 
 
-def _file_answer(name: str, content_type: str) -> web.Response:
+def _file_response(name: str, content_type: str) -> web.Response:
     text = files(__package__).joinpath(name).read_text(encoding="utf-8")
     return web.Response(text=text, content_type=content_type, headers=_HEADERS)
