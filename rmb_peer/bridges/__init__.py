@@ -1,1 +1,1 @@
-"""Bridges: NATS subjects of one cluster appear in another. `core` decides, without I/O; the drivers are beside it."""
+"""Bridges that replicate NATS streams and S3 buckets between sites. `core` holds the logic that needs no I/O."""

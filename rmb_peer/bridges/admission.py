@@ -1,4 +1,4 @@
-"""Decides which requests a bridge handles, through relays and over direct links: rules, size, and open requests."""
+"""Admission control for relayed and direct requests: access rules, request size and open requests per peer."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -13,11 +13,11 @@ from rmb_peer.direct.core.quota import Quota
 from rmb_peer.protocol.errors import NotAllowed, PeerError
 
 OPEN_MAX, OPEN_BYTES_MAX, SHARES = 16 * 1024, 64 * 1024 * 1024, 16
-"""Open requests and their bytes in total. One peer gets a share: 1,024 requests and 4 MiB."""
+"""Limits on open requests and their bytes in total. The per-peer quota is 1/16: 1,024 requests and 4 MiB."""
 
 
 class Admission:
-    """The checks before a request reaches its handler.
+    """Admission checks that a request must pass before it reaches its handler.
 
     Attributes:
         counts: rejected requests, by reason.
@@ -30,7 +30,7 @@ class Admission:
         self.counts: Counter[str] = Counter()
 
     def check(self, peer: int, command: str, size_bytes: int) -> None:
-        """Check the size and the rules.
+        """Check a request against the size limit and the access rules.
 
         Raises:
             RequestTooLarge, NotAllowed: the request is rejected.
@@ -43,7 +43,7 @@ class Admission:
 
     @contextmanager
     def held(self, peer: int, size_bytes: int) -> Iterator[None]:
-        """Count a request as open.
+        """Count a request against the peer's quota of open requests until the block ends.
 
         Raises:
             TooManyRequests: the peer has used up its quota.
@@ -57,7 +57,7 @@ class Admission:
             self._open.leave(peer, size_bytes)
 
     def guarded(self, handler: Handler) -> Handler:
-        """Wrap a handler of direct links in all checks."""
+        """Wrap a direct-link request handler in the size, access and quota checks."""
 
         async def handle(peer: int, command: str, payload: bytes) -> bytes:
             size_bytes = len(command) + len(payload)

@@ -1,7 +1,4 @@
-"""A running bridge: a way to others, one NATS server, publications and subscriptions that come and go.
-
-The only file here that knows all parts.
-"""
+"""The bridge process, which wires together the transport, the NATS connection, publications and subscriptions."""
 
 import asyncio
 import json
@@ -40,7 +37,7 @@ from rmb_peer.store.library import AWAY
 
 STATUS_EVERY_S = 2.0
 STATUS = "status"
-"""Where the status is kept among the positions, for `rmb-peer bridge status`."""
+"""Key under which the status is saved in the position store, for `rmb-peer bridge status`."""
 
 _LOG = get_logger("bridge")
 
@@ -51,18 +48,18 @@ def _events_denied(reason: str) -> None:
 
 
 class Bridge:
-    """Runs until it is stopped.
+    """A bridge that serves publications and replicates subscriptions until it is stopped.
 
     Attributes:
-        settings: those that hold now.
-        author: our key, under which others subscribe to us.
+        settings: the current settings.
+        author: this bridge's public key, which subscribers name in their subscriptions.
     """
 
     def __init__(self, settings: BridgeSettings, identity: Identity, *, health_is_liveness: bool = False) -> None:
-        """Prepare to run. With `health_is_liveness`, `/health` fails only for a lost connection, as in rhio.
+        """Validate the settings. With `health_is_liveness`, `/health` fails only for a lost connection, as in rhio.
 
         Raises:
-            BadSetting: a subscription names our own key.
+            BadSetting: a subscription names this bridge's own key.
         """
         self.settings = settings
         self._identity = identity
@@ -81,18 +78,20 @@ class Bridge:
 
     @property
     def twin(self) -> Twin | None:
-        """Ours, once it is known; none without relays."""
+        """This bridge's twin; `None` until it is known, and if no relays are used."""
         return None if self._carrier is None else self._carrier.twin
 
     def stop(self) -> None:
-        """Ask it to stop in order."""
+        """Request a graceful shutdown."""
         self._stop.set()
 
     def reload(self, settings: BridgeSettings) -> None:
-        """Take other publications, subscriptions and rules; what stays goes on undisturbed. The rest needs a restart.
+        """Apply new publications, subscriptions, rules and logins without interrupting unchanged entries.
+
+        Other settings need a restart.
 
         Raises:
-            BadSetting: a subscription names our own key.
+            BadSetting: a subscription names this bridge's own key.
         """
         check_settings(settings, self.author)
         if settings.without_entries() != self.settings.without_entries():
@@ -101,10 +100,10 @@ class Bridge:
         self._changed.set()
 
     async def run(self) -> None:
-        """Run until `stop`.
+        """Run the bridge until `stop` is called.
 
         Raises:
-            LocalError: the registry refuses us, positions cannot be kept, or the HTTP port is taken.
+            LocalError: the registry rejects the bridge, positions cannot be stored, or the HTTP port is in use.
         """
         try:
             await self._run()
@@ -168,7 +167,7 @@ class Bridge:
         except (OSError, ValueError) as error:
             raise OtherError(f"cannot listen on {address}: {error}") from None
 
-    # --- questions of others ------------------------------------------------------------------------------------------
+    # --- requests from peers ------------------------------------------------------------------------------------------
 
     async def _asked(self, peer: int, command: str, payload: bytes) -> bytes:
         if command == AUTHOR:
@@ -197,7 +196,7 @@ class Bridge:
     # --- publications and subscriptions -------------------------------------------------------------------------------
 
     async def _apply(self, authors: Authors, tasks: asyncio.TaskGroup) -> None:
-        """Bring what runs in line with the settings, now and whenever they change."""
+        """Start and stop publications and subscriptions to match the settings, at startup and after each reload."""
         assert self._streams is not None
         assert self._nats is not None
         has_nats = False
@@ -253,13 +252,13 @@ class Bridge:
             await asyncio.sleep(STATUS_EVERY_S)
 
     async def _withdraw_status(self, positions: Positions, telling: asyncio.Task[None]) -> None:
-        """So that nobody takes us for running. If the store is away, the last status grows old by itself."""
+        """Mark the saved status as stopped. If the position store is unavailable, the last status becomes stale."""
         await end_tasks([telling])
         saving = asyncio.wait_for(positions.save(STATUS, json.dumps({"time_s": 0})), STATUS_EVERY_S)
         await asyncio.gather(saving, return_exceptions=True)
 
     def status(self, clock: Callable[[], float] = time.time) -> dict[str, Any]:
-        """Each publication and subscription: position, lag, last error."""
+        """Return the bridge's status, with position, lag and last error of each publication and subscription."""
         nats = self._nats
         streams = {"published": [], "subscribed": []} if self._streams is None else self._streams.status(clock())
         return {

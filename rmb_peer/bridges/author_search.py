@@ -1,4 +1,4 @@
-"""Finds the twin of an author key that is not the twin's account, by asking the bridges in the registry for a proof."""
+"""Lookup of the twin behind an author key that is not a twin's account key, by requesting proofs from all bridges."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -13,20 +13,20 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 AUTHOR = "bridge.author"
-"""The request for a bridge's author key."""
+"""Command that requests a bridge's author key."""
 
 PROVE = b"prove"
-"""With this payload the key is followed by its signature of the twin id."""
+"""Request payload that makes a bridge append its signature of the twin id to the author key."""
 
 TWINS_MAX = 1000
-"""A search asks only the first twins of a registry."""
+"""Maximum number of twins that a search queries, counted from the start of the registry."""
 
 AT_ONCE = 32
 TIMEOUT_S = 5.0
 
 
 def announcement(key: "SigningKey", twin: int | None, payload: bytes) -> bytes:
-    """Return the response to `AUTHOR`."""
+    """Return the response to a `bridge.author` request: the public key, plus a proof of ownership if requested."""
     proof = key.sign(_statement(twin)).signature if payload == PROVE and twin is not None else b""
     return bytes(key.verify_key) + proof
 

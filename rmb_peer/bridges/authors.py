@@ -1,6 +1,6 @@
-"""Finds authors: the peers of a key, or the key of a twin.
+"""Resolution of authors (publishing bridges): from an author key to its peers, or from a twin to its author key.
 
-The author key of a twin is stored with the signing key that announced it, and is trusted until that one is revoked.
+A twin's author key is stored with the signing key that announced it, and is trusted until that signing key is revoked.
 """
 
 import asyncio
@@ -31,10 +31,10 @@ _LOG = get_logger("bridge")
 
 
 class Authors:
-    """Those of a bridge."""
+    """Resolver for the author keys and peers of a bridge's subscriptions, with revocation checks."""
 
     def __init__(self, carrier: Carrier, positions: Positions) -> None:
-        """Ask by `carrier`, and keep in `positions` what was learnt."""
+        """Send requests through `carrier`, and cache the resolved keys in `positions`."""
         self._carrier, self._positions = carrier, positions
 
     async def follow(
@@ -44,7 +44,7 @@ class Authors:
         waits: Callable[[str], None],
         work: Callable[[bytes, tuple[int, ...]], Coroutine[Any, Any, None]],
     ) -> None:
-        """Run `work` with the result of `find`; cancel it and return when that author key is no longer trusted."""
+        """Resolve the author and run `work` with its key and peers; cancel `work` and return if the key is revoked."""
         key, peers = await self.find(author, twin, waits)
         async with until_stopped() as tasks:
             tasks.create_task(work(key, peers))
@@ -59,11 +59,11 @@ class Authors:
     async def find(
         self, author: bytes | None, twin: int | None, waits: Callable[[str], None]
     ) -> tuple[bytes, tuple[int, ...]]:
-        """The key of an author and the peers who are asked, the author first; waits until they are known.
+        """Return the author's key and the peers to query, the author's own first. Retry until the lookup succeeds.
 
         Args:
-            author, twin: one of them or both, as configured.
-            waits: told why they are not known yet.
+            author, twin: the configured author key, twin id, or both.
+            waits: called with the reason after each failed attempt.
         """
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
@@ -96,7 +96,7 @@ class Authors:
         return peers
 
     async def _key_of(self, twin: int, expected: bytes | None) -> bytes:
-        """Return a twin's author key; the stored one unless it is revoked or differs from the configured one."""
+        """Return a twin's author key: from the cache, unless the cached key is revoked or differs from `expected`."""
         key = bytes.fromhex(await self._positions.load(_key_name(twin)) or "")
         if not key or expected not in (None, key):
             return await self._request_key(twin)
@@ -112,7 +112,9 @@ class Authors:
         key, signer = await self._carrier.ask_signed(twin, AUTHOR, REQUEST_TIMEOUT_S)
         if len(key) != AUTHOR_BYTES:
             raise OtherError(f"twin {twin} names no key for its records")
-        await self._positions.save(_signer_name(twin, key), signer.hex())  # first: no key is stored without it
+        await self._positions.save(
+            _signer_name(twin, key), signer.hex()
+        )  # first, so that no key is stored without its signer
         await self._positions.save(_key_name(twin), key.hex())
         return key
 
@@ -121,9 +123,9 @@ class Authors:
         return None if stored is None else bytes.fromhex(stored)
 
     async def _signer_of(self, twin: int, key: bytes) -> bytes | None:
-        """The key that announced an author key; `None` if the twin announces another author key now.
+        """Return the signing key that announced an author key, or `None` if the twin has a different author key.
 
-        Earlier releases stored no signer. Their entries stay in use until the twin responds.
+        Entries saved by earlier releases have no signer. They stay in use until the twin responds.
         """
         while (signer := await self._stored_signer(twin, key)) is None:
             with suppress(RmbError):  # the subscription itself reports that the twin is offline

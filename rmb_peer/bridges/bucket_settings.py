@@ -1,4 +1,4 @@
-"""What a bridge is told about buckets, in both forms of configuration.
+"""Settings for S3 bucket replication, read from a gateway's TOML file or from rhio's configuration.
 
 [bridge.s3]
 endpoint = "https://s3.example.org"
@@ -30,7 +30,7 @@ from rmb_peer.bridges.s3.login import ADDRESSING, BadS3Login, S3Login
 POLL_S = 10
 RHIO_POLL_MS = 60_000
 RELAY_BYTES = 64 * 1024 * 1024
-"""Largest object that goes through relays by default."""
+"""Default size limit for objects that are transferred through relays."""
 
 _BUCKET = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}")
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([KMGT]?)(I?)B?", re.IGNORECASE)
@@ -38,12 +38,12 @@ _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([KMGT]?)(I?)B?", re.IGNORECASE)
 
 @dataclass(frozen=True)
 class PublishedBucket:
-    """A bucket that others may read.
+    """Settings of a local bucket that other bridges may replicate.
 
     Attributes:
-        bucket: its name.
-        readers: twins that may; nobody by default.
-        prefix: only keys that start with it are published.
+        bucket: the bucket name.
+        readers: twins that may read the bucket; none by default.
+        prefix: only keys with this prefix are published.
         exclude: patterns of keys that are not published, see `matches_any`.
         read_only: never write to the bucket, and keep hash trees in the data directory.
     """
@@ -61,17 +61,17 @@ class PublishedBucket:
 
 @dataclass(frozen=True)
 class DeleteLimit:
-    """How many objects may be deleted without confirmation: a count, or a percentage of those stored."""
+    """Limit on deletions without operator confirmation: a count, or a percentage of the stored objects."""
 
     amount: float
     is_percent: bool = False
 
     @classmethod
     def parse(cls, text: str) -> "DeleteLimit":
-        """Read `100` or `10%`.
+        """Parse a count such as `100` or a percentage such as `10%`.
 
         Raises:
-            ValueError: it is neither.
+            ValueError: the text is neither.
         """
         if re.fullmatch(r"[0-9]{1,15}", text):
             return cls(int(text))
@@ -80,34 +80,34 @@ class DeleteLimit:
         raise ValueError(f'expected a count such as 100 or a percentage such as "10%", not {text[:80]!r}')
 
     def is_exceeded(self, deleted: int, total: int) -> bool:
-        """Return whether deleting so many of `total` objects needs confirmation."""
+        """Return whether deleting `deleted` of `total` objects exceeds the limit."""
         return deleted * 100 > self.amount * total if self.is_percent else deleted > self.amount
 
     def __str__(self) -> str:
-        """Return it as it is written in the configuration."""
+        """Return the limit as it is written in the configuration."""
         return f"{self.amount:g}%" if self.is_percent else str(self.amount)
 
 
 @dataclass(frozen=True)
 class WantedBucket:
-    """A bucket of another author that is wanted here.
+    """Settings of a subscription that replicates a remote bucket into a local one.
 
     Attributes:
-        remote, local: its name there, and that of the bucket here.
-        author, twin: either or both name the author.
-        also: twins that hold its objects, too, and may be asked for them.
-        readers: twins to which the contents are handed on.
-        prefix: before each key here.
-        keys: patterns with `*` and `?`; an object is wanted if one of them fits. All are by default.
-        deletes: whether objects that are deleted there are deleted here, too.
-        overwrite: whether an object here that came another way is replaced.
-        bytes_max: larger objects are left out; 0: no limit.
+        remote, local: the bucket names at the publisher and on the local S3 server.
+        author, twin: the publisher's author key, twin id, or both.
+        also: mirrors: other twins that hold the objects and may be asked for them.
+        readers: twins that may fetch the object data from this bridge.
+        prefix: prepended to each key in the local bucket.
+        keys: patterns with `*` and `?`; only matching objects are replicated. Empty means all.
+        deletes: whether deletions are replicated.
+        overwrite: whether to replace a local object that this subscription did not write.
+        bytes_max: larger objects are skipped; 0 means no limit.
         relay_bytes: larger objects wait for a direct link.
-        bytes_per_s: for all contents of this subscription; 0: no limit.
-        exclude: patterns of keys that are left out, even if they match `keys`.
+        bytes_per_s: rate limit for the object data of this subscription; 0 means no limit.
+        exclude: patterns of keys that are skipped, even if they match `keys`.
         max_delete: more deletions within an hour wait for `bridge confirm`.
         repair: whether objects that disappear from the local bucket are fetched again.
-        write: storage class, encryption and tags of the objects stored here.
+        write: storage class, encryption and tags of the local objects.
     """
 
     remote: str
@@ -130,16 +130,16 @@ class WantedBucket:
 
     @property
     def delete_limit(self) -> DeleteLimit | None:
-        """`max_delete`, unless nothing is deleted anyway."""
+        """The effective `max_delete`; `None` if deletions are not replicated."""
         return self.max_delete if self.deletes else None
 
     @property
     def source(self) -> str:
-        """How people know the author."""
+        """The publisher's display name: its author key in hex, or `twin N`."""
         return self.author.hex() if self.author is not None else f"twin {self.twin}"
 
     def refusal(self, key: str, size: int) -> str:
-        """Why an object is left out; empty for one that is wanted."""
+        """Return the reason to skip an object, or an empty string if the object is to be replicated."""
         target = self.prefix + key
         if why := unsafe_key(self.prefix, key):
             return why
@@ -156,10 +156,10 @@ class WantedBucket:
 
 @dataclass(frozen=True)
 class SingleRun:
-    """Marks a run of `bridge sync`, which needs a fresh listing of each source.
+    """Options of a one-shot `bridge sync` run, which needs a fresh listing of each source.
 
     Attributes:
-        planned: makes it a dry run, and is given each action that a real run would take.
+        planned: if set, the run is a dry run, and this is called with each action that a real run would take.
     """
 
     planned: Callable[[dict[str, Any]], None] | None = None
@@ -167,15 +167,15 @@ class SingleRun:
 
 @dataclass(frozen=True)
 class BucketSettings:
-    """The S3 side of a bridge.
+    """A bridge's S3 settings: the server, the published buckets and the bucket subscriptions.
 
     Attributes:
-        login: to the server.
-        poll_s: how often published buckets are listed.
-        hash_bytes_per_s: at most so much is read for hashing; 0: no limit.
-        events: NATS subject where the S3 server tells what happens, if it does.
-        publish, subscribe: what others may read, and what is wanted here.
-        messages_first: objects give way to messages when processors are short.
+        login: endpoint and credentials of the S3 server.
+        poll_s: interval between listings of a published bucket.
+        hash_bytes_per_s: rate limit for reading objects to hash them; 0 means no limit.
+        events: NATS subject on which the S3 server publishes bucket notifications, if any.
+        publish, subscribe: the published buckets and the bucket subscriptions.
+        messages_first: throttle object transfers in favour of messages when CPU is scarce.
         single_run: set by `bridge sync`, not by a file.
     """
 
@@ -189,13 +189,13 @@ class BucketSettings:
     single_run: SingleRun | None = None
 
     def check(self, own: bytes | None = None) -> None:
-        """See whether publications and subscriptions go together (spec bridge 6).
+        """Check that the bucket publications and subscriptions do not conflict (spec bridge 6).
 
         Args:
-            own: our author key, where it is known.
+            own: this bridge's author key, if known.
 
         Raises:
-            BadSetting: they do not; the text names the buckets.
+            BadSetting: they conflict; the message names the buckets.
         """
         published = Counter(one.bucket for one in self.publish)
         for bucket, count in published.items():
@@ -226,10 +226,10 @@ def _overlap(one: str, other: str) -> bool:
 
 
 def check_bucket(text: str) -> str:
-    """Return the name of a bucket.
+    """Validate a bucket name and return it.
 
     Raises:
-        ValueError: no server has one with it.
+        ValueError: the name is invalid.
     """
     if not _BUCKET.fullmatch(text):
         raise ValueError(f"{text[:80]!r} is no name of a bucket: letters, digits, dots and hyphens, at least three")
@@ -237,10 +237,10 @@ def check_bucket(text: str) -> str:
 
 
 def byte_count(text: str) -> int:
-    """Bytes of a size such as `64MiB`, `1.5 GB` or `100000`.
+    """Parse a size such as `64MiB`, `1.5 GB` or `100000` into bytes.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the text is not a size.
     """
     found = _SIZE.fullmatch(text.strip())
     if found is None:
@@ -254,10 +254,10 @@ def of_toml(
     bridge: Fields, publish: Fields, subscribe: Fields, readers: Callable[[Fields], Readers],
     twins: Callable[[Fields, str], tuple[int, ...]], author: Callable[[str], bytes],
 ) -> BucketSettings | None:  # fmt: skip
-    """The tables of a gateway's file; nothing when no bucket is named.
+    """Read the bucket settings from a gateway's TOML tables; return `None` if no bucket is configured.
 
     Raises:
-        BadSetting: one cannot be used; the text names it.
+        BadSetting: a setting is invalid; the message names it.
     """
     s3 = bridge.table("s3")
     login = S3Login(
@@ -324,10 +324,12 @@ def of_toml(
 
 
 def of_rhio(top: Fields, publish: Fields, subscribe: Fields, author: Callable[[str], bytes]) -> BucketSettings | None:
-    """The keys of rhio's file; nothing when no bucket is named. As there, buckets without `s3` are left out.
+    """Read the bucket settings from rhio's configuration; return `None` if no bucket is configured.
+
+    As in rhio, buckets are ignored if there is no `s3` section.
 
     Raises:
-        BadSetting: one cannot be used; the text names key and line.
+        BadSetting: a setting is invalid; the message names its key and line.
     """
     buckets, wanted = publish.texts("s3_buckets"), list(subscribe.tables("s3_buckets"))
     s3, relay_bytes = top.table("s3"), _size(top, "relay_bytes", RELAY_BYTES)

@@ -15,12 +15,12 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.unix_socket import socket_address
 
 SOCKET = "bridge.sock"
-"""Its name in the data directory."""
+"""File name of the control socket in the data directory."""
 
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 
 Handler = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
-"""Executes the request's `command`. The response has a `message` for people; `BadRequest` rejects the request."""
+"""Callback that executes an operator command. It returns a readable `message`, or raises `BadRequest`."""
 
 _LOG = get_logger("bridge")
 
@@ -31,7 +31,10 @@ class NotRunning(OtherError):
 
 @asynccontextmanager
 async def serve_commands(data: Path, handle: Handler) -> AsyncIterator[None]:
-    """Accept commands until the block ends. A bridge without a writable data directory runs without them."""
+    """Serve operator commands on the control socket until the block ends.
+
+    If the data directory is not writable, log a warning and run without the socket.
+    """
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

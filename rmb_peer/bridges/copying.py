@@ -1,4 +1,4 @@
-"""Copies the records of one source stream into the target, and saves how far it is (spec bridge 5)."""
+"""Replication of one source stream into the target NATS server, with saved progress (spec bridge 5)."""
 
 import logging
 from collections import Counter
@@ -23,14 +23,14 @@ _LOG = get_logger("bridge")
 
 
 class StreamCopy:
-    """One source stream of one subscription.
+    """Writer that copies one source stream of a subscription into the target and tracks the progress.
 
     Attributes:
-        progress: what is done.
-        confirmed: the author's sequence up to which the progress is saved.
-        blocked: the record that the target does not store, and why.
-        last_message_s: when the last message was stored, Unix seconds; 0 before the first.
-        last_written_s: when that message was written at its author.
+        progress: which records have been stored or skipped.
+        confirmed: the source sequence up to which the progress is saved.
+        blocked: the record that the target rejects, and the reason.
+        last_message_s: when the last message was stored, in Unix seconds; 0 before the first.
+        last_written_s: when that message was written to the source stream.
     """
 
     def __init__(
@@ -53,12 +53,12 @@ class StreamCopy:
 
     @property
     def needs_operator(self) -> bool:
-        """Whether `bridge skip` has something to do here."""
+        """Whether a rejected record or lost target messages block replication, so that `bridge skip` applies."""
         return self.blocked is not None or bool(self.progress.lost)
 
     @property
     def loss(self) -> str:
-        """The error for a target stream that has lost messages."""
+        """The error message for a target stream that has lost messages."""
         return (
             f"the target stream {self.progress.lost} was recreated or restored and lacks earlier messages of "
             f"{self._stream}: run `bridge rewind --to all` to copy them again, or `bridge skip` to do without them"
@@ -79,7 +79,7 @@ class StreamCopy:
             since = StreamPosition(facts.name, progress.local.get(facts.name, 0))
             async with aclosing(self._target.stored_since(since, self._subscription.author, self._stream)) as records:
                 async for record in records:
-                    if any(went_back):  # older messages were not lost: they had expired there
+                    if any(went_back):  # older messages were not lost: they had expired in the target
                         went_back.clear()
                         progress.restart(Start(time_ns=record.timestamp_ns), is_repeat=False)
                     progress.found(record)
@@ -92,7 +92,7 @@ class StreamCopy:
         return [await stream_facts(connection, name) for name in names]
 
     async def is_target_changed(self) -> bool:
-        """Return whether a target stream may have lost messages, so that `load` is due."""
+        """Return whether a target stream may have lost messages, so that the progress must be reloaded."""
         return any(self._differs(facts) for facts in await self._targets())
 
     def _differs(self, facts: StreamFacts) -> bool:
@@ -100,7 +100,7 @@ class StreamCopy:
         return facts.last < self.progress.local.get(facts.name, 0) or facts.incarnation_ns != created_ns
 
     async def _check(self, facts: StreamFacts) -> bool:
-        """Handle a target stream that has lost messages; return whether it is a restored one that is filled again."""
+        """Detect and handle message loss in a target stream; return whether it was restored and will be refilled."""
         progress = self.progress
         if facts.last >= progress.local.get(facts.name, 0) and not await self._is_recreated(facts):
             return False
@@ -118,7 +118,10 @@ class StreamCopy:
         return refills and progress.created.get(facts.name) == facts.incarnation_ns and facts.first > 1
 
     async def _is_recreated(self, facts: StreamFacts) -> bool:
-        """`created` can change by itself, but then what we have written is older than the new value."""
+        """Return whether a target stream was recreated since the last check.
+
+        `created` can also change without that, but then the last record written here is older than the new value.
+        """
         written = self.progress.written.get(facts.name)
         if written is None or facts.incarnation_ns <= self.progress.created.get(facts.name, facts.incarnation_ns):
             return False
@@ -126,14 +129,14 @@ class StreamCopy:
         return found is not None and found.sequence == written and found.time_ns >= facts.incarnation_ns
 
     async def save(self) -> None:
-        """Save the progress if it has changed. A stream in which nothing was done leaves no state."""
+        """Save the progress if it has changed. Nothing is saved for a stream without any progress."""
         text = self.progress.to_text()
         if text != self._saved and self.progress.is_used:
             await self._positions.save(self._name, text)
             self._saved, self.confirmed = text, self.progress.position.sequence
 
     async def move(self, position: Position) -> None:
-        """Continue at the position that the author has found for our start, or in its changed stream."""
+        """Continue at the position that the author resolved for the configured start, or after its stream changed."""
         before = self.progress.position
         if position.sequence < before.sequence:
             self._counts["source restored"] += 1
@@ -142,7 +145,7 @@ class StreamCopy:
         await self.save()
 
     async def rewind(self, start: Start) -> None:
-        """Copy from this start on, whatever the target already holds."""
+        """Restart replication from `start`, even for messages that the target already holds."""
         ends = {facts.name: facts.last for facts in await self._targets()}
         self.progress.restart(start, is_repeat=True)
         self.progress.local.update(ends)
@@ -150,7 +153,7 @@ class StreamCopy:
         await self.save()
 
     def skip(self, record: Record, reason: str) -> None:
-        """Give up a record; it is counted and named."""
+        """Skip a record permanently, count it, and list it with the reason in the status."""
         reason = short(reason)
         self.progress.skip(record, reason)
         self.blocked = None
@@ -221,12 +224,12 @@ class StreamCopy:
                 self.last_message_s, self.last_written_s = self._wall_clock(), last.timestamp_ns / 1e9
 
     def _expect(self, stream: str, created_ns: int) -> None:
-        """Reject a target stream that was recreated since `load`."""
+        """Raise `NotStored` if the target stream was recreated since the progress was loaded."""
         if self.progress.created.setdefault(stream, created_ns) != created_ns:
             raise NotStored(f"the target stream {stream} was recreated")
 
     def _admit(self, record: Record, signature: bytes) -> bool:
-        """Return whether to publish a record. One that no target may store is skipped."""
+        """Return whether to publish a record. Mark records that are invalid or use reserved subjects as skipped."""
         subscription = self._subscription
         is_wanted = subscription.takes(record.subject)
         subject = subscription.target_of(record.subject) if is_wanted else record.subject

@@ -1,22 +1,22 @@
-"""Why a question is not answered; the asker is told."""
+"""Errors that a bridge returns to the peer whose request it rejects."""
 
 from rmb_peer.protocol.errors import PeerError
 
 
 class NotReadable(PeerError):
-    """The asker may not read this."""
+    """The requesting peer is not allowed to read the stream or bucket."""
 
     code = 403
 
 
 class NotPublished(PeerError):
-    """Nothing like that is published here."""
+    """The requested subjects, stream or bucket are not published by this bridge."""
 
     code = 404
 
 
 class OriginAway(PeerError):
-    """The publisher's own server, stream or bucket is away; asking again later may help."""
+    """The publisher's server, stream or bucket is unavailable; a later retry may succeed."""
 
     code = 503
 
@@ -34,4 +34,4 @@ class TooManyRequests(PeerError):
 
 
 Readers = frozenset[int] | None
-"""Twins that may read; nothing means everybody who reaches us."""
+"""The twins that may read a publication; `None` allows every peer that can reach the bridge."""

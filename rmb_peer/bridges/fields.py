@@ -1,4 +1,4 @@
-"""Reads typed values out of a configuration, and says where each one stands when it cannot be used."""
+"""Typed access to configuration tables, with errors that name the invalid setting and its line."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
@@ -11,26 +11,26 @@ T = TypeVar("T")
 W = TypeVar("W", bound=str)
 
 Lines = Mapping[str, int]
-"""Where in the file a value begins, by its place such as `publish.nats_subjects[0].stream`."""
+"""Line number of each value in the file, by its path such as `publish.nats_subjects[0].stream`."""
 
 
 class BadSetting(ValueError):
-    """A setting that cannot be used; the text names its place."""
+    """An invalid setting; the message names its path in the configuration."""
 
 
 class Fields:
-    """One table of a configuration file.
+    """Typed reader for one table of a configuration file.
 
     Attributes:
-        place: where it stands in the file.
-        values: as they were read.
+        place: the table's path in the file.
+        values: the raw values.
     """
 
     def __init__(self, values: object, place: str = "", lines: Lines | None = None) -> None:
-        """Read this table.
+        """Wrap the parsed table `values`, found at the path `place`.
 
         Raises:
-            BadSetting: it is no table.
+            BadSetting: `values` is not a table.
         """
         self.place = place
         self.lines = lines or {}
@@ -43,7 +43,7 @@ class Fields:
         self._by_key = {key_of(name): value for name, value in values.items()}
 
     def wrong(self, name: str, why: str) -> BadSetting:
-        """An error that names the place of a setting."""
+        """Return a `BadSetting` error that names the setting's path and line."""
         place = f"{self.place}.{name}".strip(".") or "the file"
         line = self.lines.get(key_of(place))
         return BadSetting(f"{place}{f' (line {line})' if line else ''}: {why}")
@@ -52,12 +52,12 @@ class Fields:
         return self._by_key.get(key_of(name)) is not None
 
     def text(self, name: str, default: T) -> str | T:
-        """A text without blanks and quotes around it; numbers are taken as written."""
+        """Return a string setting without surrounding whitespace and quotes. Numbers are converted to strings."""
         value = self.secret(name)
         return default if value is None else plain(value) or default
 
     def secret(self, name: str) -> str | None:
-        """The same for a text whose quotes may belong to it, such as a password."""
+        """Return a string setting, such as a password, without surrounding whitespace but with any quotes kept."""
         value = self._take(name)
         if value is None or (isinstance(value, str) and not value.strip()):
             return None
@@ -66,14 +66,14 @@ class Fields:
         return str(value).strip()
 
     def needed(self, name: str) -> str:
-        """A text that has to be there."""
+        """Return a required string setting, or raise `BadSetting` if it is missing."""
         value = self.text(name, None)
         if value is None:
             raise self.wrong(name, "is missing")
         return value
 
     def number(self, name: str, default: int, least: int = 0, most: int = 2**31) -> int:
-        """A whole number; one that is written as text will do."""
+        """Return an integer setting between `least` and `most`. Numeric strings are accepted."""
         value = self._take(name)
         if isinstance(value, str):
             value = plain(value)
@@ -88,7 +88,7 @@ class Fields:
         return number
 
     def switch(self, name: str, default: bool) -> bool:
-        """True or false, or a word for it."""
+        """Return a boolean setting, given as a boolean or as a word such as `yes`."""
         value = self._take(name)
         if value is None:
             return default
@@ -98,7 +98,7 @@ class Fields:
             raise self.wrong(name, f"{error}, not {value!r}") from None
 
     def one_of(self, name: str, words: Sequence[W], default: W) -> W:
-        """One of a few words, in any letter case."""
+        """Return a setting that must be one of `words`, compared case-insensitively."""
         text = self.text(name, default).lower()
         for word in words:
             if word == text:
@@ -106,7 +106,7 @@ class Fields:
         raise self.wrong(name, f"expected {' or '.join(words)}, not {text[:80]!r}")
 
     def path(self, name: str) -> Path | None:
-        """A path; `~` is the home folder."""
+        """Return a path setting with `~` expanded to the home directory, or `None` if it is missing."""
         value = self.text(name, None)
         try:
             return None if value is None else file_path(value)
@@ -114,14 +114,14 @@ class Fields:
             raise self.wrong(name, str(error)) from None
 
     def several(self, name: str) -> tuple[Any, ...]:
-        """A list; one value is a list of one."""
+        """Return a list setting as a tuple; a single value counts as a list of one."""
         value = self._take(name)
         if value is None:
             return ()
         return tuple(value) if isinstance(value, list | tuple) else (value,)
 
     def numbers(self, name: str, expected: str = "numbers of twins") -> tuple[int, ...]:
-        """A list of whole numbers above 0, or one text with commas or blanks between them."""
+        """Return a setting's positive integers, given as a list or separated by commas or whitespace."""
         found: list[int] = []
         for value in self.several(name):
             try:
@@ -133,7 +133,7 @@ class Fields:
         return tuple(found)
 
     def texts(self, name: str) -> tuple[str, ...]:
-        """A list of texts, or one text with commas or blanks between them; empty ones are left out."""
+        """Return a setting's non-empty strings, given as a list or separated by commas or whitespace."""
         found = self.several(name)
         for value in found:
             if not isinstance(value, str):
@@ -155,16 +155,16 @@ class Fields:
         return tuple(value.strip() for value in found if value.strip())
 
     def table(self, name: str) -> "Fields":
-        """A table below this one; empty when it is missing."""
+        """Return a nested table, which is empty if it is missing."""
         return Fields(self._take(name), f"{self.place}.{name}".strip("."), self.lines)
 
     def tables(self, name: str) -> Iterator["Fields"]:
-        """A list of tables."""
+        """Yield each table of a setting that is a list of tables."""
         for place, value in enumerate(self.several(name)):
             yield Fields(value, f"{self.place}.{name}[{place}]".strip("."), self.lines)
 
     def checked(self, name: str, check: Callable[[str], T]) -> T:
-        """A text that has to be there, as `check` returns it; its `ValueError` gets the place."""
+        """Return a required string setting as converted by `check`, whose `ValueError` becomes `BadSetting`."""
         value = self.needed(name)
         try:
             return check(value)
@@ -172,7 +172,7 @@ class Fields:
             raise self.wrong(name, str(error)) from None
 
     def all_checked(self, name: str, check: Callable[[str], T]) -> tuple[T, ...]:
-        """As `checked`, for a list that may be missing."""
+        """Return the strings of an optional list setting, each converted by `check`, or raise `BadSetting`."""
         try:
             return tuple(check(value) for value in self.texts(name))
         except BadSetting:
@@ -181,7 +181,7 @@ class Fields:
             raise self.wrong(name, str(error)) from None
 
     def unknown(self) -> list[BadSetting]:
-        """An error for each setting that nobody has asked for, with the nearest one that exists."""
+        """Return an error for each setting in the table that was never read, suggesting the closest known name."""
         found = []
         for name in self.values:
             if key_of(name) not in map(key_of, self._used):
@@ -190,7 +190,7 @@ class Fields:
         return found
 
     def refuse_unknown(self) -> None:
-        """Raise the first error of `unknown`."""
+        """Raise `BadSetting` if the table contains a setting that was never read."""
         for wrong in self.unknown():
             raise wrong
 
@@ -200,7 +200,7 @@ class Fields:
 
 
 def key_of(name: object) -> str:
-    """A name as it is compared: letter case does not matter, nor whether words have `-` or `_` between them."""
+    """Normalize a setting name for comparison: lower case, with `-` replaced by `_`."""
     return str(name).strip().lower().replace("-", "_")
 
 

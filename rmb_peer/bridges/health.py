@@ -1,11 +1,11 @@
-"""A bridge's `/health` and `/metrics`, with the names that rhio's dashboards know (spec bridge 7), and true."""
+"""A bridge's `/health` and `/metrics` pages, with the names that rhio's dashboards expect (spec bridge 7)."""
 
 from typing import Any
 
 from rmb_peer.monitoring.prometheus import Sample, family, text_of
 
 Status = dict[str, Any]
-"""As `Bridge.status` returns it."""
+"""The status document that `Bridge.status` returns."""
 
 NOT_SENT = "not sent: "
 """Prefix of the counts of published messages that were withheld from readers."""
@@ -83,7 +83,7 @@ def _state(error: str, checked_ms: int) -> dict[str, Any]:
 
 
 def metrics(status: Status) -> bytes:
-    """The text of `/metrics`. Subjects are those of the configuration: concrete ones would be without number."""
+    """Render `/metrics` in Prometheus format. Labels use the configured filters, to keep cardinality bounded."""
     received: list[Sample] = [
         (
             {"source": "network", "msg_type": "nats_message", "subject": one["subject"]},

@@ -1,4 +1,4 @@
-"""The key with which an author signs records, and the forms in which rhio's users keep it."""
+"""The key with which a bridge signs its records, and the key file formats of rhio."""
 
 import hashlib
 from typing import TYPE_CHECKING
@@ -15,10 +15,10 @@ SEED_BYTES = 32
 
 
 def read_seed(data: bytes) -> bytes:
-    """The seed in a key file: 64 hex digits, or an ed25519 key as openssl writes it, DER or PEM.
+    """Return the seed from a key file: 64 hex digits, or an OpenSSL ed25519 key in DER or PEM format.
 
     Raises:
-        ValueError: it holds none; the text holds no part of it.
+        ValueError: the file contains no such key; the message does not reveal its contents.
     """
     try:
         text = plain(decode_text(data))
@@ -45,7 +45,7 @@ def _of_openssl(data: bytes) -> bytes:
 
 
 def author_key(identity: Identity) -> "SigningKey":
-    """An ed25519 identity is the author itself; another one has a key of its own for records, made of its secret."""
+    """Return the key that signs records: the identity's key if it is ed25519, else one derived from its secret."""
     from nacl.signing import SigningKey
 
     if identity.signer.key_type == "ed25519":

@@ -1,8 +1,7 @@
-"""Answers `bridge.messages`: what is published here, and what is held here of other authors, to those who may read it.
+"""Server of `bridge.messages`: serves local publications and mirrored streams to authorised readers.
 
-A flow is a chain of questions of one subscriber. It keeps a cursor in the stream, so that the next question goes on
-where the last answer ended, without asking the server anew. A question that waits is answered the moment something
-comes.
+A flow is a series of requests from one subscriber. It keeps a cursor in the stream, so each request continues where the
+last response ended without a new consumer. Requests are long polls that return as soon as a message arrives.
 """
 
 import asyncio
@@ -34,24 +33,30 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 FLOWS_MAX = 256
-"""Flows that keep a cursor. Beyond that, the twin with the most flows loses its least recently used one, and gets a
-new cursor with its next request."""
+"""Maximum number of flows (subscriber sessions) that keep a cursor.
+
+Beyond that, the twin with the most flows loses its least recently used one, and gets a new cursor with its next
+request.
+"""
 
 ALIKE_FLOWS_MAX, UNUSED_S_MAX = 4, 90.0
-"""A new flow closes those that retries have left behind: the same reader's older ones, and all that are unused."""
+"""Maximum flows per reader, stream and filters, and their maximum idle time.
+
+Each new flow closes the flows beyond these limits, which retries have left behind.
+"""
 
 ERROR_S_MAX = 10.0
-"""How long a read error is shown. A reader that still gets it retries sooner."""
+"""How long a read error stays in the status. A reader that still gets the error retries sooner than this."""
 
 
 @dataclass(frozen=True)
 class Publication:
-    """Subjects of a local stream that others may read.
+    """Subjects of a local stream that other bridges may replicate.
 
     Attributes:
         subject: filter with NATS wildcards.
-        stream: the local stream that holds them.
-        readers: who may; nobody by default.
+        stream: the local stream that holds the subjects.
+        readers: twins that may read them; none by default.
         durable: a durable consumer holds the messages until all readers have stored them.
     """
 
@@ -62,7 +67,7 @@ class Publication:
 
 
 class _Moved(Exception):
-    """The reader has to continue at another position."""
+    """Internal signal that the subscriber must be redirected to another position in the stream."""
 
     def __init__(self, position: Position) -> None:
         self.position = position
@@ -70,7 +75,7 @@ class _Moved(Exception):
 
 @dataclass
 class _Flow:
-    """The place of one subscriber in one stream."""
+    """The read session of one subscriber in one stream, with its cursor."""
 
     filters: tuple[str, ...]
     cursor: Cursor | Peeker | None = None
@@ -86,12 +91,12 @@ class _Flow:
 
 
 class MessageServer:
-    """Answers questions about the publications of one author, and about the authors that are followed here.
+    """Handler of `bridge.messages` requests for this bridge's publications and for the streams that it mirrors.
 
     Attributes:
-        counts: messages sent, and questions refused.
+        counts: messages sent and requests rejected.
         durables: the consumers of the durable publications.
-        last_errors: what is wrong with a stream, by its name.
+        last_errors: the last read error of each stream, by stream name.
     """
 
     def __init__(
@@ -102,7 +107,7 @@ class MessageServer:
         publications: Sequence[Publication],
         followers: Sequence[Follower] = (),
     ) -> None:
-        """Publish these, and hand on what these followers have stored."""
+        """Serve `publications`, and act as a mirror for the records that `followers` have stored."""
         self._network = network
         self._key = key
         self.author = bytes(key.verify_key)
@@ -116,15 +121,15 @@ class MessageServer:
         self._failed_s: dict[str, float] = {}
 
     def recent_error(self, stream: str) -> str:
-        """Return why the last request for a stream failed, unless its reader has left."""
+        """Return the error of the last request for a stream, or an empty string if it is older than `ERROR_S_MAX`."""
         is_recent = time.monotonic() - self._failed_s.get(stream, 0.0) < ERROR_S_MAX
         return self.last_errors.get(stream, "") if is_recent else ""
 
     async def answer(self, twin: int, data: bytes) -> bytes:
-        """Answer a question of a twin.
+        """Handle a twin's `bridge.messages` request and return the serialized response.
 
         Raises:
-            PeerError: why it is not answered; the asker is told.
+            PeerError: the request is rejected; the error is returned to the twin.
         """
         try:
             question = Question.from_bytes(data)
@@ -153,7 +158,7 @@ class MessageServer:
         return reply.to_bytes()
 
     def _allowed(self, twin: int, question: Question) -> dict[str, tuple[str, ...]]:
-        """Stream -> the subjects that are asked for, offered here and readable for this twin."""
+        """Return, for each stream, the requested subject filters that are offered here and that the twin may read."""
         shared: dict[str, list[str]] = {}
         refused = False
         for stream, subject, readers in self._offered(question.author):
@@ -191,7 +196,7 @@ class MessageServer:
             self._flows.move_to_end(key)
             flow.used_s = time.monotonic()
             self._confirm(twin, question, flow)
-        async with flow.busy:  # questions of one flow are answered one after the other
+        async with flow.busy:  # the requests of one flow are handled in order
             for other in abandoned:  # within the lock, or the flow's second request would overtake this one
                 await other.close()
             try:
@@ -201,7 +206,7 @@ class MessageServer:
                 self._confirm(twin, question, flow)
                 after = flow.through
                 records: list[tuple[bytes, bytes]] = []
-                while not records:  # messages that are no records of this author make no answer
+                while not records:  # skip messages that are not records of this author
                     messages = await cursor.read(question.bytes_max, max(0.0, until - clock()))
                     payloads = [message.payload for message in messages]
                     records = await in_thread_unless_few(partial(source.records, messages), payloads)
@@ -233,7 +238,7 @@ class MessageServer:
             )
 
     def _confirm(self, twin: int, question: Question, flow: _Flow) -> None:
-        """Tell the durable consumers of an open flow's stream what its reader has stored."""
+        """Pass the reader's confirmed sequence to the durable consumers of the flow's stream."""
         if flow.cursor is None or flow.source is None or question.author != self.author:
             return
         for publication, durable in self.durables.items():
@@ -241,7 +246,7 @@ class MessageServer:
                 durable.confirm(twin, flow.filters, question.confirmed, flow.cursor)
 
     def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> tuple[_Flow, list[_Flow]]:
-        """Return a new flow, and those that it evicts; the caller closes them."""
+        """Create a flow; return it and the flows that it evicts, which the caller must close."""
         evicted = [self._flows.pop(key)] if key in self._flows else []
         flow = self._flows[key] = _Flow(filters)
         alike = [one for one, other in self._flows.items() if one[:3] == key[:3] and other.filters == filters]
@@ -264,7 +269,7 @@ class MessageServer:
         return flow.cursor, flow.source
 
     async def _own(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
-        """Open a stream of ours where its contents say that the reader is."""
+        """Return the source and cursor for a locally published stream, after checking the reader's position in it."""
         facts = await stream_facts(self._connection, question.stream)
         history = History(self._connection, facts)
         if (start := Start(question.start_sequence, question.start_time_ns)) != ALL:
@@ -283,7 +288,7 @@ class MessageServer:
         return "subject_transform" in (await self._connection.api(f"STREAM.INFO.{stream}"))["config"]
 
     async def _held(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
-        """Records of another author, read from the beginning of the stream here that has them."""
+        """Return the source and cursor for another author's records, read from the start of the local copy."""
         stream = question.stream
         followers = [
             one
@@ -292,7 +297,7 @@ class MessageServer:
         ]
 
         def position() -> Position:
-            """Up to where everything is here: as far as the slowest of the subscriptions that share these subjects."""
+            """Return the lowest position among the subscriptions that replicate these subjects."""
             return min(
                 (one.copies[stream].progress.reached for one in followers if stream in one.copies), default=Position()
             )
@@ -314,6 +319,6 @@ class MessageServer:
         return source, reader(self._connection, facts, () if await self._transforms(facts.name) else filters, 0)
 
     async def close(self) -> None:
-        """Give all cursors back."""
+        """Close the cursors of all flows."""
         while self._flows:
             await self._flows.popitem()[1].close()

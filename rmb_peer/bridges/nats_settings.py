@@ -1,19 +1,19 @@
-"""Reads how to reach and log in to NATS, for both forms of configuration."""
+"""Parsing of the NATS connection settings, shared by the TOML and rhio configuration formats."""
 
 from rmb_peer.bridges.fields import Fields
 from rmb_peer.bridges.nats.login import BadLogin, NatsLogin
 
 
 def read_login(server: Fields, login: Fields, *, servers: str, user: str, file: str) -> NatsLogin:
-    """The settings of a server.
+    """Read and validate the NATS connection settings.
 
     Args:
-        server: the table with the servers and the files for TLS.
-        login: the table with the login, which may be the same.
-        servers, user, file: how this form calls the servers, the user's name and the credentials file.
+        server: the table with the servers and the TLS files.
+        login: the table with the credentials, which may be the same table.
+        servers, user, file: this format's setting names for the servers, the user name and the credentials file.
 
     Raises:
-        BadSetting: they cannot be used, or do not go together.
+        BadSetting: a setting is invalid or conflicts with another.
     """
     made = NatsLogin(
         servers=server.texts(servers) or NatsLogin.servers,

@@ -1,4 +1,4 @@
-"""Where positions are kept: in the gateway's store, or in a small file."""
+"""Storage of subscription positions, in the gateway's Redis or in a JSON file."""
 
 import asyncio
 import json
@@ -12,35 +12,35 @@ from typing import Any, Protocol
 from rmb_peer.protocol.errors import OtherError
 
 KEY = "rmb:bridge:positions"
-"""A hash in the gateway's Redis."""
+"""Key of the Redis hash that holds the positions."""
 
 FILE = "bridge.json"
 
 ANSWER_S_MAX = 5.0
-"""Longest wait for an answer of the Redis."""
+"""Timeout of a Redis command."""
 
 REPEATS = 3
-"""Attempts after the first, when the connection fails: loading and saving twice does no harm."""
+"""Number of retries after a Redis connection error; loading and saving are idempotent."""
 
 
 class Positions(Protocol):
-    """Keeps a line of text under a name."""
+    """The interface of a persistent key-value store of strings, used for positions and other bridge state."""
 
     async def load(self, name: str) -> str | None:
-        """What was saved last."""
+        """Return the value saved under `name`, or `None`."""
         ...
 
     async def save(self, name: str, text: str) -> None:
-        """Keep it; it is safe when this returns."""
+        """Save `text` under `name`; the value is stored when this returns."""
         ...
 
 
 @asynccontextmanager
 async def open_positions(redis_url: str | None, data: Path) -> AsyncIterator[Positions]:
-    """Those of a Redis, or of a file in the folder `data` where there is no Redis.
+    """Open the position store in Redis, or in a file in the directory `data` if `redis_url` is `None`.
 
     Raises:
-        OtherError: the file holds something else, or the directory cannot be used.
+        OtherError: the file is malformed, or the directory cannot be used.
     """
     if redis_url is None:
         try:
@@ -62,30 +62,30 @@ async def open_positions(redis_url: str | None, data: Path) -> AsyncIterator[Pos
 
 
 class RedisPositions:
-    """In a hash of a Redis or Valkey."""
+    """Position store in a Redis hash."""
 
     def __init__(self, redis: Any) -> None:
-        """Use this client of redis-py."""
+        """Use `redis`, an asyncio redis-py client."""
         self._redis = redis
 
     async def load(self, name: str) -> str | None:
-        """See `Positions`."""
+        """Return the value of the hash field `name`, or `None`."""
         value = await self._redis.hget(KEY, name)
         return None if value is None else value.decode()
 
     async def save(self, name: str, text: str) -> None:
-        """See `Positions`."""
+        """Set the hash field `name` to `text`."""
         await self._redis.hset(KEY, name, text)
 
 
 class FilePositions:
-    """In a JSON file, which is replaced as a whole."""
+    """Position store in a JSON file that is replaced atomically on each save."""
 
     def __init__(self, path: Path) -> None:
-        """Read what is there.
+        """Load the positions from `path`, if the file exists.
 
         Raises:
-            ValueError: the file holds something else.
+            ValueError: the file is not a positions file.
         """
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._path = path
@@ -100,11 +100,11 @@ class FilePositions:
                 raise ValueError(f"{path} holds no positions of a bridge: move it away to begin anew") from None
 
     async def load(self, name: str) -> str | None:
-        """See `Positions`."""
+        """Return the value saved under `name`, or `None`."""
         return self._all.get(name)
 
     async def save(self, name: str, text: str) -> None:
-        """See `Positions`."""
+        """Save `text` under `name` and rewrite the file."""
         self._all[name] = text
         await asyncio.to_thread(self._write)  # a disk that is busy with objects can take seconds
 

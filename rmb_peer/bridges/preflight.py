@@ -1,4 +1,4 @@
-"""Checks the settings of a bridge without connecting."""
+"""Validation of a bridge's settings without connecting to any server."""
 
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.s3.login import BadS3Login
@@ -6,10 +6,10 @@ from rmb_peer.bridges.settings import BridgeSettings, check_rules
 
 
 def check_settings(settings: BridgeSettings, author: bytes | None = None) -> None:
-    """Check what a start or a reload needs: entries that fit together, and a usable AWS configuration.
+    """Validate settings for a start or a reload: entries must not conflict, and the AWS configuration must be usable.
 
     Raises:
-        BadSetting: the text names the setting.
+        BadSetting: a setting is invalid; the message names it.
     """
     check_rules(settings.publish, settings.subscribe, author)
     if settings.buckets is not None:
@@ -21,10 +21,10 @@ def check_settings(settings: BridgeSettings, author: bytes | None = None) -> Non
 
 
 def check_configuration(settings: BridgeSettings, author: bytes | None = None) -> None:
-    """Also read the files of the NATS login, for which a running bridge would wait.
+    """Validate the settings, and also read the NATS credential files, for which a running bridge would wait.
 
     Raises:
-        BadSetting: the text names the setting or the file.
+        BadSetting: a setting or file is invalid; the message names it.
     """
     check_settings(settings, author)
     try:

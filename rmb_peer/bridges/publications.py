@@ -1,4 +1,4 @@
-"""Checks publications without waiting for a reader: the stream exists, is readable and captures the subject."""
+"""Periodic health checks of publications: the stream exists, is readable and captures the subject."""
 
 import asyncio
 from collections.abc import Sequence
@@ -14,24 +14,24 @@ from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import short, unexpected
 
 CHECK_EVERY_S, RETRY_S = 15.0, 2.0
-"""Pauses after a check that passed, and after one that failed."""
+"""Delay before the next check of a publication, after a passed check and after a failed one."""
 
 
 class PublicationChecks:
-    """The result of the last check of each publication."""
+    """Periodic checker of stream publications, which keeps the last result for each."""
 
     def __init__(self, connection: NatsConnection) -> None:
         self._connection = connection
         self._errors: dict[Publication, str] = {}
 
     def error_of(self, publication: Publication) -> str:
-        """Return what is wrong with a publication; empty if it was verified."""
+        """Return a publication's current error, or an empty string if its last check passed."""
         if not self._connection.up.is_set():
             return self._connection.last_error or "not connected to NATS"
         return self._errors.get(publication, "not asked yet")
 
     async def run(self, publications: Sequence[Publication]) -> None:
-        """Check these until cancelled."""
+        """Check each publication periodically until cancelled."""
         self._errors = {one: error for one, error in self._errors.items() if one in publications}
         await asyncio.gather(*map(self._watch, publications))
 

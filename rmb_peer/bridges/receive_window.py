@@ -1,4 +1,4 @@
-"""Limits the responses of one peer that wait to be stored, for all stream subscriptions together.
+"""Flow control that limits one peer's buffered responses, across all stream subscriptions.
 
 A request that is expected to return a backlog reserves the size of its response before it is sent. A long poll reserves
 nothing, so live messages are not delayed; its response counts from its arrival.
@@ -10,20 +10,23 @@ from collections import deque
 from rmb_peer.bridges.core.errors import BadRecord
 
 WINDOW_BYTES = 12 * 1024 * 1024
-"""Requests wait while this much is reserved or buffered."""
+"""Size of the receive window: new requests wait while this many bytes are reserved or buffered."""
 
 BUFFER_BYTES_MAX = 24 * 1024 * 1024
-"""Responses beyond this are dropped and requested again. A larger response is accepted alone."""
+"""Maximum bytes of buffered responses; further ones are dropped and requested again.
+
+An empty buffer accepts any size.
+"""
 
 UNKNOWN_BYTES = 2 * 1024 * 1024
-"""Reserved for the first response of a stream."""
+"""Bytes reserved for a stream's first response, whose size is unknown."""
 
 RESERVE_S_MAX = 2.0
-"""A reservation without a response lapses: the request has become a long poll, or the link is the bottleneck."""
+"""Lifetime of a reservation without a response: by then the request is a long poll, or the link is the bottleneck."""
 
 
 class ReceiveWindow:
-    """The bytes of one peer.
+    """Flow-control window for the reserved and buffered response bytes of one peer.
 
     Attributes:
         buffered_bytes: responses that have arrived and are not stored yet.
@@ -38,7 +41,7 @@ class ReceiveWindow:
         return Slot(self, size_bytes) if not size_bytes or (not self._waiting and self._fits(size_bytes)) else None
 
     async def reserve(self, size_bytes: int) -> "Slot":
-        """Wait for a slot, in the order of the calls."""
+        """Wait in FIFO order until `size_bytes` fit in the window, and return the reserved slot."""
         if (slot := self.try_reserve(size_bytes)) is not None:
             return slot
         granted: asyncio.Future[Slot] = asyncio.get_running_loop().create_future()
@@ -65,7 +68,7 @@ class ReceiveWindow:
 
 
 class Slot:
-    """The place of one response in a window, from its request until it is stored."""
+    """One response's reservation in a receive window, from sending the request until the response is stored."""
 
     def __init__(self, window: ReceiveWindow, reserved_bytes: int) -> None:
         self._window, self._reserved_bytes, self._buffered_bytes = window, reserved_bytes, 0
@@ -84,7 +87,7 @@ class Slot:
         self._hold(size_bytes)
 
     def release(self) -> None:
-        """Give up the reservation or the response. Further calls do nothing."""
+        """Free the slot's reserved or buffered bytes. Further calls do nothing."""
         self._hold(0)
 
     def _hold(self, size_bytes: int) -> None:

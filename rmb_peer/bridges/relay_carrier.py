@@ -1,4 +1,4 @@
-"""With relays: one identity on them, under a session of its own. Direct links are an addition to that."""
+"""Bridge transport through relays, under the twin's `bridge` session, with optional direct links."""
 
 import asyncio
 import logging
@@ -32,7 +32,7 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.runtime.logs import event, get_logger
 
 SESSION = "bridge"
-"""Bridges are asked under this session of their twin, so one runs beside a gateway with the same identity."""
+"""Session name under which a bridge connects, so that it can run beside a gateway with the same identity."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 30.0
 SEARCH_PAUSE_S_PER_TWIN = 0.3
@@ -41,7 +41,7 @@ _LOG = get_logger("bridge")
 
 
 class RelayCarrier:
-    """See `Carrier`."""
+    """A `Carrier` that sends requests through relays, and prefers direct links where they are configured."""
 
     def __init__(
         self,
@@ -54,7 +54,6 @@ class RelayCarrier:
         ticket_of: Callable[[str], str | None],
         admission: Admission | None = None,
     ) -> None:
-        """Prepare; see `open_carrier`."""
         self._settings, self._identity, self._registry, self._answer = settings, identity, registry, answer
         self._socket, self._may_know = socket, may_know
         self._relays = Relays(settings.relays, ticket_of=ticket_of)
@@ -66,7 +65,7 @@ class RelayCarrier:
         self.links: Links | None = None
 
     async def connect(self, tasks: asyncio.TaskGroup) -> None:
-        """See `Carrier`."""
+        """Look up or register this bridge's twin, then start the relay endpoint and the direct links in `tasks`."""
         twin = await self._own_twin()
         who = LocalTwin(
             twin.id,
@@ -92,7 +91,7 @@ class RelayCarrier:
         self.twin = twin
 
     async def _own_twin(self) -> Twin:
-        """Our record; waits for a registry that is away."""
+        """Register or look up this bridge's twin, retrying until the registry returns it."""
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
@@ -109,18 +108,21 @@ class RelayCarrier:
 
     @property
     def has_relay(self) -> bool:
-        """See `Carrier`."""
+        """Whether at least one relay is connected."""
         return self._endpoint is not None and self._endpoint.pool.anyone_connected.is_set()
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
-        """See `Carrier`."""
+        """Return the twin whose account key is `author`, or raise `UnknownAccount`."""
         twin = await self._cache.get_by_account(author)
         if twin is None:
             raise UnknownAccount(f"the registry knows no twin with the key {author.hex()}")
         return (twin.id,)
 
     async def search(self, author: bytes) -> int:
-        """See `Carrier`. A search that fails is repeated the later, the more twins it asked."""
+        """Return the twin that proves ownership of an author key, by querying the twins in the registry.
+
+        After a failed search, the next one is delayed in proportion to the number of twins queried.
+        """
         clock = asyncio.get_running_loop().time
         if clock() >= self._search_again_s.get(author, 0):
             twins = await self._cache.listed(0, author_search.TWINS_MAX)
@@ -136,28 +138,28 @@ class RelayCarrier:
         return (await request).payload
 
     async def is_revoked(self, peer: int, key: bytes) -> bool:
-        """See `Carrier`."""
+        """Return whether the registry shows that `key` no longer signs for the twin; false if it is unavailable."""
         try:
             twin = await self._cache.get(peer)
         except RegistryUnavailable:
             return False
         return twin is None or key not in twin.signers(int(time.time()))
 
-    # --- asking -------------------------------------------------------------------------------------------------------
+    # --- outgoing requests --------------------------------------------------------------------------------------------
 
     async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:
-        """See `Carrier`."""
+        """Send a request over a direct link if there is one, else through relays, and return the response."""
         clock = asyncio.get_running_loop().time
         until_s = clock() + timeout_s
         if self.links is not None:
             try:
                 return await self.links.ask(peer, command, payload, timeout_s)
             except NoDirectLink:
-                pass  # the status shows why; relays reach everybody
+                pass  # fall back to relays; the status shows why
         return await self._ask_by_relay(peer, command, payload, max(1.0, until_s - clock()))
 
     async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
-        """See `Carrier`. Always through relays: a direct link does not show the signing key."""
+        """Send an empty request and return the response and its signing key. Only relayed responses show that key."""
         assert self._endpoint is not None
         response = await self._endpoint.ask(peer, command, timeout_s=timeout_s, session=SESSION)
         if response.sender is None:
@@ -169,10 +171,10 @@ class RelayCarrier:
         assert self._endpoint is not None
         return (await self._endpoint.ask(twin, command, payload, timeout_s=timeout_s, session=SESSION)).payload
 
-    # --- being asked --------------------------------------------------------------------------------------------------
+    # --- incoming requests --------------------------------------------------------------------------------------------
 
     def _admit(self, request: Arrival) -> None:
-        """Check every request through relays, including built-in commands. As at a gateway, our own twin is exempt."""
+        """Apply admission checks to a relayed request, built-in commands included. The bridge's own twin is exempt."""
         if self.twin is None or request.source.twin != self.twin.id:
             self._admission.check(request.source.twin, request.envelope.request.command, request.size_bytes)
 
@@ -180,7 +182,7 @@ class RelayCarrier:
         return 0 if self._endpoint is None else self._endpoint.unsent_response_bytes
 
     async def _asked(self, arrival: Arrival) -> Answer:
-        """Answer. The question is settled at once: it may be held for long, and whoever misses an answer asks again."""
+        """Handle a relayed request, acknowledging it first: it may be a long poll, and callers retry on their own."""
         arrival.settle()
         UNSENT_BYTES.set(self._unsent_bytes)
         twin, command = arrival.source.twin, arrival.envelope.request.command

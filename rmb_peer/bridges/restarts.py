@@ -1,4 +1,4 @@
-"""Confines an unexpected error to the subscription or publication in which it occurs."""
+"""Supervision that confines an unexpected error to the subscription or publication in which it occurs."""
 
 import asyncio
 import logging
@@ -17,19 +17,19 @@ _LOG = get_logger("bridge")
 
 
 def short(reason: str) -> str:
-    """Text that a peer may have written, as one bounded line for status and logs."""
+    """Return untrusted text as one printable line of bounded length, for the status and logs."""
     return printable(reason[:REASON_CHARACTERS_MAX])
 
 
 def unexpected(error: BaseException) -> str:
-    """Describe an error whose type no handler expects; of a group, the first one."""
+    """Return a one-line description of an unexpected error, or of the first error in an exception group."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return short(f"{type(error).__name__}: {error}")
 
 
 async def keep_running(work: Callable[[], Awaitable[None]], failed: Callable[[str], None]) -> None:
-    """Run `work` until cancelled. After an error, report it to `failed`, pause, and run `work` again."""
+    """Run `work` until cancelled. After an error, report it to `failed`, and restart `work` with backoff."""
     pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
     clock = asyncio.get_running_loop().time
     while True:

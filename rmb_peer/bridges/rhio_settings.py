@@ -1,9 +1,9 @@
-"""rhio's own configuration file, as it is (spec bridge 6): the same keys, variables and rules.
+"""Parsing of rhio's configuration file, with the same keys, environment variables and rules (spec bridge 6).
 
-Some keys are ours. With `relay`, messages go through relays instead of links between `nodes`; `direct_listen` adds
-direct links then. `iroh_relay` leads to nodes that cannot be dialled. `readers` in a publication narrows who may read
-it; without it everybody who reaches us may, as in rhio. `data` is the data directory, and `relay_bytes` the largest
-object that goes through relays.
+Some keys are extensions. With `relay`, messages go through relays instead of links between `nodes`; `direct_listen`
+then adds direct links. `iroh_relay` reaches nodes that cannot be dialled. `readers` in a publication restricts who may
+read it; without it every peer may, as in rhio. `data` is the data directory, and `relay_bytes` the largest object that
+goes through relays.
 """
 
 import os
@@ -37,7 +37,7 @@ from rmb_peer.runtime.setting_values import plain
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
-"""A larger file is no configuration."""
+"""Maximum size of a configuration file."""
 
 HTTP_PORT = 3000
 NODE_PORT = 9102
@@ -48,14 +48,15 @@ VARIABLES = (
     "data",
 )  # fmt: skip
 PLAIN_VARIABLES = ("bind_port", "http_bind_port", "network_id", "private_key_path", "log_level")
-"""Those that rhio's documents name without a prefix; others could belong to any program."""
+"""Environment variables that are also read without the `RHIO_` prefix, as rhio documents; other names are too generic.
+"""
 
 
 def find_file(named: Path | None) -> Path | None:
-    """The file that rhio would take: the named one, `config.yaml` here, or that of the user.
+    """Return the configuration file as rhio selects it: `named`, else `./config.yaml`, else the user's, else `None`.
 
     Raises:
-        BadSetting: the named one does not exist.
+        BadSetting: the named file does not exist.
     """
     if named is not None:
         if not named.expanduser().is_file():
@@ -66,10 +67,10 @@ def find_file(named: Path | None) -> Path | None:
 
 
 def load(path: Path) -> tuple[Mapping[str, Any], dict[str, int]]:
-    """Values of a YAML file, and the lines where they stand.
+    """Parse a YAML file; return its values and the line number of each setting.
 
     Raises:
-        BadSetting: it cannot be read.
+        BadSetting: the file cannot be read or parsed.
     """
     import yaml
 
@@ -95,7 +96,7 @@ def load(path: Path) -> tuple[Mapping[str, Any], dict[str, int]]:
 
 
 class _WrittenInt(int):
-    """A number that still knows its text: a password of digits may begin with zeros, or look like a time of day."""
+    """A YAML integer that keeps its source text: a numeric password may have leading zeros or look like a time."""
 
     written = ""
 
@@ -104,7 +105,7 @@ class _WrittenInt(int):
 
 
 class _WrittenFloat(float):
-    """The same with a point: `1.10` is not `1.1`."""
+    """A YAML float that keeps its source text, so that `1.10` does not become `1.1`."""
 
     written = ""
 
@@ -113,7 +114,7 @@ class _WrittenFloat(float):
 
 
 def _loader() -> Any:
-    """What reads YAML, and keeps how numbers are written."""
+    """Return a safe YAML loader class whose numbers keep their source text."""
     import yaml
 
     class Loader(yaml.SafeLoader):
@@ -148,7 +149,7 @@ def _lines(node: Any, place: str) -> Iterator[tuple[str, int]]:
 
 
 def from_environment(environment: Mapping[str, str]) -> dict[str, Any]:
-    """What variables say; values are read as TOML where they are, else as text (spec bridge 6)."""
+    """Return the settings in environment variables, parsed as TOML if possible, else as strings (spec bridge 6)."""
     found: dict[str, Any] = {}
     for name in VARIABLES:
         value = environment.get(PREFIX + name.upper())
@@ -167,10 +168,10 @@ def _value(text: str) -> Any:
 
 
 def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSettings, list[str]]:
-    """The settings, and what an operator should know about them.
+    """Convert rhio's configuration values; return the bridge settings and a list of warnings for the operator.
 
     Raises:
-        BadSetting: one cannot be used; the text names key and line.
+        BadSetting: a setting is invalid; the message names its key and line.
     """
     top = Fields(values, lines=lines)
     publish, subscribe = top.table("publish"), top.table("subscribe")
@@ -211,7 +212,7 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
 
 
 def _direct(top: Fields, *, has_relays: bool) -> DirectLinks | None:
-    """With relays only what our own keys ask for: a port that rhio had open needs not stay open."""
+    """Return the direct-link settings. With relays, rhio's `bind_port` is not opened; only extension keys count."""
     port = top.number("bind_port", NODE_PORT, most=65535)
     listen = top.checked("direct_listen", check_listen) if "direct_listen" in top else None
     iroh_relays = top.all_checked("iroh_relay", check_iroh_relay)
@@ -222,7 +223,7 @@ def _direct(top: Fields, *, has_relays: bool) -> DirectLinks | None:
 
 
 def _endpoints(node: Fields) -> tuple[str, ...]:
-    """`HOST:PORT`; a name alone gets the usual port."""
+    """Return a node's endpoints as `HOST:PORT`, adding the default port to a bare host name."""
 
     def check(text: str) -> str:
         address = text if ":" in text else f"{text}:{NODE_PORT}"
@@ -244,7 +245,7 @@ def _publication(entry: Fields, has_relays: bool) -> Publication:
     readers: Readers = None
     if "readers" in entry and has_relays:
         readers = frozenset(entry.numbers("readers"))
-    elif "readers" in entry:  # without relays nobody has a number
+    elif "readers" in entry:  # without relays there are no twin ids, so readers are keys
         readers = frozenset(map(peer_of_key, entry.all_checked("readers", check_author)))
     return Publication(entry.checked("subject", check_filter), entry.checked("stream", check_stream), readers)
 

@@ -1,4 +1,4 @@
-"""How `allow` and `deny` of the gateway's file apply to the bridge of the same file."""
+"""Application of the gateway's `allow` and `deny` rules to the bridge that is configured in the same file."""
 
 from dataclasses import dataclass
 from typing import Protocol
@@ -7,20 +7,20 @@ VERSION = "rmb.version"
 
 
 class RuleList(Protocol):
-    """Parsed rules; see `gateway.access.Access`."""
+    """The interface of a parsed list of access rules, as implemented by `gateway.access.Access`."""
 
     def permits(self, twin: int, command: str) -> bool:
-        """Whether a twin may send a command."""
+        """Return whether the rules let a twin send a command."""
         ...
 
     def names(self, command: str) -> bool:
-        """Whether an `allow` rule matches the command with a pattern other than `*`."""
+        """Return whether an `allow` rule matches the command with a pattern other than `*`."""
         ...
 
 
 @dataclass(frozen=True)
 class Rules:
-    """The two lists; `None` for one that is empty.
+    """The gateway's `allow` and `deny` rule lists as applied to a bridge; an empty list is `None`.
 
     `deny` always applies. `readers` is the allow list of a bridge, so `allow` restricts only the commands that it
     names: a list written for the services of the gateway does not lock readers out.
@@ -30,7 +30,7 @@ class Rules:
     deny: RuleList | None = None
 
     def permits(self, twin: int, command: str) -> bool:
-        """Whether a request passes the rules; `readers` is checked afterwards."""
+        """Return whether a twin's command passes the `allow` and `deny` rules; `readers` is checked separately."""
         if self.deny is not None and not self.deny.permits(twin, command):
             return False
         if self.allow is None or not (command == VERSION or self.allow.names(command)):

@@ -1,4 +1,4 @@
-"""Runs a bridge as a program: until a signal, with its settings read again on SIGHUP and when their file changes."""
+"""The main loop of a bridge process, which reloads the settings on SIGHUP or when their file changes."""
 
 import asyncio
 import logging
@@ -14,13 +14,13 @@ from rmb_peer.runtime.malloc_tuning import give_memory_back
 from rmb_peer.runtime.server import run_until_signalled
 
 LOOK_EVERY_S = 2.0
-"""How often the file is looked at."""
+"""Interval at which the configuration file is polled for changes."""
 
 _LOG = get_logger("bridge")
 
 
 class RunningBridge:
-    """A bridge and its file."""
+    """A bridge that reloads its settings when its configuration file changes."""
 
     def __init__(
         self,
@@ -30,17 +30,17 @@ class RunningBridge:
         *,
         health_is_liveness: bool = False,
     ) -> None:
-        """Run with what `read` says now, and again when `file` has changed."""
+        """Load the settings with `read`, which is called again whenever `file` changes."""
         self._read = read
         self._file = file
         self._bridge = Bridge(read(), identity, health_is_liveness=health_is_liveness)
 
     def stop(self) -> None:
-        """Ask it to stop in order."""
+        """Request a graceful shutdown."""
         self._bridge.stop()
 
     async def run(self) -> None:
-        """Run until stopped."""
+        """Run the bridge and watch its configuration file until `stop` is called."""
         watching = asyncio.create_task(self._watch())
         try:
             await self._bridge.run()
@@ -64,7 +64,7 @@ class RunningBridge:
         return None if stat is None else (stat.st_mtime_ns, stat.st_size)
 
     def reload(self) -> None:
-        """Take the settings as they are now; if they cannot be used, go on with the old ones."""
+        """Reload the settings; if they are invalid, log an error and keep the old ones."""
         try:
             self._bridge.reload(self._read())
         except BadSetting as error:
@@ -76,11 +76,11 @@ class RunningBridge:
 def run(
     read: Callable[[], BridgeSettings], identity: Identity, file: Path | None, *, health_is_liveness: bool = False
 ) -> None:
-    """Run until SIGINT or SIGTERM.
+    """Run a bridge until SIGINT or SIGTERM.
 
     Raises:
-        BadSetting: the settings cannot be used.
-        OtherError: it cannot start.
+        BadSetting: the settings are invalid.
+        OtherError: the bridge cannot start.
     """
     give_memory_back()
     run_until_signalled(

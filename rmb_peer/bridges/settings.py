@@ -1,4 +1,4 @@
-"""What a bridge is told: both forms of configuration become these values, and the same rules hold for both."""
+"""A bridge's settings and their validation, shared by the TOML and rhio configuration formats."""
 
 import re
 from collections import Counter
@@ -21,22 +21,22 @@ from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.setting_values import listen_address
 
 NETWORK = "rhio-default-network-1"
-"""The network of those who name none, as in rhio."""
+"""The default network name, as in rhio."""
 
 _STREAM = re.compile(r"[^\s.*>/\\]+")
 
 
 @dataclass(frozen=True)
 class Wanted:
-    """Subjects of another author that are wanted here.
+    """Settings of a subscription that replicates subjects of a remote bridge into a local stream.
 
     Attributes:
         subject: filter with NATS wildcards.
-        stream: the local stream that takes them; for people who look at the status.
-        author: its key, where the configuration names one.
-        twin: its twin, where the configuration names that.
-        also: twins that may have stored the author's records, and are asked when the author is away.
-        readers: twins to which the records are handed on.
+        stream: the local stream that stores the messages; only shown in the status.
+        author: the publisher's key, if configured.
+        twin: the publisher's twin, if configured.
+        also: mirrors: twins that may have stored the author's records, and are read while the author is offline.
+        readers: twins that may read the replicated records from this bridge.
         options: start, subject mapping and limits.
     """
 
@@ -50,19 +50,19 @@ class Wanted:
 
     @property
     def source(self) -> str:
-        """How people know the author."""
+        """The publisher's display name: its author key in hex, or `twin N`."""
         return self.author.hex() if self.author is not None else f"twin {self.twin}"
 
 
 @dataclass(frozen=True)
 class DirectLinks:
-    """Direct links, where the operator wants them.
+    """Settings for direct links to other bridges.
 
     Attributes:
-        listen: `HOST:PORT`; without host on all addresses, with port 0 on a free one.
-        or_anywhere: whether another port will do when this one is taken.
-        iroh_relays: URLs of iroh relays that lead to those who cannot be dialled.
-        nodes: keys and addresses of others, `HOST:PORT`; used without relays.
+        listen: `HOST:PORT`; no host means all addresses, and port 0 any free port.
+        or_anywhere: whether to use any free port if this one is in use.
+        iroh_relays: URLs of iroh relays, which reach peers that cannot be dialled.
+        nodes: keys and `HOST:PORT` addresses of other bridges; used without relays.
     """
 
     listen: str = ":0"
@@ -73,24 +73,24 @@ class DirectLinks:
 
 @dataclass(frozen=True)
 class BridgeSettings:
-    """All of it.
+    """The complete configuration of a bridge.
 
     Attributes:
-        network: bridges of another network are not answered.
-        nats: the local server.
-        publish: what others may read.
-        subscribe: what is wanted here.
-        relays: URLs of the relays that carry questions and answers. Without one there are direct links alone.
-        registry: who is twin N; by default the one that the first relay offers.
-        register: make or correct our own record; a bridge beside a gateway leaves that to the gateway.
-        redis: keeps positions; without one they are in a file.
-        data: folder of that file.
-        http: where `/health` and `/metrics` are served; nowhere by default.
-        direct: links without relays; none by default.
-        buckets: of S3; none by default.
-        relay_ticket_file: tickets for relays that ask for one, as for a gateway.
-        sealed_only, least_format, most_format: what goes through relays, as for a gateway.
-        rules: `allow` and `deny` of the gateway.
+        network: the network name; requests from other networks are rejected.
+        nats: the connection settings of the local NATS server.
+        publish: the subjects that other bridges may read.
+        subscribe: the remote subjects to replicate.
+        relays: URLs of the relays that carry requests and responses. Without any, only direct links are used.
+        registry: the twin registry; by default the one that the first relay offers.
+        register: create or update this twin's registry record; a bridge beside a gateway leaves that to the gateway.
+        redis: URL of the Redis that stores positions; without one they are stored in a file.
+        data: the data directory, which holds that file.
+        http: listen address for `/health` and `/metrics`; off by default.
+        direct: settings for direct links; off by default.
+        buckets: settings for S3 replication; off by default.
+        relay_ticket_file: tickets for relays that require one, as for a gateway.
+        sealed_only, least_format, most_format: envelope settings for relayed messages, as for a gateway.
+        rules: the gateway's `allow` and `deny` rules.
     """
 
     network: str = NETWORK
@@ -113,7 +113,7 @@ class BridgeSettings:
 
     @property
     def needs_nats(self) -> bool:
-        """Whether anything is to be had from NATS."""
+        """Whether the bridge needs a NATS connection: for publications, subscriptions or S3 events."""
         return bool(self.publish or self.subscribe or (self.buckets is not None and self.buckets.events))
 
     def without_entries(self) -> "BridgeSettings":
@@ -139,13 +139,13 @@ class BridgeSettings:
         )
 
     def permits(self, twin: int, command: str) -> bool:
-        """Whether the rules let a request through. Without an `allow` list, only readers get the version."""
+        """Return whether the access rules allow a request. Without an `allow` list, only readers get the version."""
         if command == VERSION and self.rules.allow is None and not self.may_know(twin):
             return False
         return self.rules.permits(twin, command)
 
     def may_know(self, twin: int) -> bool:
-        """Whether a twin is told where we can be dialled: it may read something here."""
+        """Return whether a twin may learn this bridge's direct addresses, which requires that it is a reader."""
         offered: list[Publication | Wanted | PublishedBucket | WantedBucket] = [*self.publish, *self.subscribe]
         if self.buckets is not None:
             offered += [*self.buckets.publish, *self.buckets.subscribe]
@@ -154,19 +154,19 @@ class BridgeSettings:
 
 
 def check_listen(text: str) -> str:
-    """Return an address to listen on; a port alone will do.
+    """Validate a listen address, `HOST:PORT` or only a port, and return it in normalized form.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the address is invalid.
     """
     return address_text(*listen_address(text))
 
 
 def check_iroh_relay(text: str) -> str:
-    """Return the URL of an iroh relay.
+    """Validate the URL of an iroh relay and return it.
 
     Raises:
-        ValueError: it is none.
+        ValueError: it is not an HTTP or HTTPS URL.
     """
     url = urlsplit(text)
     if url.scheme not in ("http", "https") or not url.hostname:
@@ -175,10 +175,10 @@ def check_iroh_relay(text: str) -> str:
 
 
 def check_stream(text: str) -> str:
-    """Return the name of a stream.
+    """Validate a NATS stream name and return it.
 
     Raises:
-        ValueError: the server would not take it.
+        ValueError: the server would reject the name.
     """
     if not _STREAM.fullmatch(text):
         raise ValueError(f"{text!r} is no name of a stream: dots, wildcards, slashes and blanks are not allowed")
@@ -186,10 +186,10 @@ def check_stream(text: str) -> str:
 
 
 def check_author(text: str) -> bytes:
-    """An author's key.
+    """Parse an author key from 64 hex digits.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the text is not a valid ed25519 public key.
     """
     from nacl.bindings import crypto_core_ed25519_is_valid_point
 
@@ -205,14 +205,14 @@ def check_author(text: str) -> bytes:
 
 
 def check_rules(publish: Sequence[Publication], subscribe: Sequence[Wanted], own: bytes | None = None) -> None:
-    """See whether publications and subscriptions go together (spec bridge 6).
+    """Check that the stream publications and subscriptions do not conflict (spec bridge 6).
 
     Args:
-        publish, subscribe: as configured.
-        own: our author key, where it is known.
+        publish, subscribe: the configured entries.
+        own: this bridge's author key, if known.
 
     Raises:
-        BadSetting: they do not; the text names the entries.
+        BadSetting: they conflict; the message names the entries.
     """
     for subject, count in Counter(one.subject for one in publish).items():
         check_filter(subject)

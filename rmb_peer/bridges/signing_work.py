@@ -1,17 +1,17 @@
-"""Where messages are signed and verified."""
+"""The choice between the event loop and a worker thread for signing and verifying messages."""
 
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 FEW, FEW_BYTES = 8, 64 * 1024
-"""The way to a thread and back takes longer than these, and on a busy machine much longer."""
+"""Largest batch, by count and bytes, that is processed inline: a thread handoff would take longer than the work."""
 
 T = TypeVar("T")
 
 
 async def in_thread_unless_few(work: Callable[[], T], contents: Sequence[bytes]) -> T:
-    """Do the work on these contents."""
+    """Call `work` inline if `contents` is a small batch, otherwise in a worker thread, and return its result."""
     if len(contents) <= FEW and sum(map(len, contents)) <= FEW_BYTES:
         return work()
     return await asyncio.to_thread(work)

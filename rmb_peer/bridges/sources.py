@@ -1,4 +1,4 @@
-"""Turns the messages that a cursor reads into signed records: our own, or those stored here for another author."""
+"""Conversion of stream messages into signed records, for local publications and for mirrored streams."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -24,11 +24,11 @@ ALTERED = "not sent: differs from what its author signed"
 
 
 class Source(Protocol):
-    """Makes records of the messages that a cursor reads.
+    """The interface of a converter from the messages that a cursor reads to signed records.
 
     Attributes:
         time_ns: the timestamp of the message at `through`.
-        dropped: messages that were left out, by reason.
+        dropped: the number of omitted messages, by reason.
     """
 
     time_ns: int
@@ -38,16 +38,16 @@ class Source(Protocol):
     first: int
 
     def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
-        """The records among these messages, as bytes with signatures."""
+        """Return the encoded record and signature for each of these messages that is to be sent."""
         ...
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """No further matching record up to and with this sequence of the author's stream."""
+        """Return the sequence in the author's stream up to which all matching records have been returned."""
         ...
 
 
 class OwnStream:
-    """A stream of ours: its messages are signed when they are asked for."""
+    """Record source for a locally published stream, which signs messages on demand."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class OwnStream:
         after: Position = _BEGINNING,
         transforms: bool = False,
     ) -> None:
-        """Sign what follows `after`; `transforms` says that the stream stores messages under other subjects."""
+        """Sign the messages after the position `after`. `transforms` means that the stream has a subject transform."""
         self._last, self.time_ns = after.sequence, after.time_ns
         self.dropped, self._transforms = Counter[str](), transforms
         self._verifier = b"", Verifier(b"")
@@ -65,7 +65,7 @@ class OwnStream:
         self._network, self._key, self._author = network, key, bytes(key.verify_key)
 
     def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
-        """See `Source`. What another bridge has stored here is not sent back to where it came from."""
+        """Encode and sign messages as records. Omit messages that a bridge stored, to prevent replication loops."""
         records = [
             encode(
                 Record(
@@ -100,16 +100,16 @@ class OwnStream:
         return is_signed(*found, self._verifier[1])
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """See `Source`."""
+        """Return the last sequence that was read, or the position of a `Peeker` that has moved beyond it."""
         if isinstance(cursor, Peeker) and cursor.position > self._last:  # it has passed the end of the stream
             self._last, self.time_ns = cursor.position, cursor.newest_ns
         return self._last
 
 
 class HeldStream:
-    """Records of another author that are stored here, with that author's signatures."""
+    """Record source for a mirror: another author's records from a local stream, with their original signatures."""
 
-    first = 0  # what expired at the author may be here, and the other way round
+    first = 0  # messages expire independently at the author and here
 
     def __init__(
         self,
@@ -120,7 +120,7 @@ class HeldStream:
         filters: Sequence[str] = (">",),
         time_ns: int = 0,
     ) -> None:
-        """Hand on what is behind `after`, whose timestamp is `time_ns`; `position` says up to where all is here."""
+        """Serve records after sequence `after` (timestamp `time_ns`); `position` returns the replicated position."""
         self.time_ns, self.dropped, self._filters = time_ns, Counter[str](), filters
         self._verifier = Verifier(author)
         self._went_back = False
@@ -132,7 +132,7 @@ class HeldStream:
         self._last = after
 
     def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
-        """See `Source`."""
+        """Rebuild and verify the author's next records from stored messages; return them with their signatures."""
         found = []
         for message in messages:
             held = from_stored(message.subject, message.headers, message.payload)
@@ -153,11 +153,11 @@ class HeldStream:
                 self._last, self.time_ns = record.sequence, record.timestamp_ns
             else:  # the author's stream was restored, and only the author can tell the reader where to continue
                 self._went_back = True
-        if not messages and not self._went_back:  # all that was here when the position was read has been handed on
+        if not messages and not self._went_back:  # everything up to the last known position has been sent
             self._last = max(self._last, self._known.sequence)
         self._known = self._position()
         return found
 
     def through(self, cursor: Cursor | Peeker) -> int:
-        """See `Source`."""
+        """Return the sequence in the author's stream up to which all matching records have been returned."""
         return self._last

@@ -1,4 +1,4 @@
-"""`bridge rewind` and `bridge skip`. Each raises `BadRequest` if it cannot be done."""
+"""The operator commands `bridge rewind` and `bridge skip`. Both raise `BadRequest` on failure."""
 
 from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
@@ -8,7 +8,7 @@ from rmb_peer.protocol.errors import BadRequest
 
 
 async def rewind(follower: Follower, stream: str, start: Start) -> None:
-    """Copy a stream from this start on."""
+    """Pause a stream's replication and restart it from `start`."""
     async with follower.paused(stream) as copy:
         try:
             await copy.load()
@@ -18,7 +18,7 @@ async def rewind(follower: Follower, stream: str, start: Start) -> None:
 
 
 async def skip(follower: Follower, stream: str, sequence: int | None) -> int | None:
-    """Skip the message that blocks a stream and return its sequence; without one, accept a loss at the target."""
+    """Skip the message that blocks a stream and return its sequence. If none does, accept the target's message loss."""
     async with follower.paused(stream) as copy:
         if copy.blocked is not None:
             record, reason = copy.blocked

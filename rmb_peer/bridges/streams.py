@@ -1,4 +1,4 @@
-"""The NATS side of a bridge: publications and subscriptions start and stop with the settings."""
+"""Lifecycle of a bridge's NATS publications and subscriptions, which start and stop with the settings."""
 
 import asyncio
 import time
@@ -30,21 +30,21 @@ if TYPE_CHECKING:
 
 
 class _Entry(NamedTuple):
-    """A subscription, and the filters of others to the same author that store what matches both."""
+    """A subscription, with the overlapping filters of other subscriptions to the same author that take precedence."""
 
     wanted: Wanted
     left_to_others: tuple[str, ...]
 
     @classmethod
     def of(cls, wanted: Wanted, all_wanted: Sequence[Wanted]) -> "_Entry":
-        """The first in alphabetical order takes what several want."""
+        """Build the entry for `wanted`. Where filters overlap, the alphabetically first one stores the message."""
         subjects = {one.subject for one in all_wanted if one.source == wanted.source and one.subject < wanted.subject}
         return cls(wanted, tuple(sorted(one for one in subjects if overlap(one, wanted.subject))))
 
 
 @dataclass
 class _Following:
-    """A subscription and what works for it."""
+    """A running subscription: its task, its follower and its last error."""
 
     entry: _Entry
     task: "asyncio.Task[None] | None" = None
@@ -53,7 +53,7 @@ class _Following:
 
 
 class Streams:
-    """All stream publications and subscriptions of a bridge."""
+    """Manager of all stream publications and subscriptions of a bridge."""
 
     commands = (MESSAGES,)
 
@@ -76,7 +76,7 @@ class Streams:
 
     @property
     def counts(self) -> dict[str, int]:
-        """Messages sent and requests rejected."""
+        """The counters of messages sent and requests rejected."""
         return self._server.counts
 
     def carried(self) -> int:
@@ -105,11 +105,11 @@ class Streams:
         self._publishing = [tasks.create_task(one) for one in work]
 
     async def answer(self, peer: int, command: str, payload: bytes) -> bytes:
-        """Respond to a peer's request for one of `commands`."""
+        """Handle a peer's `bridge.messages` request and return the response."""
         return await self._server.answer(peer, payload)
 
     async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Execute an operator command; see `control.Handler`."""
+        """Execute the operator command `rewind` or `skip`, and return its result."""
         command = request["command"]
         if command not in ("rewind", "skip"):
             raise BadRequest(f"unknown command {command!r}")
@@ -220,7 +220,7 @@ class Streams:
         }
 
     def _direct_link(self, follower: Follower | None) -> dict[str, Any] | None:
-        """Whether there is one to the author, and why not; nothing when none is wanted."""
+        """Return the state of the direct link to a subscription's author; `None` if direct links are not in use."""
         links = self._carrier.links
         if links is None or follower is None:
             return None

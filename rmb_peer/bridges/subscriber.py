@@ -1,8 +1,8 @@
-"""Follows the streams of an author: asks for news, stores it here in order, remembers how far it is.
+"""The subscriber side of stream replication: requests an author's messages, stores them in order, saves the position.
 
-Two requests are under way, so that the author always has one to answer: a live message takes one crossing. Each answer
-is checked and stored while the next one travels. Whatever fails, the position stays where everything is stored, and the
-requests restart from there. While the author is offline, holders are read; see `core/progress.py`.
+Two requests are in flight, so the author always has one to respond to and a live message needs only a one-way trip.
+Each response is verified and stored while the next is in transit. After any failure, requests restart from the position
+up to which everything is stored. While the author is offline, mirrors are read; see `core/progress.py`.
 """
 
 import asyncio
@@ -40,53 +40,53 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 UNDER_WAY = 2
-"""Questions that the author has at a time."""
+"""Number of pipelined requests in flight per stream."""
 
 WAIT_S = 15.0
-"""How long an author holds a question while there is nothing new."""
+"""Long-poll duration: how long the author holds a request while there are no new messages."""
 
 PATIENCE_S = 20.0
-"""How much longer than that an answer may take, crossing and signing included."""
+"""Response timeout in addition to the long-poll duration, to allow for transit and signing."""
 
 OVERDUE_S, SILENCE_S = 3.0, 25.0
-"""The author is probed when a response is this late, and reported when it has not responded for this long."""
+"""Lateness of a response after which the author is probed, and total silence after which an error is reported."""
 
 CHECK_TARGET_EVERY_S = 5.0
 """How often the target streams are checked while nothing is stored."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.25, 5.0
-"""Pauses after a failure."""
+"""First and maximum backoff after a failure."""
 
 LOOK_FOR_STREAMS_EVERY_S = 60.0
 """How often the author is asked whether it publishes further streams with these subjects."""
 
 PROBE_S_MAX = 5.0
-"""Longest pause between requests to an offline author while holders are read."""
+"""Maximum backoff between probes of an offline author while mirrors are read."""
 
 IDLE_S = 0.05
 """Pause after a response without new records, so that a peer cannot keep the subscriber busy with empty ones."""
 
 STREAMS_MAX = 256
-"""Streams of one subscription."""
+"""Maximum number of source streams per subscription."""
 
 _PEER_ERRORS = (RmbError, TimeoutError)
 _TARGET_ERRORS = (NotStored, NatsUnavailable, StreamGone, JetStreamRefused)
 _LISTING = ""
-"""In place of a stream name, for errors in listing the streams."""
+"""Key used in place of a stream name for errors in listing the author's streams."""
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
-"""Asks a twin a command with a payload, within seconds; raises `RmbError` with the reason when there is no answer."""
+"""Callback `(twin, command, payload, timeout_s)` that returns a request's response, or raises `RmbError`."""
 
 _LOG = get_logger("bridge")
 
 
 class Follower:
-    """Brings the messages of one subscription here. Every error is shown in `last_error` and retried.
+    """Replicator of one stream subscription. Every error is shown in `last_error` and retried.
 
     Attributes:
-        counts: messages stored and answers refused, by reason.
-        copies: the state of each stream of the author.
-        pending: messages that are not stored yet, for each stream.
+        counts: messages stored and responses rejected, by reason.
+        copies: the replication state of each of the author's streams.
+        pending: the number of messages not stored yet, for each stream.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class Follower:
         wall_clock: Callable[[], float],
         windows: dict[int, ReceiveWindow] | None = None,
     ) -> None:
-        """Follow `subscription`, and store what it brings in `target`. `windows`, by peer, are shared with others."""
+        """Replicate `subscription` into `target`. `windows` holds the receive windows that subscriptions share."""
         self._network = network
         self.subscription = subscription
         self._ask = ask
@@ -124,7 +124,7 @@ class Follower:
 
     @property
     def last_error(self) -> str:
-        """Why nothing comes; empty while all is well."""
+        """The most recent replication error; empty if the subscription is healthy."""
         losses = (copy.loss for copy in self.copies.values() if copy.progress.lost)
         return next(reversed(self._errors.values()), self._target_error) or next(losses, "")
 
@@ -135,7 +135,7 @@ class Follower:
 
     @property
     def last_written_s(self) -> float:
-        """When that message had been written at its author."""
+        """When the last stored message was written to its source stream, in Unix seconds."""
         return max(((one.last_message_s, one.last_written_s) for one in self.copies.values()), default=(0.0, 0.0))[1]
 
     def skipped(self) -> dict[str, Any]:
@@ -150,7 +150,7 @@ class Follower:
         }
 
     def blocked(self) -> list[dict[str, Any]]:
-        """Return the records that the target does not store, for the status."""
+        """Return the records that block replication because the target rejects them, for the status."""
         return [
             {"stream": stream, "sequence": copy.blocked[0].sequence, "reason": copy.blocked[1]}
             for stream, copy in self.copies.items()
@@ -159,10 +159,10 @@ class Follower:
 
     @asynccontextmanager
     async def paused(self, stream: str) -> AsyncIterator[StreamCopy]:
-        """Stop reading a stream while its state is changed.
+        """Pause a stream's replication and yield its state for modification; resume when the block ends.
 
         Raises:
-            BadRequest: the stream is not read.
+            BadRequest: the stream is not being replicated.
         """
         async with self._changing:
             if stream not in self._tasks:
@@ -175,7 +175,7 @@ class Follower:
                     self._tasks[stream] = asyncio.create_task(self._follow(stream))
 
     async def run(self) -> None:
-        """Follow all streams of the author until cancelled."""
+        """Discover and replicate all matching streams of the author until cancelled."""
         watching = asyncio.create_task(self._watch_target())
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         author, *holders = self.subscription.twins
@@ -186,7 +186,7 @@ class Follower:
                 except Exception as error:  # noqa: BLE001 - must not end other subscriptions
                     self._failed(_LISTING, error)
                     lists = await asyncio.gather(*map(self._list_streams, holders), return_exceptions=True)
-                    # Interleaved, so that one holder cannot use up the limit.
+                    # Interleaved, so that one mirror cannot use up the limit.
                     rows = zip_longest(*(one for one in lists if not isinstance(one, BaseException)))
                     self._start([name for row in rows for name in row if name is not None])
                     await asyncio.sleep(pauses.next_s())
@@ -212,7 +212,7 @@ class Follower:
             await asyncio.sleep(RETRY_S_FIRST * 4 if self._target_error else CHECK_TARGET_EVERY_S)
 
     async def _list_streams(self, twin: int) -> Sequence[str]:
-        """Return the streams that a twin names; at most one more than the limit."""
+        """Request the names of the matching streams from a twin; return at most `STREAMS_MAX` + 1."""
         question = Question(self._network, self.subscription.author, (self.subscription.subject,))
         reply = Reply.from_bytes(await self._ask(twin, MESSAGES, question.to_bytes(), PATIENCE_S))
         names = reply.streams[: STREAMS_MAX + 1]
@@ -222,7 +222,7 @@ class Follower:
         return names
 
     def _start(self, names: Sequence[str]) -> str:
-        """Follow these streams, too; return an error text if some are over the limit."""
+        """Start replicating these streams; return an error message if some exceed the limit, else an empty string."""
         error = ""
         for name in names:
             if name not in self.copies and len(self.copies) >= STREAMS_MAX:
@@ -235,7 +235,7 @@ class Follower:
         return error
 
     async def _stop(self, names: set[str]) -> None:
-        """Stop following streams that the author does not publish. Those with saved state still count to the limit."""
+        """Stop replicating these streams. Streams with saved progress still count towards `STREAMS_MAX`."""
         async with self._changing:
             await end_tasks([self._tasks[name] for name in names])
             for name in names:
@@ -267,7 +267,7 @@ class Follower:
             await asyncio.sleep(pauses.next_s())
 
     async def _read_author(self, stream: str, pauses: Backoff) -> None:
-        """Store what the author sends, until a response is lost or the position has to change."""
+        """Read a stream from the author and store its records, until a response is lost or the position must change."""
         copy, clock = self.copies[stream], asyncio.get_running_loop().time
         progress, checked_s = copy.progress, clock()
         async with aclosing(self._steps(self.subscription.twins[0], stream, progress.position)) as steps:
@@ -293,7 +293,7 @@ class Follower:
                         return
 
     async def _bridge_outage(self, stream: str) -> None:
-        """Read holders until the author responds again."""
+        """Read a stream from the mirrors until the author responds again."""
         tasks = [asyncio.create_task(self._probe_author(stream)), asyncio.create_task(self._read_holders(stream))]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -305,7 +305,7 @@ class Follower:
                 raise error
 
     async def _probe_author(self, stream: str) -> None:
-        """Return when the author responds to a request for this stream."""
+        """Probe the author with backoff, and return once it responds to a request for this stream."""
         question = replace(self._question(stream, self.copies[stream].progress.position), wait_s=0, bytes_max=1)
         pauses = Backoff(RETRY_S_FIRST, PROBE_S_MAX, random.random)
         while True:
@@ -315,7 +315,7 @@ class Follower:
                 return
 
     async def _read_holders(self, stream: str) -> None:
-        """Read the holders in turn, each for as long as it has new records. What one claims affects only its cursor."""
+        """Read the mirrors in turn, each while it has new records. A mirror's claims affect only its own cursor."""
         copy = self.copies[stream]
         await copy.load()
         progress = copy.progress
@@ -341,7 +341,7 @@ class Follower:
             await asyncio.sleep(pauses.next_s())
 
     def _question(self, stream: str, position: Position) -> Question:
-        """Return the first request of a new flow."""
+        """Return the request that starts reading a stream at `position`, with a new flow id."""
         copy = self.copies[stream]
         return Question(
             self._network,
@@ -405,7 +405,7 @@ class Follower:
                 if is_first and reply.after > cursor.sequence:
                     raise BadRecord(f"{peer_name(twin)} responded from sequence {reply.after}, not {cursor.sequence}")
                 if is_author and not is_first and reply.through_time_ns and reply.after != cursor.sequence:
-                    return  # the author has checked an earlier position than ours
+                    return  # the author validated an earlier position than the current one
                 is_first = False
                 question = replace(
                     question,
@@ -448,7 +448,7 @@ class Follower:
     async def _is_lost(self, stream: str, request: "asyncio.Task[bytes]") -> bool:
         """Wait for the author's response; return true if it is overdue although the author responds to a new request.
 
-        That happens after a restart. It could also be a slow link, so two requests in a row are never given up.
+        That happens after a restart. It could also be a slow link, so two consecutive requests are never abandoned.
         """
         if (await asyncio.wait([request], timeout=WAIT_S + OVERDUE_S))[0]:
             return False
@@ -469,7 +469,7 @@ class Follower:
         self._report(stream, _reason(error))
 
     def _report(self, stream: str, why: str) -> None:
-        """Set or clear the error of one stream; another stream that works does not hide it."""
+        """Set or clear the error of one stream, and log a new error. Other streams' errors are unaffected."""
         if why and why not in self._errors.values():
             event(
                 _LOG, logging.WARNING, "nothing comes from an author", author=self.subscription.author.hex(), reason=why

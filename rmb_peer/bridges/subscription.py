@@ -1,4 +1,4 @@
-"""What one stream subscription copies, and how."""
+"""The definition of one stream subscription: source, subject filter, start position and options."""
 
 import hashlib
 from dataclasses import dataclass
@@ -11,10 +11,10 @@ from rmb_peer.bridges.core.subjects import mapped, matches, why_reserved
 
 
 def parse_start(text: str) -> Start:
-    """Parse `all`, `new`, a sequence or an RFC 3339 time.
+    """Parse a start position: `all`, `new`, a sequence or an RFC 3339 time.
 
     Raises:
-        ValueError: it is none of these.
+        ValueError: the text is none of these.
     """
     if text.lower() in ("all", "new"):
         return ALL if text.lower() == "all" else NEW
@@ -52,14 +52,14 @@ class CopyOptions:
 
 @dataclass(frozen=True)
 class Subscription:
-    """Subjects of another author that are wanted here.
+    """A stream subscription whose author key and peers have been resolved.
 
     Attributes:
-        author: its key.
-        twins: who is asked: the author's own twin first, then others that have stored its records.
+        author: the publisher's key.
+        twins: the peers to query: the author's twin, then the mirrors that have stored its records.
         subject: filter with NATS wildcards.
-        readers: twins to which the records are handed on; nothing means everybody who reaches us.
-        left_to_others: filters of other subscriptions to this author, which store what matches both.
+        readers: twins that may read the replicated records from this bridge; `None` allows every peer.
+        left_to_others: filters of other subscriptions to this author, which store the messages that match both.
         options: the optional settings.
     """
 
@@ -72,21 +72,21 @@ class Subscription:
 
     @property
     def target_filter(self) -> str:
-        """The subjects that are written at the target."""
+        """The filter of the subjects that are written at the target, after subject mapping."""
         return self.options.target_subject or self.subject
 
     def target_of(self, subject: str) -> str:
-        """Return the subject at the target for one that matches the filter."""
+        """Map a source subject that matches the filter to its subject at the target."""
         target = self.options.target_subject
         return subject if target is None else mapped(self.subject, target, subject)
 
     def position_name(self, stream: str) -> str:
-        """Return the key of the position in a stream. A changed subject filter has a new key, so a new position."""
-        text = " ".join((stream, self.subject, *sorted(self.left_to_others)))  # none of them holds a blank
+        """Return the storage key of this subscription's position in a stream. A changed filter gets a new key."""
+        text = " ".join((stream, self.subject, *sorted(self.left_to_others)))  # none of them contains a space
         return f"{self.author.hex()}:{hashlib.blake2s(text.encode(), digest_size=8).hexdigest()}"
 
     def takes(self, subject: str) -> bool:
-        """Whether a message is stored by this subscription."""
+        """Return whether this subscription, and not an overlapping one, stores messages with this subject."""
         return matches(self.subject, subject) and not any(
             matches(one, subject) and why_reserved(one, subject) is None for one in self.left_to_others
         )

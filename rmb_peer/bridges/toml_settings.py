@@ -1,4 +1,4 @@
-"""The bridge's part of a gateway's configuration file: the table `[bridge]`.
+"""Parsing of the `[bridge]` table in a gateway's configuration file.
 
     [bridge.nats]
     server = "nats://localhost:4222"
@@ -13,9 +13,9 @@
     subject = "plant.*.energy"
     stream = "PLANT"
 
-`direct-listen` and `iroh-relay` in `[bridge]` are for direct links. Relays, registry and store are those of the
-gateway: `relay`, `relay-ticket-file`, `registry`, `redis`, `data` at the top of the file. So are `sealed-only`,
-`least-format` and `most-format`. The caller adds `allow` and `deny` as `BridgeSettings.rules`.
+`direct-listen` and `iroh-relay` in `[bridge]` configure direct links. The bridge shares the gateway's top-level
+settings `relay`, `relay-ticket-file`, `registry`, `redis`, `data`, `sealed-only`, `least-format` and `most-format`. The
+caller adds `allow` and `deny` as `BridgeSettings.rules`.
 """
 
 from collections.abc import Mapping
@@ -50,10 +50,10 @@ EVERYBODY = "*"
 
 
 def read(values: Mapping[str, Any]) -> BridgeSettings:
-    """The settings in a file that has been read.
+    """Return the bridge settings from a parsed gateway configuration file.
 
     Raises:
-        BadSetting: one cannot be used; the text names it.
+        BadSetting: a setting is invalid; the message names it.
     """
     top = Fields(values)
     bridge = top.table("bridge")

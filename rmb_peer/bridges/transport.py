@@ -1,7 +1,7 @@
-"""How questions of bridges reach others, and theirs reach us: over direct links where there are some, else by relays.
+"""The transport for requests between bridges: direct links where available, otherwise relays.
 
-Who asks and is asked is a peer: the number of a twin or, where the operator names no relay and so no registry, a public
-key read as a number (`direct/core/peers.py`).
+A peer id is a twin id or, if no relay and therefore no registry is configured, a public key read as a number
+(`direct/core/peers.py`).
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.logs import event, get_logger
 
 PREFIX = "bridge."
-"""Commands of bridges begin with it."""
+"""Common prefix of all bridge commands."""
 
 _LOG = get_logger("bridge")
 
@@ -32,30 +32,30 @@ class UnknownAccount(OtherError):
 
 
 class Carrier(Protocol):
-    """A way to others.
+    """The interface of a transport that sends requests to other bridges.
 
     Attributes:
-        twin: ours, once it is known.
-        links: direct ones, where the operator wants them.
+        twin: this bridge's twin, once it is known.
+        links: the direct links, if they are configured.
     """
 
     twin: Twin | None
     links: Links | None
 
     async def connect(self, tasks: asyncio.TaskGroup) -> None:
-        """Begin to work; returns when others can be asked. `tasks` owns what runs."""
+        """Start the transport's background work in `tasks`, and return once requests can be sent."""
         ...
 
     async def ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:
-        """Ask a peer.
+        """Send a request to a peer and return its response.
 
         Raises:
-            RmbError: it answered with an error, did not answer, or cannot be reached.
+            RmbError: the peer returned an error, did not respond, or is unreachable.
         """
         ...
 
     async def peers_of(self, author: bytes) -> tuple[int, ...]:
-        """Who is asked for an author's records, the author first.
+        """Return the peers to query for an author's records, the author first.
 
         Raises:
             UnknownAccount: the key is not the account of a twin.
@@ -67,7 +67,7 @@ class Carrier(Protocol):
         """Return the twin whose bridge proves that it owns an author key.
 
         Raises:
-            RmbError: none does.
+            RmbError: no bridge proves it.
         """
         ...
 
@@ -80,12 +80,12 @@ class Carrier(Protocol):
         ...
 
     async def is_revoked(self, peer: int, key: bytes) -> bool:
-        """Whether the registry shows that a key no longer signs for a peer."""
+        """Return whether the registry shows that a key no longer signs for a peer."""
         ...
 
     @property
     def has_relay(self) -> bool | None:
-        """Whether a relay is connected; nothing when none is wanted."""
+        """Whether a relay is connected; `None` if no relay is configured."""
         ...
 
 
@@ -97,17 +97,17 @@ async def open_carrier(
     may_know: Callable[[int], bool],
     admission: Admission | None = None,
 ) -> AsyncIterator[Carrier]:
-    """Open what the settings ask for, and close it in the end.
+    """Open the transport that the settings select, and close it when the block ends.
 
     Args:
-        settings: of the bridge.
-        identity: ours.
-        answer: answers the questions of others.
-        may_know: whether a twin is told where we can be dialled.
+        settings: the bridge's settings.
+        identity: the bridge's identity.
+        answer: the handler of incoming requests.
+        may_know: whether a twin may learn this bridge's direct addresses.
         admission: checks requests; by default with the rules of `settings`.
 
     Raises:
-        LocalError: direct links are wanted and cannot be had.
+        LocalError: direct links are configured but unavailable.
     """
     from rmb_peer.bridges.node_carrier import NodeCarrier
     from rmb_peer.bridges.relay_carrier import RelayCarrier
@@ -122,7 +122,7 @@ async def open_carrier(
     async with AsyncExitStack() as stack:
         socket = None
         if direct is not None:
-            # A node is known by its key. A twin says which key it has now, and nobody else can tell whose it is.
+            # A node is identified by its key. A twin announces a random key, which third parties cannot link to it.
             seed = os.urandom(32) if settings.relays else identity.mini
             try:
                 socket = await stack.enter_async_context(open_socket(seed, direct.listen, direct.iroh_relays))

@@ -1,1 +1,1 @@
-"""What bridges agree on: subjects, signed records, questions and answers, positions. No I/O."""
+"""The bridge protocol without I/O: subjects, signed records, requests, responses and positions."""

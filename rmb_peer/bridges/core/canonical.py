@@ -1,4 +1,4 @@
-"""Fields of the bytes that authors sign: each has one form only, so that others can build the same bytes again.
+"""Canonical encoding of the fields in signed data, so that any peer can rebuild the exact signed bytes.
 
 A field is its length as LEB128 in the shortest form, then its bytes.
 """
@@ -10,19 +10,18 @@ _LENGTH_BYTES_MAX = 5
 
 
 def field(data: bytes) -> bytes:
-    """A field with these bytes."""
+    """Return `data` with its LEB128 length prefix."""
     return unsigned(len(data)) + data
 
 
 class Reader:
-    """Takes fields off the front; what is missing or longer than it needs to be is refused."""
+    """Sequential reader of length-prefixed fields that rejects truncated or non-canonical input."""
 
     def __init__(self, data: bytes, position: int) -> None:
-        """Begin at this position."""
         self._data, self.position = data, position
 
     def take(self, count: int) -> bytes:
-        """So many bytes."""
+        """Read exactly `count` bytes."""
         part = self._data[self.position : self.position + count]
         if len(part) != count:
             raise BadRecord("a record ends too early")
@@ -30,7 +29,7 @@ class Reader:
         return part
 
     def number(self) -> int:
-        """A length or a count, which is no larger than the data."""
+        """Read a LEB128 length or count, which must not exceed the size of the data."""
         value = 0
         for place in range(_LENGTH_BYTES_MAX):
             (byte,) = self.take(1)
@@ -44,8 +43,8 @@ class Reader:
         raise BadRecord("a length without end")
 
     def field(self) -> bytes:
-        """The bytes of a field."""
-        if self.position < len(self._data) and (length := self._data[self.position]) < 0x80:  # nearly always
+        """Read one length-prefixed field and return its bytes."""
+        if self.position < len(self._data) and (length := self._data[self.position]) < 0x80:  # the common case
             self.position += 1
             return self.take(length)
         return self.take(self.number())

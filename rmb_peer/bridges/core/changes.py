@@ -1,11 +1,11 @@
-"""A change of a bucket: an object in its newest version, or its end, signed by its author (spec bridge 9).
+"""Encoding of a bucket change: an object's latest version or its deletion, signed by the author (spec bridge 9).
 
 | field | form |
 |---|---|
 | mark | `RO`, then the version, 1 |
 | author | 32 bytes, ed25519 |
 | incarnation, number, time, size | 8 bytes each, big endian |
-| root | 32 bytes, BLAKE3 of the content; nothing but zeros when the object is gone |
+| root | 32 bytes, BLAKE3 of the content; all zeros for a deleted object |
 | network, bucket, key | length, then UTF-8 |
 | headers | count; for each name and value: length, then UTF-8 |
 """
@@ -21,28 +21,28 @@ from rmb_peer.protocol.leb128 import unsigned
 MARK = b"RO\x01"
 ROOT_BYTES = 32
 GONE = bytes(ROOT_BYTES)
-"""The root of an object that is not there any more."""
+"""Root hash that marks a deleted object (a tombstone)."""
 
 KEY_BYTES_MAX = 1024
-"""Of a key in S3."""
+"""Maximum length of an S3 object key."""
 
 _NUMBERS = struct.Struct(">QQQQ")
 
 
 class Change(NamedTuple):
-    """The newest that is known of a key.
+    """An entry of a bucket's change feed: the latest version of one key, or its deletion.
 
     Attributes:
-        network: changes of another network are refused.
-        author: ed25519 public key.
-        bucket: the author's bucket.
-        incarnation_ns: when its numbers began; an author that has lost them counts anew.
-        number: of the change; each key keeps its newest one only.
+        network: the network name; changes of another network are rejected.
+        author: the publisher's ed25519 public key.
+        bucket: the publisher's bucket.
+        incarnation_ns: when the numbering began; a publisher that loses its database starts a new numbering.
+        number: sequence number of the change; only the latest change of each key is kept.
         modified_ns: when the object was stored.
-        size: of the content, in bytes.
+        size: object size in bytes.
         root: BLAKE3 hash of the content, or `GONE`.
-        key: of the object, as it is.
-        headers: its content type and the like, and the owner's metadata.
+        key: the object key, unescaped.
+        headers: content type and similar headers, and user metadata.
     """
 
     network: str
@@ -63,7 +63,7 @@ class Change(NamedTuple):
 
 
 def encode(change: Change) -> bytes:
-    """The canonical bytes, which are signed and sent."""
+    """Return the canonical encoding of a change, which is signed and sent."""
     parts = [MARK, change.author]
     parts.append(_NUMBERS.pack(change.incarnation_ns, change.number, change.modified_ns, change.size))
     parts.append(change.root)
@@ -74,10 +74,10 @@ def encode(change: Change) -> bytes:
 
 
 def decode(data: bytes) -> Change:
-    """The change in these bytes.
+    """Decode a change from its canonical encoding.
 
     Raises:
-        BadRecord: they are not what `encode` makes of any change.
+        BadRecord: the data is not a canonically encoded change.
     """
     if not data.startswith(MARK):
         raise BadRecord("no change of a bucket of version 1")

@@ -1,4 +1,4 @@
-"""Decides when every reader of a publication has confirmed that it stored a message."""
+"""Tracking of which messages of a durable publication all readers have confirmed as stored."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -6,18 +6,18 @@ from typing import NamedTuple
 from rmb_peer.bridges.core.subjects import matches
 
 SUBSCRIPTIONS_MAX = 64
-"""Subscriptions of one reader that are tracked."""
+"""Maximum number of subscriptions that are tracked per reader."""
 
 EXPIRE_S = 120.0
-"""A subscription without a request for this long no longer counts, so a removed one does not hold messages."""
+"""Idle time after which a subscription is forgotten, so that a removed subscription does not hold back messages."""
 
 
 class Confirmation(NamedTuple):
-    """A subscription has stored what matches it through `sequence`.
+    """A subscription's acknowledgement that it has stored all matching messages up to `sequence`.
 
     Attributes:
-        newest_ns: later messages are not meant, whatever their sequence: the stream may have been recreated.
-        heard_s: when it was received.
+        newest_ns: later messages are not covered, whatever their sequence: the stream may have been recreated.
+        heard_s: when the confirmation was received.
     """
 
     sequence: int
@@ -32,13 +32,13 @@ class Confirmations:
         self._readers: dict[int, dict[tuple[str, ...], Confirmation]] = {reader: {} for reader in readers}
 
     def add(self, reader: int, filters: tuple[str, ...], confirmation: Confirmation) -> None:
-        """Record a confirmation; those of other twins are ignored."""
+        """Record a reader's confirmation. Ignore twins that are not configured readers."""
         known = self._readers.get(reader)
         if known is not None and (filters in known or len(known) < SUBSCRIPTIONS_MAX):
             known[filters] = confirmation
 
     def expire(self, now_s: float) -> None:
-        """Forget subscriptions that have gone silent."""
+        """Forget subscriptions that have sent no confirmation for `EXPIRE_S`."""
         for reader, known in self._readers.items():
             self._readers[reader] = {filters: one for filters, one in known.items() if now_s - one.heard_s < EXPIRE_S}
 

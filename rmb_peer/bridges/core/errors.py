@@ -1,9 +1,9 @@
-"""What can be wrong with what another bridge sends."""
+"""The error for invalid data from another bridge."""
 
 from rmb_peer.protocol.errors import PeerError
 
 
 class BadRecord(PeerError):
-    """A record, question or answer that cannot be read, or whose signature does not hold."""
+    """A record, request or response that is malformed or has an invalid signature."""
 
     code = 400

@@ -1,7 +1,7 @@
-"""Headers of a NATS message: an ordered list, in which a name may come several times.
+"""NATS message headers as an ordered list in which a name may repeat.
 
-They are kept as bytes, so that a value arrives as it was sent. Control headers (`Nats-…`) tell a server what to do with
-a message; they travel under another name, so that they are not obeyed once more at the target (spec bridge 3).
+Names and values stay bytes, so they arrive unchanged. Control headers (`Nats-…`) instruct the server; they are renamed
+so that the target server does not apply them again (spec bridge 3).
 """
 
 Header = tuple[bytes, bytes]
@@ -11,26 +11,26 @@ HEAD = b"NATS/1.0"
 LINE_END = b"\r\n"
 
 OURS = b"X-Rhio-"
-"""What the bridge writes itself begins with this."""
+"""Prefix of the headers that the bridge adds."""
 
 MOVED = OURS + b"Original-"
-"""Before names that mean something to a server or to a bridge."""
+"""Prefix that escapes original header names that are reserved by NATS or by the bridge."""
 
 BLOCK_BYTES_MAX = 65535
-"""JetStream rejects a message with a larger header block, whatever its configuration."""
+"""Maximum size of a header block; JetStream rejects larger ones regardless of its configuration."""
 
 _RESERVED = (b"nats-", OURS.lower())
 
 
 class BadHeaders(ValueError):
-    """Bytes that are no header block."""
+    """A malformed NATS header block."""
 
 
 def parse(block: bytes) -> Headers:
-    """The headers of a block as a server sends it: `NATS/1.0`, then lines `Name: value`.
+    """Parse a NATS header block: `NATS/1.0`, then lines of `Name: value`.
 
     Raises:
-        BadHeaders: it is none.
+        BadHeaders: the block is malformed.
     """
     if not block:
         return ()
@@ -60,10 +60,10 @@ def parse_stored(block: bytes) -> Headers:
 
 
 def serialize(headers: Headers) -> bytes:
-    """The block of these headers; empty when there are none.
+    """Encode headers as a NATS header block; return empty bytes if there are none.
 
     Raises:
-        BadHeaders: a name or value would end its line.
+        BadHeaders: a name is invalid, or a name or value contains a line break.
     """
     if not headers:
         return b""
@@ -75,12 +75,12 @@ def serialize(headers: Headers) -> bytes:
 
 
 def for_target(headers: Headers) -> Headers:
-    """The same headers, with reserved names moved aside."""
+    """Return the headers with each reserved name escaped by the `X-Rhio-Original-` prefix."""
     return tuple((MOVED + name if name.lower().startswith(_RESERVED) else name, value) for name, value in headers)
 
 
 def of_origin(headers: Headers) -> Headers:
-    """What `for_target` was given, from headers that hold those of the bridge as well."""
+    """Recover a message's original headers: drop those that the bridge added and unescape reserved names."""
     return tuple(
         (name.removeprefix(MOVED), value)
         for name, value in headers
@@ -89,5 +89,5 @@ def of_origin(headers: Headers) -> Headers:
 
 
 def value_of(headers: Headers, name: bytes) -> bytes | None:
-    """The first value under exactly this name."""
+    """Return the first value of the header with this name (case-sensitive), or `None`."""
     return next((value for known, value in headers if known == name), None)

@@ -1,22 +1,22 @@
-"""What a target stream will reject, as far as its configuration and state tell (spec bridge 5.2)."""
+"""Prediction of which messages a target stream will reject, from its configuration and state (spec bridge 5.2)."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Self
 
 _OVERHEAD_BYTES = 1100
-"""Upper bound of what a server stores beside headers and payload: the subject and its own record header."""
+"""Upper bound on JetStream's storage overhead per message: the subject and the server's own record header."""
 
 
 @dataclass(frozen=True)
 class Limits:
-    """The limits of one stream. Zero or less means unlimited, as in JetStream.
+    """The size and count limits of a JetStream stream. Zero or less means unlimited, as in JetStream.
 
     Attributes:
         message_bytes: `max_msg_size`.
         total_bytes: `max_bytes`.
-        free_messages, free_bytes: what is left of a limit that rejects new messages; `None` without such a limit.
-        per_subject: a limit for each subject rejects new messages.
+        free_messages, free_bytes: remaining capacity under a limit that rejects new messages; `None` without one.
+        per_subject: whether a per-subject limit rejects new messages.
         replaces: a new message may replace an older one of its subject, so a full stream can still accept it.
     """
 
@@ -29,7 +29,7 @@ class Limits:
 
     @classmethod
     def of(cls, info: Mapping[str, Any]) -> Self:
-        """Read them from a response to `STREAM.INFO`."""
+        """Extract the limits from a `STREAM.INFO` response."""
         config, state = info["config"], info["state"]
         rejects = config.get("discard") == "new"
         messages, total_bytes = config.get("max_msgs", 0), config.get("max_bytes", 0)
@@ -49,11 +49,11 @@ class Limits:
 
     @property
     def is_full(self) -> bool:
-        """Whether it rejects every new message now."""
+        """Whether the stream is full and rejects every new message."""
         return self.free_messages is not None and self.free_messages <= 0 and not self.replaces
 
     def may_reject(self, size_bytes: int, count: int, batch_bytes: int) -> bool:
-        """Return whether a message may be rejected as number `count` of a batch of `batch_bytes` so far.
+        """Return whether the stream may reject a message that is number `count` in a batch of `batch_bytes` so far.
 
         Half of the free space is left to other writers.
         """

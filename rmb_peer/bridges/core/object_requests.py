@@ -1,4 +1,4 @@
-"""Questions and answers of `bridge.objects` and `bridge.bytes` as bytes; see `schemas/bridge.proto`."""
+"""Encoding of the requests and responses of `bridge.objects` and `bridge.bytes`; see `schemas/bridge.proto`."""
 
 import math
 from collections.abc import Sequence
@@ -16,28 +16,28 @@ from rmb_peer.protocol.pb import bridge_pb2 as pb
 
 OBJECTS = "bridge.objects"
 BYTES = "bridge.bytes"
-"""The commands of these questions."""
+"""Commands that request a bucket's changes (`OBJECTS`) and byte ranges of its objects (`BYTES`)."""
 
 PIECES_MAX = 1024
-"""Of one question."""
+"""Maximum number of byte ranges in one `bridge.bytes` request."""
 
 PIECE_BYTES_MAX = 16 * 1024 * 1024
-"""Of one piece, and of an answer with several."""
+"""Maximum size of one byte range, and of a response with several ranges."""
 
 CHANGES_MAX, CHANGES_BYTES_MAX = 4096, 8 * 1024 * 1024
-"""Changes in one response, and its size. A publisher sends at most 500."""
+"""Maximum number of changes in one response, and its maximum size. A publisher sends at most 500 changes."""
 
 CHANGE_BYTES_MAX = 64 * 1024
-"""Of one change with its metadata, of which S3 allows 8 KiB."""
+"""Maximum size of one encoded change, including object metadata (S3 allows 8 KiB of metadata)."""
 
 OBJECT_BYTES_MAX = 2**46
-"""More than the 10,000 parts of 5 GiB that S3 allows."""
+"""Maximum object size that is accepted; above S3's limit of 10,000 parts of 5 GiB."""
 
 PROBLEMS_MAX, REASON_MAX = 20, 400
-"""Objects that one response names as unreadable or archived, and the characters of a reason."""
+"""Maximum number of unreadable or archived objects listed in a response, and maximum length of each reason."""
 
 ARCHIVED = "the object is archived at the publisher"
-"""Why a piece is missing, if its object was archived after it was announced."""
+"""Reason given for a missing byte range if the object was archived after it was announced."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """How current the publisher's view of its bucket is; the fields are those of `ObjectsListing`."""
+    """The freshness and errors of the publisher's latest bucket listing; the fields are those of `ObjectsListing`."""
 
     revision: int = 0
     age_s: float | None = None
@@ -65,7 +65,7 @@ class Listing:
 
     @property
     def trouble(self) -> str:
-        """Why a copy may be out of date although it has all changes; empty if there is no such reason."""
+        """The publisher-side error that may leave a fully synchronised copy out of date; empty if there is none."""
         if self.error:
             return f"the publisher cannot list its bucket: {self.error}"
         if not self.unreadable:
@@ -74,7 +74,7 @@ class Listing:
         return f"the publisher cannot read {self.unreadable} of its objects{example}"
 
     def to_message(self) -> pb.ObjectsListing:
-        """Return the protobuf message."""
+        """Convert the listing state to its protobuf message."""
         message = pb.ObjectsListing(
             revision=self.revision,
             age_ms=None if self.age_s is None else int(self.age_s * 1000),
@@ -91,7 +91,7 @@ class Listing:
 
     @classmethod
     def from_message(cls, message: pb.ObjectsListing) -> "Listing":
-        """Read an untrusted message: texts, numbers and the list are cut to their limits."""
+        """Convert an untrusted protobuf message, truncating strings, numbers and the problem list to their limits."""
         return cls(
             message.revision,
             message.age_ms / 1000 if message.HasField("age_ms") else None,
@@ -114,7 +114,7 @@ def _printable(text: str, length: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ObjectsQuestion:
-    """What is asked; the fields are those of the message."""
+    """A `bridge.objects` request for a bucket's changes; the fields are those of the protobuf message."""
 
     network: str
     author: bytes
@@ -130,7 +130,7 @@ class ObjectsQuestion:
     run: int = 0
 
     def to_bytes(self) -> bytes:
-        """As it is sent."""
+        """Serialize the request as protobuf."""
         return pb.ObjectsQuestion(
             network=self.network,
             author=self.author,
@@ -148,10 +148,10 @@ class ObjectsQuestion:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "ObjectsQuestion":
-        """Read one; sizes and times are brought within their limits.
+        """Parse a request, and clamp its sizes and times to their limits.
 
         Raises:
-            BadRecord: it is none.
+            BadRecord: the request is malformed.
         """
         try:
             asked = pb.ObjectsQuestion.FromString(data)
@@ -177,7 +177,7 @@ class ObjectsQuestion:
 
 @dataclass(frozen=True, slots=True)
 class ObjectsReply:
-    """What is answered; changes are their bytes and signatures."""
+    """A `bridge.objects` response; each change is a pair of its encoding and its signature."""
 
     incarnation_ns: int
     after: int
@@ -189,7 +189,7 @@ class ObjectsReply:
     run: int = 0
 
     def to_bytes(self) -> bytes:
-        """As it is sent."""
+        """Serialize the response as protobuf."""
         answer = pb.ObjectsAnswer(
             incarnation_ns=self.incarnation_ns,
             after=self.after,
@@ -205,10 +205,10 @@ class ObjectsReply:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "ObjectsReply":
-        """Read one.
+        """Parse a response.
 
         Raises:
-            BadRecord: it is none.
+            BadRecord: the response is malformed or exceeds a limit.
         """
         if len(data) > CHANGES_BYTES_MAX:
             raise BadRecord(f"expected a response of at most {CHANGES_BYTES_MAX} bytes, not {len(data)}")
@@ -225,10 +225,10 @@ class ObjectsReply:
         return cls(said.incarnation_ns, said.after, changes, said.through, said.last, said.whole, listing, said.run)
 
     def verified(self, question: ObjectsQuestion) -> list[tuple[Change, bytes]]:
-        """The changes that their author has signed, each with its signature.
+        """Decode and verify the changes, and return each with its signature.
 
         Raises:
-            BadRecord: one is not of the author, network and bucket that were asked for, out of order, or too large.
+            BadRecord: a change has a bad signature, does not match the request, is out of order, or is too large.
         """
         found = []
         verifier = Verifier(question.author)
@@ -251,7 +251,7 @@ class ObjectsReply:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """Some bytes of a content, or of its outboard."""
+    """A byte range of an object or of its outboard (hash tree), identified by the object's root hash."""
 
     root: bytes
     start: int
@@ -261,7 +261,7 @@ class Piece:
 
 @dataclass(frozen=True, slots=True)
 class BytesQuestion:
-    """Which pieces are asked for."""
+    """A `bridge.bytes` request for byte ranges of the objects in one bucket."""
 
     network: str
     author: bytes
@@ -269,7 +269,7 @@ class BytesQuestion:
     pieces: Sequence[Piece]
 
     def to_bytes(self) -> bytes:
-        """As it is sent."""
+        """Serialize the request as protobuf."""
         asked = pb.BytesQuestion(network=self.network, author=self.author, bucket=self.bucket)
         for one in self.pieces:
             asked.pieces.add(root=one.root, start=one.start, length=one.length, outboard=one.is_outboard)
@@ -277,10 +277,10 @@ class BytesQuestion:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "BytesQuestion":
-        """Read one.
+        """Parse a request.
 
         Raises:
-            BadRecord: it is none, or asks for too much at once.
+            BadRecord: the request is malformed or exceeds a limit.
         """
         try:
             asked = pb.BytesQuestion.FromString(data)
@@ -295,7 +295,7 @@ class BytesQuestion:
 
 
 def bytes_answer(pieces: Sequence[bytes | str]) -> bytes:
-    """An answer with these pieces; a text says why one is missing."""
+    """Serialize a `bridge.bytes` response. A string in place of a byte range is the reason why it is missing."""
     if len(pieces) == 1 and isinstance(pieces[0], bytes):
         return _head_of_one(len(pieces[0])) + pieces[0]
     answer = pb.BytesAnswer()
@@ -308,16 +308,21 @@ def bytes_answer(pieces: Sequence[bytes | str]) -> bytes:
 
 
 def _head_of_one(length: int) -> bytes:
-    """What stands before the only piece of an answer. The library would copy its megabytes five times on their way."""
+    """Return the protobuf prefix of a response with one byte range of this length.
+
+    It is encoded by hand because the protobuf library would copy the data five times.
+    """
     inner = b"\x0a" + unsigned(length)
     return b"\x0a" + unsigned(len(inner) + length) + inner
 
 
 def read_bytes_answer(data: bytes, expected_bytes: int = 0) -> list[bytes | memoryview | str]:
-    """The pieces of an answer, or why one is missing; a single one of `expected_bytes` is not copied.
+    """Parse a `bridge.bytes` response into byte ranges, with a reason string for each missing one.
+
+    A single range of `expected_bytes` is returned without a copy.
 
     Raises:
-        BadRecord: it is none.
+        BadRecord: the response is malformed.
     """
     head = _head_of_one(expected_bytes)
     if len(data) == len(head) + expected_bytes and data.startswith(head):

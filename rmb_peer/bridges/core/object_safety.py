@@ -11,7 +11,10 @@ _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 def unsafe_key(prefix: str, key: str) -> str:
-    """Why a server or proxy that normalizes paths could store the key outside its prefix or in `.rhio/`; else empty."""
+    """Return why a key is unsafe to store, or an empty string if it is safe.
+
+    A key is unsafe if a server or proxy that normalizes paths could store it outside `prefix` or in `.rhio/`.
+    """
     if "\0" in key:
         return "its key contains a NUL character"
     if not {".", ".."}.isdisjoint(_SEPARATOR.split(prefix.rpartition("/")[2] + key)):
@@ -23,7 +26,7 @@ def unsafe_key(prefix: str, key: str) -> str:
 
 
 def unsafe_headers(headers: Iterable[tuple[str, str]]) -> str:
-    """Why the metadata cannot be sent as HTTP headers; empty if it can."""
+    """Return why object metadata is not valid in HTTP headers, or an empty string if it is valid."""
     if any(not _HEADER_NAME.fullmatch(name) or _CONTROL.search(value) for name, value in headers):
         return "its metadata is not valid in HTTP headers"
     return ""

@@ -1,33 +1,33 @@
-"""How an object is cut: into parts for the upload, and into pieces for the way (spec bridge 11)."""
+"""Splitting of objects into multipart-upload parts, and into pieces (byte ranges) for transfer (spec bridge 11)."""
 
 from collections.abc import Iterator
 
 CHUNK_LOG = 4
 GROUP_BYTES = 1024 << CHUNK_LOG
-"""Bytes under each hash of an outboard, as in rhio."""
+"""Size of a chunk group: the bytes covered by each leaf hash of an outboard (hash tree), as in rhio."""
 
 PART_BYTES = 16 * 1024 * 1024
 PARTS_MAX = 10_000
-"""S3 takes no more parts for one object."""
+"""S3's maximum number of parts in a multipart upload."""
 
 
 def part_bytes(size: int) -> int:
-    """Bytes of each part but the last, for an object of this size."""
+    """Return the multipart-upload part size for an object of `size` bytes."""
     least = -(-size // PARTS_MAX)
     return max(PART_BYTES, -(-least // GROUP_BYTES) * GROUP_BYTES)
 
 
 def pieces(start: int, end: int, length: int) -> Iterator[tuple[int, int]]:
-    """Start and length of the pieces of `[start, end)`."""
+    """Split `[start, end)` into ranges of at most `length` bytes, and yield the offset and length of each."""
     for begin in range(start, end, length):
         yield begin, min(length, end - begin)
 
 
 def piece_bytes(start: int, bytes_per_s: float, least: int, most: int) -> int:
-    """Length of the piece that begins at `start`: what comes in a quarter of a second, within two powers of two.
+    """Return the length of the next byte range to request: about 0.25 s of data, between `least` and `most`.
 
-    Large pieces cost less; small ones come in time on a slow line. One that begins at a multiple of its length is a
-    complete subtree, and checked at once.
+    Both bounds are powers of two. Large ranges have less overhead; small ones avoid timeouts on a slow link. A range
+    that starts at a multiple of its length is a complete subtree, so it can be verified immediately.
     """
     length = least
     while 2 * length <= min(most, bytes_per_s / 4) and start % (2 * length) < least:

@@ -1,8 +1,8 @@
-"""A subscriber's place in an author's stream, and what an answer does to it.
+"""A subscriber's position in a source stream, and the rules by which a response advances it.
 
-The position is the highest sequence up to which everything that matches is stored at the target. It moves only after
-the target's server has confirmed, so a crash repeats at most what was being stored. Answers may be lost, come twice,
-late or from a stream that was made again: none of that moves it backwards, leaves a hole, or stores a record twice.
+The position is the highest sequence up to which all matching messages are stored at the target. It advances only after
+the target server's acknowledgement, so a crash repeats at most the writes in flight. Responses may be lost, duplicated,
+late, or from a recreated stream: none of that moves it backwards, leaves a gap, or stores a record twice.
 """
 
 import heapq
@@ -13,17 +13,17 @@ from typing import Self
 from rmb_peer.bridges.core.records import Record
 
 WINDOW = 256
-"""Most records that await the acknowledgement of the target at once."""
+"""Maximum number of records that await the target's acknowledgement at once."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Position:
-    """Where a subscription is in one stream of one author.
+    """A subscription's position in one stream of one author.
 
     Attributes:
-        incarnation_ns: when the stream was made; 0 before the first answer.
-        sequence: everything that matches is stored up to and with this one.
-        time_ns: the timestamp of that message, which tells whether the stream is still the same; 0 if unknown.
+        incarnation_ns: when the stream was created; 0 before the first response.
+        sequence: all matching messages up to and including this one are stored.
+        time_ns: the timestamp of that message, used to detect a restored or recreated stream; 0 if unknown.
     """
 
     incarnation_ns: int = 0
@@ -31,15 +31,15 @@ class Position:
     time_ns: int = field(default=0, compare=False)
 
     def to_text(self) -> str:
-        """As it is kept in a store."""
+        """Serialize the position as `<incarnation_ns> <sequence>` for the position store."""
         return f"{self.incarnation_ns} {self.sequence}"
 
     @classmethod
     def from_text(cls, text: str) -> Self:
-        """What `to_text` wrote.
+        """Parse a position in the form `<incarnation_ns> <sequence>`.
 
         Raises:
-            ValueError: it is something else.
+            ValueError: the text is malformed.
         """
         incarnation_ns, sequence = (int(part) for part in text.split(" "))
         if incarnation_ns < 0 or sequence < 0:
@@ -47,13 +47,13 @@ class Position:
         return cls(incarnation_ns, sequence)
 
     def stored(self, record: Record) -> "Position":
-        """The position after a record has been stored."""
+        """Return the position after `record` has been stored."""
         return replace(self, sequence=max(self.sequence, record.sequence))
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What an author, or one who has stored his records, says to a question; see `schemas/bridge.proto`."""
+    """A decoded `bridge.messages` response from an author or a mirror; see `schemas/bridge.proto`."""
 
     incarnation_ns: int
     after: int
@@ -66,13 +66,13 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What an answer means.
+    """The effect of one response on a position: the records to store and the resulting position.
 
     Attributes:
-        start: the position from which the records are stored; another incarnation begins at 0.
-        records: those that are new, in order.
-        end: the position when all of them are stored.
-        missed: messages that the stream no longer has, at most; the filter may have meant fewer.
+        start: the position before the records; a new incarnation of the stream begins at 0.
+        records: the new records, in order.
+        end: the position once all of them are stored.
+        missed: upper bound on the messages that the source stream no longer has; fewer may match the filter.
     """
 
     start: Position
@@ -82,10 +82,10 @@ class Step:
 
 
 def step(position: Position, answer: Answer) -> Step | None:
-    """Apply an answer to a position; nothing when it does not fit.
+    """Return the effect of a response on a position, or `None` if the response does not apply to it.
 
-    It does not fit when it is about an older incarnation, or begins after a place that has not been reached: then the
-    question is asked again from the position.
+    A response does not apply if it is for an older incarnation or would leave a gap. The caller then repeats the
+    request from the position.
     """
     start = position
     if answer.incarnation_ns != position.incarnation_ns:
@@ -112,16 +112,16 @@ def step(position: Position, answer: Answer) -> Step | None:
 def recovered(
     position: Position, found: Iterable[tuple[int, int]], *, is_kept: bool
 ) -> tuple[Position, frozenset[int]]:
-    """The position after a crash, from what the target has got.
+    """Recover the position after a crash from the records found in the target.
 
     Args:
-        position: as it was kept; the target may have more.
-        found: incarnation and sequence of the records that are stored there.
-        is_kept: whether there was a position. Without one nobody knows which subjects the stored records were wanted
-            for, so the author is asked from the beginning, and what is there already is left out.
+        position: the saved position; the target may hold later records.
+        found: incarnation and sequence of each record in the target.
+        is_kept: whether a position was saved. Without one, the filter that selected the stored records is unknown, so
+            replication restarts from the beginning and skips the stored records.
 
     Returns:
-        where to go on, and the sequences behind it that are stored already.
+        The position to resume from, and the later sequences that are already stored.
     """
     incarnation_ns = position.incarnation_ns
     sequences: set[int] = set()

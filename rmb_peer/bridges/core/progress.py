@@ -1,8 +1,10 @@
-"""What a subscription has done in one stream of its author; this is the state that is saved (spec bridge 5).
+"""The saved replication state of one subscription in one source stream (spec bridge 5).
 
-Only the author can say that nothing is missing up to a sequence. A holder's records carry the author's signature, but
-the gaps between them do not. They are therefore remembered by sequence, and the author is later read from the position.
-A restored stream uses sequences again, so a remembered one counts only for records up to the newest remembered time.
+Only the author can confirm that nothing is missing up to a sequence. A mirror's records carry the author's signature,
+but the gaps between them do not. They are therefore tracked by sequence, and the author is later read from the
+position.
+
+A restored stream reuses sequences, so a tracked sequence counts only for records up to the newest tracked timestamp.
 """
 
 import json
@@ -16,10 +18,10 @@ from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.start import ALL, Start
 
 RANGES_MAX = 10_000
-"""Ranges of sequences that are saved. Records beyond that are looked up in the target stream instead."""
+"""Maximum number of sequence ranges that are saved. Further records are looked up in the target stream instead."""
 
 SKIPPED_MAX = 20
-"""Skipped records that are named for each stream, the latest ones. All of them are counted."""
+"""Number of most recently skipped records that are listed per stream. All skipped records are counted."""
 
 _TIME_MAX = 2**64 - 1
 
@@ -38,7 +40,7 @@ class Sequences:
         return bisect_right(self.bounds, sequence) % 2 == 1
 
     def add(self, sequence: int) -> None:
-        """Add one, and merge the ranges that it touches."""
+        """Add a sequence number, merging adjacent ranges."""
         at = bisect_right(self.bounds, sequence)
         if at % 2:
             return
@@ -48,17 +50,17 @@ class Sequences:
         self.bounds[at - joins_left : at + joins_right] = new
 
     def count_below(self, limit: int) -> int:
-        """Return how many are smaller than `limit`."""
+        """Return how many sequence numbers in the set are smaller than `limit`."""
         ranges = zip(self.bounds[::2], self.bounds[1::2], strict=True)
         return sum(min(end, limit) - start for start, end in ranges if start < limit)
 
     def end_of_run(self, sequence: int) -> int:
-        """Return the last of those that follow `sequence` without a gap, or `sequence` itself."""
+        """Return the end of the gapless run of numbers right after `sequence`, or `sequence` if there is none."""
         at = bisect_right(self.bounds, sequence + 1)
         return self.bounds[at] - 1 if at % 2 else sequence
 
     def remove_through(self, sequence: int) -> None:
-        """Remove all up to and including `sequence`."""
+        """Remove all numbers up to and including `sequence`."""
         at = bisect_right(self.bounds, sequence + 1)
         self.bounds[:at] = [sequence + 1] if at % 2 else []
 
@@ -72,22 +74,22 @@ class Sequences:
 
 @dataclass
 class Progress:
-    """The state of one stream.
+    """The replication state of one source stream.
 
     Attributes:
         position: the author has confirmed that every matching record up to here is stored or was skipped.
-        ahead: sequences of further records that are stored or were skipped.
-        ahead_incarnation_ns, ahead_ns: the incarnation and timestamp of the newest of them.
-        local: for each target stream, the sequence up to which our records in it are covered by this state.
-        written: for each target stream, the sequence of our last record in it.
+        ahead: sequences of records beyond the position that are stored or were skipped.
+        ahead_incarnation_ns, ahead_ns: the incarnation and timestamp of the newest record in `ahead`.
+        local: for each target stream, the sequence up to which this state covers the records written to it.
+        written: for each target stream, the sequence of the last record written to it.
         created: for each target stream, its creation time when it was last checked.
-        generation: how often sequences were used again; part of the message ids.
-        start: a start that the author has yet to turn into a position.
+        generation: how often sequences were reused; part of the message ids.
+        start: a start that the author has yet to resolve to a position.
         floor_ns: messages up to this time were before the start.
-        lost: a target stream that has lost messages, until the operator has decided what to do.
+        lost: name of a target stream that has lost messages, until the operator rewinds or skips.
         skipped: sequence and reason of the latest skipped records.
-        skipped_total: how many there were in all.
-        overflowed: `ahead` lacks stored records, so the state must be loaded again before another source is read.
+        skipped_total: the total number of skipped records.
+        overflowed: `ahead` lacks stored records, so the state must be reloaded before another source is read.
     """
 
     position: Position = field(default_factory=Position)
@@ -106,7 +108,7 @@ class Progress:
     overflowed: bool = False
 
     def to_text(self) -> str:
-        """Serialize it. Earlier releases read `position` and `local` and ignore the rest."""
+        """Serialize the state as JSON. Earlier releases read `position` and `local` and ignore the rest."""
         return json.dumps(
             {
                 "position": self.reached.to_text(),
@@ -127,7 +129,7 @@ class Progress:
 
     @classmethod
     def from_text(cls, text: str | None) -> Self:
-        """Parse what `to_text` or an earlier release wrote; `None` is the start of the stream."""
+        """Parse saved JSON state, also that of earlier releases. `None` gives the state at the start of the stream."""
         if text is None:
             return cls()
         saved = json.loads(text)
@@ -151,7 +153,7 @@ class Progress:
 
     @property
     def is_used(self) -> bool:
-        """Whether there is anything to save."""
+        """Whether any progress has been made that needs saving."""
         return bool(self.position != Position() or self.ahead.bounds or self.generation or self.written)
 
     @property
@@ -164,11 +166,11 @@ class Progress:
         return position if end == position.sequence else Position(position.incarnation_ns, end, self.ahead_ns)
 
     def has(self, record: Record) -> bool:
-        """Return whether this record is one of those in `ahead`."""
+        """Return whether a record beyond the position has already been stored or skipped."""
         return record.sequence in self.ahead and record.timestamp_ns <= self.ahead_ns
 
     def new_of_author(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return which of the author's next records are not done, and forget what a restore has replaced."""
+        """Return the author's records that still need storing, and forget sequences that a restore has reused."""
         if not self.ahead.bounds:
             return records
         new = [record for record in records if not self.has(record)]
@@ -179,7 +181,7 @@ class Progress:
         return new
 
     def new_of_holder(self, records: Sequence[Record]) -> list[Record]:
-        """Return which of a holder's records to store. Those that may conflict with others are left to the author."""
+        """Return the mirror's records that need storing. Records that may conflict are fetched from the author."""
         if records and self.ahead.bounds and records[0].incarnation_ns != self.ahead_incarnation_ns:
             return []
         oldest_ns = self.position.time_ns + bool(self.generation)
@@ -198,21 +200,21 @@ class Progress:
         return record.incarnation_ns <= position.incarnation_ns
 
     def enter(self, incarnation_ns: int) -> None:
-        """Start from the beginning of a newer stream, if the author has not said where to continue in it."""
+        """Reset the position to the beginning of the stream if `incarnation_ns` is a newer incarnation."""
         if incarnation_ns > self.position.incarnation_ns:
             if self.position.incarnation_ns and self.ahead_incarnation_ns != incarnation_ns:
                 self.ahead = Sequences()
             self.position = Position(incarnation_ns, 0)
 
     def move(self, position: Position) -> None:
-        """Continue at a position that the author has found."""
+        """Continue at a position that the author resolved; moving backwards starts a new generation."""
         self.generation += position.sequence < self.position.sequence
         if self.start != ALL:
             self.start, self.floor_ns = ALL, position.time_ns
         self.position = position
 
     def restart(self, start: Start, *, is_repeat: bool) -> None:
-        """Forget what is done. With `is_repeat`, the target must not take the records for duplicates."""
+        """Reset the progress to `start`. With `is_repeat`, change message ids to bypass the target's deduplication."""
         self.position, self.ahead, self.start = Position(), Sequences(), start
         self.generation += is_repeat
         if is_repeat:
@@ -225,14 +227,14 @@ class Progress:
             self.ahead.remove_through(position.sequence)
 
     def add(self, record: Record) -> None:
-        """Remember one record as done, without any claim about those before it."""
+        """Mark one record as stored or skipped, without advancing the position."""
         if self._is_full:
             self.overflowed = True
         else:
             self._remember(record)
 
     def found(self, record: Record) -> None:
-        """Remember a record that the target holds; call this in the order of the target stream."""
+        """Mark a record found in the target as stored; call this in the order of the target stream."""
         if not self._is_passed(record):
             if record.timestamp_ns > self.ahead_ns:
                 self.ahead.remove_from(record.sequence)
@@ -244,13 +246,13 @@ class Progress:
         self.ahead.add(record.sequence)
 
     def skip(self, record: Record, reason: str) -> None:
-        """Remember a record that will not be stored."""
+        """Mark a record as permanently skipped, with the reason."""
         self.add(record)
         self.skipped = [*self.skipped, (record.sequence, reason)][-SKIPPED_MAX:]
         self.skipped_total += 1
 
     def wrote(self, places: Iterable[tuple[str, int]]) -> None:
-        """Note where records were stored, unless the next load has to find them in the target stream."""
+        """Record the last sequence written to each target stream, unless the next load must rescan the target."""
         if not self.overflowed and not self._is_full:
             self.local.update((name, max(sequence, self.local.get(name, 0))) for name, sequence in places)
 

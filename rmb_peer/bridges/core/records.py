@@ -1,13 +1,13 @@
-"""A record: one message of a stream, signed by its author (spec bridge 2).
+"""Encoding of a record: one stream message, signed by its author (spec bridge 2).
 
-The signature covers the bytes that are sent. They are canonical, so whoever has stored the message can build them again
-from subject, payload and headers, and hand the record on with the author's own signature.
+The signature covers the encoded bytes. The encoding is canonical, so a subscriber can rebuild it from the stored
+subject, payload and headers, and forward the record with the author's signature.
 
 | field | form |
 |---|---|
 | mark | `RB`, then the version, 1 |
 | author | 32 bytes, ed25519 |
-| incarnation, sequence, time | 8 bytes each, big endian: when the stream was made, the place in it, when it came |
+| incarnation, sequence, time | 8 bytes each, big endian: stream creation time, stream sequence, message timestamp |
 | network, stream, subject | length, then UTF-8 |
 | headers | count; for each name and value: length, then bytes |
 | payload | the rest |
@@ -42,25 +42,25 @@ PUBLIC_KEY = b"X-Rhio-PublicKey"
 SIGNATURE = b"X-Rhio-Signature"
 NETWORK = b"X-Rhio-Network"
 ORIGIN = b"X-Rhio-Origin"
-"""`sequence incarnation time stream`: what else is needed to build the record again."""
+"""Header with `sequence incarnation time stream`, the fields needed to rebuild a record from a stored message."""
 SUBJECT = b"X-Rhio-Subject"
-"""The author's subject, if the message is stored under another one."""
+"""Header with the original subject, if the message is stored under a mapped subject."""
 MESSAGE_ID = b"Nats-Msg-Id"
 
 
 class Record(NamedTuple):
-    """One message of a stream.
+    """One message of a source stream, with the origin fields that its author signs.
 
     Attributes:
-        network: records of another network are refused.
-        author: ed25519 public key.
-        stream: name of the origin stream.
-        incarnation_ns: when that stream was made; a stream that is deleted and made again counts from 1.
-        sequence: of the message in it.
-        timestamp_ns: when it was stored there.
-        subject: what it was published to.
-        headers: in their order, as the publisher wrote them.
-        payload: as it is.
+        network: the network name; records of another network are rejected.
+        author: the publisher's ed25519 public key.
+        stream: name of the source stream.
+        incarnation_ns: when that stream was created; a recreated stream restarts at sequence 1.
+        sequence: the message's sequence in that stream.
+        timestamp_ns: when the message was stored there.
+        subject: the subject that the message was published to.
+        headers: the original headers, in order.
+        payload: the unchanged message body.
     """
 
     network: str
@@ -75,12 +75,12 @@ class Record(NamedTuple):
 
     @property
     def message_id(self) -> str:
-        """What the target's server recognises a repeat by."""
+        """The `Nats-Msg-Id` by which the target server deduplicates this record."""
         return f"{self.author.hex()}:{self.stream}:{self.incarnation_ns}:{self.sequence}"
 
 
 def encode(record: Record) -> bytes:
-    """The canonical bytes, which are signed and sent."""
+    """Return the canonical encoding of a record, which is signed and sent."""
     parts = [MARK, record.author, _NUMBERS.pack(record.incarnation_ns, record.sequence, record.timestamp_ns)]
     parts += [field(text.encode()) for text in (record.network, record.stream, record.subject)]
     parts.append(unsigned(len(record.headers)))
@@ -90,10 +90,10 @@ def encode(record: Record) -> bytes:
 
 
 def decode(data: bytes) -> Record:
-    """The record in these bytes. Check it with `why_unstorable` before using its subject or headers.
+    """Decode a record. Check it with `why_unstorable` before using its subject or headers.
 
     Raises:
-        BadRecord: they are not what `encode` makes of any record.
+        BadRecord: the data is not a canonically encoded record.
     """
     if not data.startswith(MARK):
         raise BadRecord("no record of version 1")
@@ -114,9 +114,9 @@ def decode(data: bytes) -> Record:
 
 
 def headers_at_target(record: Record, signature: bytes, generation: int = 0, *, is_mapped: bool = False) -> Headers:
-    """The headers with which a record is published at the target: its own, and what `from_stored` needs.
+    """Return the headers to publish at the target: the record's own, plus those that `from_stored` needs.
 
-    A `generation` keeps the message id unique when sequences are used again after a restore or a rewind.
+    A `generation` keeps the message id unique when sequences are reused after a restore or a rewind.
     """
     message_id = f"{record.message_id}:{generation}" if generation else record.message_id
     origin = f"{record.sequence} {record.incarnation_ns} {record.timestamp_ns} {record.stream}"
@@ -152,7 +152,7 @@ def came_from_elsewhere(headers: Headers) -> bool:
 
 
 def is_signed(record: Record, signature: bytes, verifier: Verifier) -> bool:
-    """Return whether a result of `from_stored` is what its author has signed."""
+    """Return whether `signature` is the author's valid signature of a record rebuilt by `from_stored`."""
     try:
         verifier.check(encode(record), signature)
     except (BadRecord, struct.error, UnicodeError):
@@ -161,9 +161,9 @@ def is_signed(record: Record, signature: bytes, verifier: Verifier) -> bool:
 
 
 def from_stored(subject: str, headers: Headers, payload: bytes) -> tuple[Record, bytes] | None:
-    """The record and its signature from a message that a bridge has stored; nothing when none has.
+    """Rebuild the record and signature from a replicated message; return `None` if it lacks valid bridge headers.
 
-    The signature has to be checked by whoever believes the record.
+    The caller must verify the signature before trusting the record.
     """
     author, signature, origin = (value_of(headers, name) for name in (PUBLIC_KEY, SIGNATURE, ORIGIN))
     if author is None or signature is None or origin is None:

@@ -1,4 +1,4 @@
-"""Questions and answers of `bridge.messages` as bytes; see `schemas/bridge.proto`."""
+"""Encoding of the requests and responses of `bridge.messages`; see `schemas/bridge.proto`."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -13,24 +13,24 @@ from rmb_peer.bridges.core.subjects import BadSubject, check_filter
 from rmb_peer.protocol.pb.bridge_pb2 import MessagesAnswer, MessagesQuestion
 
 MESSAGES = "bridge.messages"
-"""The command of these questions."""
+"""Command that requests the messages of a stream."""
 
 ANSWER_BYTES = 1024 * 1024
-"""What an answer holds, unless one record is larger."""
+"""Maximum size of the records in a response, unless a single record is larger."""
 
 WAIT_S_MAX = 60.0
-"""Longest time that a question may be held."""
+"""Maximum time that a long-poll request may be held open."""
 
 NUMBER_MAX = 2**63 - 1
 """Largest sequence, change number or incarnation: they are stored as signed 64-bit integers."""
 
 FILTERS_MAX = 256
-"""Filters of one question."""
+"""Maximum number of subject filters in one request."""
 
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """What is asked; the fields are those of `MessagesQuestion`."""
+    """A `bridge.messages` request for the next records of a stream; the fields are those of `MessagesQuestion`."""
 
     network: str
     author: bytes
@@ -47,7 +47,7 @@ class Question:
     confirmed: int = 0
 
     def to_bytes(self) -> bytes:
-        """As it is sent."""
+        """Serialize the request as protobuf."""
         return MessagesQuestion(
             network=self.network,
             author=self.author,
@@ -66,10 +66,10 @@ class Question:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "Question":
-        """Read one; sizes and times are brought within their limits.
+        """Parse a request, and clamp its sizes and times to their limits.
 
         Raises:
-            BadRecord: it is none.
+            BadRecord: the request is malformed.
         """
         try:
             asked = MessagesQuestion.FromString(data)
@@ -101,7 +101,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """What is answered; the fields are those of `MessagesAnswer`. Records are their bytes and signatures."""
+    """A `bridge.messages` response (`MessagesAnswer`); each record is a pair of its encoding and its signature."""
 
     stream: str = ""
     incarnation_ns: int = 0
@@ -116,7 +116,7 @@ class Reply:
     removed: int = 0
 
     def to_bytes(self) -> bytes:
-        """As it is sent."""
+        """Serialize the response as protobuf."""
         answer = MessagesAnswer(
             stream=self.stream,
             incarnation_ns=self.incarnation_ns,
@@ -135,10 +135,10 @@ class Reply:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "Reply":
-        """Read one.
+        """Parse a response.
 
         Raises:
-            BadRecord: it is none.
+            BadRecord: the response is malformed.
         """
         try:
             said = MessagesAnswer.FromString(data)
@@ -159,10 +159,10 @@ class Reply:
         )
 
     def verified(self, question: Question) -> tuple[Answer, dict[int, bytes]]:
-        """The answer with records that their author has signed, and their signatures by sequence.
+        """Decode and verify the records; return the decoded response and the signatures by sequence.
 
         Raises:
-            BadRecord: a record is not of the author, network and stream that were asked for.
+            BadRecord: a record has a bad signature, or is not of the requested author, network and stream.
         """
         records: list[Record] = []
         signatures = {}

@@ -1,4 +1,4 @@
-"""Notifications that S3 servers send about their buckets, in the form that AWS and those like it have."""
+"""Parsing of S3 bucket event notifications in the AWS format."""
 
 import json
 from collections.abc import Iterator
@@ -6,7 +6,7 @@ from urllib.parse import unquote_plus
 
 
 def changed_objects(event: bytes) -> Iterator[tuple[str, str]]:
-    """Bucket and key of each object that is named; nothing when it is no notification."""
+    """Yield the bucket and key of each object in an S3 event notification. Ignore malformed input."""
     try:
         said = json.loads(event)
     except ValueError:

@@ -1,7 +1,7 @@
-"""What a bridge notes in a bucket beside its objects, as rhio does (spec bridge 10).
+"""Names and format of the rhio-compatible sidecar files that a bridge stores in a bucket (spec bridge 10).
 
-For the object `K` there is `.rhio/K.rhio.json` with its root hash, and `.rhio/K.rhio.bao4` with its tree of hashes when
-it is larger than one group. The prefix `.rhio/` belongs to bridges as a whole; every other key belongs to its owner.
+For the object `K`, `.rhio/K.rhio.json` holds its root hash, and `.rhio/K.rhio.bao4` its outboard (hash tree) if the
+object is larger than one chunk group. The prefix `.rhio/` is reserved for bridges; all other keys belong to the user.
 """
 
 import base64
@@ -17,24 +17,24 @@ PREFIX = ".rhio/"
 OUTBOARD, META = ".rhio.bao4", ".rhio.json"
 META_TYPE = (("content-type", "application/json"),)
 META_BYTES_MAX = 64 * 1024
-"""A larger file is no sidecar."""
+"""Maximum size of a metadata sidecar; a larger file is not treated as one."""
 
 SEGMENT_BYTES_MAX = 255
-"""Between two slashes of a key, on servers that store objects as files."""
+"""Maximum length of one path segment of a key, on servers that store objects as files."""
 
 
 def outboard_key(key: str) -> str:
-    """Where the tree of hashes of an object is."""
+    """Return the key of the sidecar that holds an object's outboard (hash tree)."""
     return _beside(key, OUTBOARD)
 
 
 def meta_key(key: str) -> str:
-    """Where the root hash of an object is."""
+    """Return the key of the JSON sidecar that holds an object's root hash."""
     return _beside(key, META)
 
 
 def former_key(key: str, ending: str) -> str | None:
-    """Where older bridges put the sidecar of a key with a long last segment; None if that is where it is now."""
+    """Return the sidecar key that older releases used for a key with a long last segment; `None` if it is the same."""
     name = f"{PREFIX}{key}{ending}"
     return name if len(name.encode()) <= KEY_BYTES_MAX and name != _beside(key, ending) else None
 
@@ -43,20 +43,20 @@ def _beside(key: str, ending: str) -> str:
     name = f"{PREFIX}{key}{ending}"
     if len(name.encode()) <= KEY_BYTES_MAX and len(name.rpartition("/")[2].encode()) <= SEGMENT_BYTES_MAX:
         return name
-    return f"{PREFIX}{blake2s(key.encode()).hexdigest()}{ending}"  # a key that leaves no room for more
+    return f"{PREFIX}{blake2s(key.encode()).hexdigest()}{ending}"  # the key is too long to extend
 
 
 @dataclass(frozen=True, slots=True)
 class Meta:
-    """The note about one version of an object.
+    """The contents of a JSON sidecar, which describes one version of an object.
 
     Attributes:
         root: BLAKE3 hash of the content.
-        size: of the content.
-        key, bucket: at the author.
-        is_complete: whether the object is there as a whole.
-        author, signature: of the change that announced it; nothing for our own objects.
-        etag: which version is described; rhio does not say it.
+        size: object size in bytes.
+        key, bucket: the object's location at the publisher.
+        is_complete: whether the object is completely stored.
+        author, signature: from the change that announced the object; `None` for objects published here.
+        etag: the ETag of the described version; rhio does not write it.
     """
 
     root: bytes
@@ -69,7 +69,7 @@ class Meta:
     etag: str | None = None
 
     def to_json(self) -> bytes:
-        """The file, with the fields that rhio knows first and in its order."""
+        """Serialize the sidecar as JSON, with rhio's fields first and in rhio's order."""
         said: dict[str, Any] = {
             "hash": base64.b32encode(self.root).decode().rstrip("=").lower(),
             "size": self.size,
@@ -85,7 +85,7 @@ class Meta:
 
     @classmethod
     def from_json(cls, data: bytes) -> "Meta | None":
-        """The note in a file; nothing when it is none."""
+        """Parse a JSON sidecar; return `None` if it is malformed."""
         try:
             said = json.loads(data)
             root = base64.b32decode(said["hash"].upper() + "=" * (-len(said["hash"]) % 8))

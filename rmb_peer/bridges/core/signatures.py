@@ -1,8 +1,7 @@
-"""One ed25519 signature for several records, in a form that lets each of them be handed on alone (spec bridge 2.1).
+"""Batch signatures: one ed25519 signature for several records, each verifiable on its own (spec bridge 2.1).
 
-Signing and checking cost more than all the rest that is done to a small message. So up to eight records that are sent
-together are signed as a hash tree: the signature covers its root, and each record carries the hashes that lead there.
-A record that is sent alone is signed itself.
+Signing and verifying dominate the cost of a small message. So up to eight records that are sent together form a Merkle
+tree: the signature covers its root, and each record carries its Merkle path. A single record is signed directly.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,21 +14,21 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 GROUP = 8
-"""Records under one signature. Twice as many would save 4 µs for each, and make it 32 bytes larger in every store."""
+"""Records per signature. Doubling it would save 4 µs per record, but add 32 bytes to each stored signature."""
 
 SIGNATURE_BYTES = 64
 HASH_BYTES = 32
 PATH_BYTES_MAX = HASH_BYTES * 8
-"""A reader takes trees of up to 256 records."""
+"""Maximum size of a Merkle path that a verifier accepts, enough for trees of 256 records."""
 
 ROOT = b"RB tree\x01"
-"""Before the root, where it is signed: no record begins like that."""
+"""Domain-separation prefix of a signed Merkle root; no record starts with these bytes."""
 
 _LEAF, _NODE = b"\x00", b"\x01"
 
 
 def sign(key: "SigningKey", records: Sequence[bytes]) -> Iterator[bytes]:
-    """A signature for each of these records, in their order."""
+    """Sign the encoded records in batches, and yield each record's signature with its Merkle path, in order."""
     for start in range(0, len(records), GROUP):
         group = records[start : start + GROUP]
         if len(group) == 1:
@@ -42,7 +41,7 @@ def sign(key: "SigningKey", records: Sequence[bytes]) -> Iterator[bytes]:
 
 
 def _tree(row: list[bytes]) -> tuple[bytes, list[bytes]]:
-    """The root over these hashes, and for each the neighbours on its way there."""
+    """Build a Merkle tree over the leaf hashes; return its root and the Merkle path of each leaf."""
     paths = [b""] * len(row)
     width = 1  # leaves below each node of the row
     while len(row) > 1:
@@ -54,29 +53,29 @@ def _tree(row: list[bytes]) -> tuple[bytes, list[bytes]]:
             for leaf in range(place * width, min(middle + width, len(paths))):
                 paths[leaf] += right if leaf < middle else left
         if len(row) % 2:
-            above.append(row[-1])  # without a neighbour it goes up as it is
+            above.append(row[-1])  # a node without a sibling moves up unchanged
         row, width = above, 2 * width
     return row[0], paths
 
 
 def _node(one: bytes, other: bytes) -> bytes:
-    """The smaller hash goes first, so that a path does not have to say which side it is on."""
+    """Return the parent hash of two nodes. They are sorted first, so a path needs no left/right flags."""
     return sha256(_NODE + one + other if one < other else _NODE + other + one).digest()
 
 
 class Verifier:
-    """Checks the signatures of one author; that of a tree once, however many of its records come."""
+    """Verifier of one author's record signatures. It caches the last Merkle root, so a batch is verified once."""
 
     def __init__(self, author: bytes) -> None:
-        """Believe this ed25519 public key."""
+        """Verify against `author`, an ed25519 public key."""
         self._author = author
         self._known: tuple[bytes, bytes] | None = None
 
     def check(self, data: bytes, signature: bytes) -> None:
-        """Check one record.
+        """Verify the signature of one encoded record.
 
         Raises:
-            BadRecord: its author has not signed it.
+            BadRecord: the signature is invalid.
         """
         path = signature[SIGNATURE_BYTES:]
         if len(signature) < SIGNATURE_BYTES or len(path) % HASH_BYTES or len(path) > PATH_BYTES_MAX:

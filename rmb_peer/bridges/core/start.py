@@ -1,4 +1,4 @@
-"""Where a subscription starts in a stream: the `start` setting and `bridge rewind --to`."""
+"""The start position of a subscription in a stream, set by the `start` setting or `bridge rewind --to`."""
 
 from typing import NamedTuple
 

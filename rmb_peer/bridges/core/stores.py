@@ -1,6 +1,6 @@
-"""Which control headers of KV buckets and object stores the target obeys, and which chunks an object refers to.
+"""Rules for replicating NATS KV buckets and object stores: allowed control headers and object chunk references.
 
-The author is untrusted. A rollup is obeyed only for the message's own subject, and only in the subjects of stores.
+The author is untrusted. A rollup is applied only to the message's own subject, and only for KV and object subjects.
 """
 
 import json
@@ -21,14 +21,14 @@ _TTL_S_MAX = 100 * 365 * 86400
 
 
 class ObjectInfo(NamedTuple):
-    """The part of an object's metadata that concerns its chunks."""
+    """The fields of a NATS object's metadata that identify its chunks and mark its deletion."""
 
     nuid: str
     is_deleted: bool
 
 
 def is_object_info(subject: str) -> bool:
-    """Return whether this subject holds the metadata of an object."""
+    """Return whether this is the metadata subject of an object in a NATS object store."""
     return subject.startswith("$O.") and _OBJECT_INFO.fullmatch(subject) is not None
 
 
@@ -40,7 +40,7 @@ def allows_rollup(config: Mapping[str, Any]) -> bool:
 def control_headers(subject: str, headers: Headers, config: Mapping[str, Any]) -> Headers:
     """Return the control headers to publish with a message, given the configuration of the target stream.
 
-    They belong before all other headers: some servers look only at the first occurrence of a name's text.
+    They must precede all other headers: some servers look only at the first occurrence of a name's text.
     """
     is_key = subject.startswith("$KV.")
     if not headers or not (is_key or is_object_info(subject)):
@@ -56,7 +56,7 @@ def control_headers(subject: str, headers: Headers, config: Mapping[str, Any]) -
 
 
 def _ttl_s(value: bytes) -> int:
-    """Return whole seconds, as the server counts them; 0 for what it would reject, and for `never`."""
+    """Parse a `Nats-TTL` value into whole seconds; return 0 for `never` and for values that the server rejects."""
     if len(value) > 64:
         return 0
     if value.isdigit():
@@ -68,7 +68,7 @@ def _ttl_s(value: bytes) -> int:
 
 
 def object_info(payload: bytes) -> ObjectInfo | None:
-    """Parse the metadata of an object; `None` unless it names its chunks by one literal token."""
+    """Parse a NATS object's metadata; return `None` unless its chunk id is one literal subject token."""
     try:
         info = json.loads(payload)
     except (ValueError, RecursionError):

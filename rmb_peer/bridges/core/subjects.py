@@ -1,34 +1,33 @@
-"""Subjects and filters as a NATS server reads them (spec bridge 1).
+"""Validation and matching of NATS subjects and filters (spec bridge 1).
 
-A subject is what a message is published to; a filter may hold wildcards: `*` stands for one token, `>` at the end for
-one or more.
+A message is published to a subject. A filter may contain wildcards: `*` matches one token, and a final `>` one or more.
 """
 
 from collections.abc import Iterable
 from functools import lru_cache
 
 SUBJECT_BYTES_MAX = 1024
-"""Longer ones are refused. A NATS server takes 4 KiB for a whole command line."""
+"""Maximum length of a subject. A NATS server accepts 4 KiB for a whole protocol line."""
 
 ONE, REST = "*", ">"
 
 STREAM_NAME_BYTES_MAX = 255
-"""The limit of a NATS server."""
+"""Maximum length of a stream name on a NATS server."""
 
 _SYSTEM = ("$JS", "$JSC", "$SYS", "$NRG", "$MQTT", "$SRV", "$GR", "$GNR", "$LDS", "_INBOX", "_GR_", "_R_", "_SYS")
 """First tokens of the subjects that NATS servers and clients use for their APIs, replies and cluster traffic."""
 
 
 class BadSubject(ValueError):
-    """Not a subject, or not a filter; the text says why."""
+    """An invalid subject or filter; the message gives the reason."""
 
 
 @lru_cache(maxsize=4096)  # the messages of a stream share a few subjects
 def check_subject(text: str) -> str:
-    """Return a literal subject.
+    """Validate a literal subject and return it.
 
     Raises:
-        BadSubject: it is none, for example because a token is a wildcard.
+        BadSubject: the subject is invalid, for example because a token is a wildcard.
     """
     for token in _tokens(text):
         if token in (ONE, REST):
@@ -37,10 +36,10 @@ def check_subject(text: str) -> str:
 
 
 def check_filter(text: str) -> str:
-    """Return a filter: a subject that may hold wildcards.
+    """Validate a filter (a subject that may contain wildcards) and return it.
 
     Raises:
-        BadSubject: it is none.
+        BadSubject: the filter is invalid.
     """
     tokens = _tokens(text)
     if REST in tokens[:-1]:
@@ -63,7 +62,7 @@ def _tokens(text: str) -> list[str]:
 
 @lru_cache(maxsize=4096)
 def matches(filter_: str, subject: str) -> bool:
-    """Whether a literal subject is one of those that a filter means."""
+    """Return whether a literal subject matches a filter."""
     wanted, tokens = filter_.split("."), subject.split(".")
     if wanted[-1] == REST:
         wanted.pop()
@@ -91,10 +90,10 @@ def why_reserved(filter_: str, subject: str) -> str | None:
 
 
 def check_mapping(filter_: str, target: str) -> str:
-    """Return a filter to which the subjects of `filter_` can be mapped.
+    """Check that the subjects of `filter_` can be mapped to the filter `target`, and return `target`.
 
     Raises:
-        BadSubject: its wildcards differ from those of `filter_`, or it is a system subject.
+        BadSubject: the wildcards of `target` differ from those of `filter_`, or it is a system subject.
     """
     wildcards, others = ([one for one in text.split(".") if one in (ONE, REST)] for text in (filter_, target))
     if reason := why_reserved(target, check_filter(target)):
@@ -106,7 +105,7 @@ def check_mapping(filter_: str, target: str) -> str:
 
 @lru_cache(maxsize=4096)
 def mapped(filter_: str, target: str, subject: str) -> str:
-    """Return `target` with its wildcards replaced by what those of `filter_` match in `subject`."""
+    """Map `subject` to `target`, filling the wildcards of `target` with the tokens that `filter_` matched."""
     wanted = filter_.split(".")
     tokens = subject.split(".", len(wanted) - 1)
     values = (token for want, token in zip(wanted, tokens, strict=True) if want in (ONE, REST))
@@ -119,7 +118,7 @@ def is_stream_name(text: str) -> bool:
 
 
 def overlap(first: str, second: str) -> bool:
-    """Whether some subject matches both filters. Never to be used for a concrete subject: see `matches`."""
+    """Return whether some subject matches both filters. For a literal subject, use `matches` instead."""
     a, b = first.split("."), second.split(".")
     for one, other in zip(a, b, strict=False):
         if REST in (one, other):
@@ -130,7 +129,7 @@ def overlap(first: str, second: str) -> bool:
 
 
 def covers(wide: str, narrow: str) -> bool:
-    """Whether every subject that matches `narrow` matches `wide`, too."""
+    """Return whether every subject that matches `narrow` also matches `wide`."""
     a, b = wide.split("."), narrow.split(".")
     for place, want in enumerate(a):
         if want == REST:
@@ -141,7 +140,7 @@ def covers(wide: str, narrow: str) -> bool:
 
 
 def intersection(first: str, second: str) -> str | None:
-    """The filter of the subjects that match both; nothing when there are none."""
+    """Return the filter for the subjects that match both filters, or `None` if there are none."""
     a, b = first.split("."), second.split(".")
     shared: list[str] = []
     for place in range(max(len(a), len(b))):
@@ -158,13 +157,13 @@ def intersection(first: str, second: str) -> str | None:
 
 
 def without_covered(filters: Iterable[str]) -> tuple[str, ...]:
-    """The same subjects with fewer filters, sorted: those that another one covers are left out."""
+    """Return the filters sorted, without duplicates and without those that another filter covers."""
     distinct = sorted(set(filters))
     return tuple(one for one in distinct if not any(other != one and covers(other, one) for other in distinct))
 
 
 def common_filter(filters: Iterable[str]) -> str:
-    """One filter that covers all of them: the tokens that they share at the beginning, then `>`."""
+    """Return one filter that covers all given filters: their common leading tokens, then `>`."""
     all_tokens = [one.split(".") for one in filters]
     if len(all_tokens) == 1:
         return ".".join(all_tokens[0])
@@ -174,5 +173,5 @@ def common_filter(filters: Iterable[str]) -> str:
             break
         shared.append(tokens[0])
     if any(len(tokens) == len(shared) for tokens in all_tokens):
-        shared.pop()  # `>` stands for one token at least
+        shared.pop()  # `>` needs at least one token
     return ".".join([*shared, REST])

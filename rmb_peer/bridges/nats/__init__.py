@@ -1,1 +1,1 @@
-"""NATS on both sides of a bridge: `connection` dials, `origin` reads a stream, `target` writes into one."""
+"""NATS access for bridges: `connection` connects, `cursor` and `peeking` read a stream, `target` writes to one."""

@@ -1,8 +1,8 @@
-"""Limits the bytes that all readers of one NATS connection hold at a time.
+"""Memory budget that limits the bytes held at a time by all readers of one NATS connection.
 
-Bytes belong to the task that read them until it reads again, closes its reader or ends. A task that serves a request
-therefore holds them while the response is signed and handed over. A carrier that then queues the response sets
-`UNSENT_BYTES`, and its requests read nothing while that queue is long.
+Bytes are charged to the task that read them until it reads again, closes its reader or ends. A task that serves a
+request therefore holds them while the response is signed and passed to the transport. A transport that queues responses
+sets `UNSENT_BYTES`, and its requests read nothing while that queue is long.
 """
 
 import asyncio
@@ -12,19 +12,22 @@ from contextvars import ContextVar
 from typing import Any
 
 BUDGET_BYTES = 8 * 1024 * 1024
-"""A response exists in several copies on its way out. Also far below the 64 MiB at which a server drops a client."""
+"""Read budget per NATS connection.
+
+It is small because a response is copied several times before it is sent, and a server drops a client at 64 MiB.
+"""
 
 HOLD_S_MAX = 5.0
-"""Bytes that were handed out are released after this time, so that a stalled peer cannot block the others."""
+"""Time after which a reader's bytes are released automatically, so that a stalled peer cannot block the others."""
 
 UNSENT_BYTES: ContextVar[Callable[[], int] | None] = ContextVar("unsent_bytes", default=None)
-"""Returns the size of the send queue that the current task's response will join."""
+"""Callback that returns the size of the send queue that the current task's response will join."""
 
 _POLL_S = 0.01
 
 
 class Budget:
-    """Grants bytes in the order of the requests. A request above the total is granted alone."""
+    """A FIFO semaphore of bytes, held per task. A request larger than the total is granted exclusively."""
 
     def __init__(self, total_bytes: int = BUDGET_BYTES) -> None:
         self._total_bytes = self._free_bytes = total_bytes
@@ -34,7 +37,7 @@ class Budget:
         self._queueing = asyncio.Lock()
 
     async def reserve(self, size_bytes: int) -> None:
-        """Release what the current task holds, and wait until it holds this much."""
+        """Release the current task's reservation, then wait until `size_bytes` are reserved for it."""
         task, unsent_bytes = _current_task(), UNSENT_BYTES.get()
         self._release(task)
         if unsent_bytes is None:
@@ -60,7 +63,7 @@ class Budget:
             raise
 
     def keep(self, size_bytes: int) -> None:
-        """Reduce the reservation of the current task to what it has read."""
+        """Shrink the current task's reservation to `size_bytes`, the amount that it has read."""
         task = _current_task()
         if not size_bytes:
             self._release(task)
@@ -72,7 +75,7 @@ class Budget:
             self._grant()
 
     def release(self) -> None:
-        """Release what the current task holds."""
+        """Release the current task's reservation."""
         self._release(_current_task())
 
     def _release(self, task: "asyncio.Task[Any]") -> None:

@@ -20,13 +20,13 @@ from nats.protocol.parser import Parser
 from rmb_peer.transport.nats_tls import TlsEnforcingClient
 
 INVALID_BYTE = "\x1a"
-"""Precedes the hex digits of subject bytes that are not UTF-8. No valid subject contains a control character."""
+"""Escape character before the hex digits of non-UTF-8 subject bytes. No valid subject has a control character."""
 
 _VIOLATION = re.compile(rb"-ERR 'Permissions Violation for (Publish|Subscription) to \"((?:[^\"\\]|\\.)*)\"")
 
 
 class Raw(NamedTuple):
-    """A message as it came. `size_bytes` is what JetStream counts against the limit of a pull."""
+    """An unparsed NATS message. `size_bytes` is the size that JetStream counts against a pull's byte limit."""
 
     subject: str
     reply: str
@@ -56,7 +56,7 @@ codecs.register_error(_MARK_INVALID, _mark_invalid)
 
 
 class _Parser(Parser):
-    """Splits message lines at spaces only, as the server does. The library parses all other lines."""
+    """NATS protocol parser that splits message lines at spaces only, as the server does. nats-py parses the rest."""
 
     def __init__(self, client: "Client") -> None:
         super().__init__(client)
@@ -91,10 +91,10 @@ class _Parser(Parser):
 
 
 class Client(TlsEnforcingClient):
-    """The library's client, with a way past its queues, tasks and header dictionaries for subscriptions of our own.
+    """A nats-py client whose `take` subscriptions bypass the library's queues, tasks and header parsing.
 
     Attributes:
-        on_denied: called with each permissions error; they must be quick and not raise.
+        on_denied: callbacks for each permissions error; they must be quick and not raise.
     """
 
     def __init__(self) -> None:
@@ -105,14 +105,14 @@ class Client(TlsEnforcingClient):
         self.on_denied: set[Callable[[Denial], None]] = set()
 
     async def take(self, subject: str, taker: Callable[[Raw], None]) -> Subscription:
-        """Subscribe, and call `taker` with each message; it must be quick and not raise."""
+        """Subscribe to `subject` and call `taker` with each raw message. `taker` must be quick and not raise."""
         subscription = await self.subscribe(subject, cb=_nothing)
         if subscription._id in self._subs:  # the library swallows cancellations, so it may be released by now
             self._takers[subscription._id] = taker
         return subscription
 
     def release(self, subject: str, taker: Callable[[Raw], None] | None = None) -> None:
-        """Undo `take`, also one that was cancelled. It does not wait, so a cancellation cannot interrupt it."""
+        """Unsubscribe a `take` subscription, even a cancelled one. This does not wait, so it cannot be interrupted."""
         for subscription in self._subs.values():
             if subscription.subject == subject and taker in (None, self._takers.get(subscription._id, taker)):
                 task = asyncio.create_task(self._unsubscribe(subscription))
@@ -134,7 +134,7 @@ class Client(TlsEnforcingClient):
             taker(Raw(name, inbox, headers, data, size_bytes))
 
     async def write(self, commands: bytes) -> None:
-        """Send commands of the protocol as they are."""
+        """Send raw NATS protocol commands."""
         await self._send_command(commands)
         if self._flush_queue is not None and self._flush_queue.empty():
             await self._flush_pending()
@@ -144,7 +144,7 @@ class Client(TlsEnforcingClient):
         return self._resp_sub_prefix is not None and subject == f"{self._resp_sub_prefix.decode()}*"
 
     def deny(self, denial: Denial) -> None:
-        """Report a permissions error to those who wait."""
+        """Report a permissions error to the `on_denied` callbacks."""
         for callback in tuple(self.on_denied):
             callback(denial)
         if self.is_request_inbox(denial.subject):  # the next request subscribes again
@@ -153,4 +153,4 @@ class Client(TlsEnforcingClient):
 
 
 async def _nothing(message: Msg) -> None:
-    """What the library is told to call; our messages do not get there."""
+    """Do nothing: a placeholder for the callback that nats-py requires and `take` bypasses."""

@@ -1,4 +1,4 @@
-"""One connection to NATS, kept up for as long as the bridge runs."""
+"""A bridge's NATS connection, with automatic reconnection."""
 
 import asyncio
 import json
@@ -24,13 +24,13 @@ CONNECT_S_MAX = 5
 """Longest wait for each step of connecting to one server."""
 
 ANSWER_S_MAX = 10.0
-"""Longest wait for an answer of JetStream's API. Estimate: a busy cluster needs seconds to place a consumer."""
+"""Timeout of a JetStream API request. This is an estimate: a busy cluster needs seconds to place a consumer."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.25, 3.0
-"""Pauses between attempts to connect."""
+"""First and maximum backoff between connection attempts."""
 
 PING_EVERY_S, PINGS_OUT_MAX = 5, 2
-"""A server that is silent for 15 s is given up."""
+"""Ping interval and maximum unanswered pings: the connection is dropped after 15 s of silence."""
 
 NO_MESSAGE = 10037
 """JetStream's error code for a message that does not exist."""
@@ -39,7 +39,7 @@ _LOG = get_logger("bridge")
 
 
 class NatsUnavailable(Exception):
-    """The server is away or did not answer; trying again may help."""
+    """The NATS server is unreachable or did not respond; a retry may succeed."""
 
 
 class NatsDenied(NatsUnavailable):
@@ -47,11 +47,11 @@ class NatsDenied(NatsUnavailable):
 
 
 class JetStreamRefused(Exception):
-    """JetStream's API answered with an error.
+    """An error response from the JetStream API.
 
     Attributes:
-        code: the `err_code` of the server.
-        text: its description.
+        code: the server's `err_code`.
+        text: the server's description of the error.
     """
 
     def __init__(self, code: int, text: str) -> None:
@@ -60,13 +60,13 @@ class JetStreamRefused(Exception):
 
 
 class NatsConnection:
-    """Dials until it is connected, and again when the connection is lost.
+    """A NATS connection that retries until it is connected and reconnects when it is lost.
 
     Attributes:
-        up: set while it is connected.
-        last_error: why it is not, in words; empty while it is.
-        max_payload: the largest message that the server takes, headers included.
-        budget: shared by all readers of streams.
+        up: set while connected.
+        last_error: the reason for being disconnected; empty while connected.
+        max_payload: the largest message that the server accepts, including headers.
+        budget: the memory budget shared by all stream readers.
     """
 
     def __init__(self, login: NatsLogin) -> None:
@@ -85,13 +85,13 @@ class NatsConnection:
         return self._login.jetstream_prefix
 
     def publish_subject(self, subject: str) -> str:
-        """Return where to publish a message for a stream. `$KV.` subjects do not cross into another domain."""
+        """Return the subject to publish to: `$KV.` subjects get the API prefix if a JetStream domain is set."""
         if subject.startswith("$KV.") and self._login.domain is not None:
             return f"{self.api_prefix}.{subject}"
         return subject
 
     def use_login(self, login: NatsLogin) -> None:
-        """Use these settings from now on. Reconnects if they, or the contents of their files, have changed."""
+        """Switch to this login, and reconnect if the login or the contents of its files have changed."""
         if login == self._login and login.files_digest() == self._files_digest:
             return
         self._login = login
@@ -100,7 +100,7 @@ class NatsConnection:
         self._lost.set()
 
     async def run(self) -> None:
-        """Keep the connection until cancelled."""
+        """Connect, and reconnect after each failure, until cancelled."""
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             client = Client()
@@ -177,7 +177,7 @@ class NatsConnection:
                 await asyncio.gather(connecting, return_exceptions=True)
 
     async def client(self) -> Client:
-        """The connection, when it is up."""
+        """Wait until the connection is up, and return its client."""
         while self._client is None:
             await self.up.wait()
         return self._client
@@ -189,9 +189,9 @@ class NatsConnection:
     async def listen(
         self, subject: str, taker: Callable[[Raw], None], on_error: Callable[[str], None] | None = None
     ) -> None:
-        """Call `taker` with each message on a subject, on every connection, until cancelled.
+        """Call `taker` with each message on a subject until cancelled, resubscribing after each reconnect.
 
-        A subscription that is denied is retried. `on_error` gets the reason, and an empty text once it works.
+        A denied subscription is retried. `on_error` gets the reason, and an empty string once the subscription works.
         """
         reported = ""
 
@@ -224,11 +224,11 @@ class NatsConnection:
                 await asyncio.sleep(RETRY_S_FIRST)
 
     async def api(self, name: str, question: dict[str, Any] | None = None) -> dict[str, Any]:
-        """Ask JetStream's API, `<api_prefix>.<name>`.
+        """Call the JetStream API at `<api_prefix>.<name>` and return the parsed response.
 
         Raises:
-            NatsUnavailable: no answer.
-            JetStreamRefused: the answer is an error.
+            NatsUnavailable: there was no response.
+            JetStreamRefused: the response is an error.
         """
         payload = b"" if question is None else json.dumps(question).encode()
         reply = await self.request(f"{self.api_prefix}.{name}", payload)
@@ -243,10 +243,10 @@ class NatsConnection:
         return answer
 
     async def request(self, subject: str, payload: bytes) -> Msg:
-        """Ask for one answer.
+        """Send a NATS request and return its response.
 
         Raises:
-            NatsUnavailable: none came.
+            NatsUnavailable: there was no response.
         """
         return await self.calling(
             lambda client: client.request(subject, payload, timeout=ANSWER_S_MAX),
@@ -256,10 +256,10 @@ class NatsConnection:
     async def calling(
         self, call: Callable[[Client], Awaitable[T]], concerns: Callable[[Client, Denial], bool] | None = None
     ) -> T:
-        """Call the library, for as long as the connection lives.
+        """Run `call` with the current client, and abort it if the connection is lost.
 
         Raises:
-            NatsUnavailable: there is no connection, it was lost meanwhile, or the server did not answer.
+            NatsUnavailable: there is no connection, it was lost during the call, or the server did not respond.
             NatsDenied: the server reported a permissions error that `concerns` this call.
         """
         client = self._client
@@ -302,9 +302,9 @@ async def _closed(client: Client) -> None:
         async with asyncio.timeout(CONNECT_S_MAX):
             await client.close()
     except (OSError, TimeoutError, nats.errors.Error):
-        return  # it is gone, which is what was wanted
+        return  # the connection is already closed
 
 
 def _said(error: Exception) -> str:
-    """What went wrong, in words."""
+    """Return a readable description of a nats-py error."""
     return str(error).removeprefix("nats: ").strip("'\" ") or type(error).__name__

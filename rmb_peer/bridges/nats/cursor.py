@@ -1,7 +1,7 @@
-"""A place in a stream from which messages are read in order, without taking anything from anybody.
+"""Ordered, non-destructive reading of a JetStream stream.
 
-A cursor is an ephemeral pull consumer that acknowledges nothing. Its position is a sequence of the *stream*, so it can
-be made again at any time, after a lost connection or a restarted server, and goes on where it was.
+A cursor is an ephemeral pull consumer without acknowledgements. Its position is a *stream* sequence, so it can be
+recreated at the same position after a lost connection or a server restart.
 """
 
 import asyncio
@@ -23,23 +23,23 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 BATCH_MESSAGES = 2000
-"""Messages asked for at once. The answer to a question holds about as many small ones."""
+"""Maximum messages per pull request; about as many small messages as fit in one bridge response."""
 
 FORGET_AFTER_S = 60
-"""A consumer that nobody asks for so long is deleted by the server."""
+"""Idle time after which the server deletes a cursor's consumer (`inactive_threshold`)."""
 
 SETTLE_S_MAX = 2.0
 """Longest wait for the next message of a batch that the server has announced."""
 
 WAITING_BYTES = 64 * 1024
-"""Limit of a pull that waits for new messages. It is outside the budget, because every cursor may have one open."""
+"""Byte limit of a pull that waits for new messages. It is outside the budget, since every cursor may have one open."""
 
 _NS = 1_000_000_000
 _THRESHOLD_ABOVE_LIMIT = 10153
 
 
 class Stored(NamedTuple):
-    """One message of a stream."""
+    """A message read from a JetStream stream, with its sequence and timestamp."""
 
     sequence: int
     timestamp_ns: int
@@ -47,16 +47,16 @@ class Stored(NamedTuple):
     headers: Headers
     payload: bytes
     pending: int
-    """Matching messages behind it, when it was read."""
+    """Number of matching messages after this one at the time it was read."""
 
     @property
     def size_bytes(self) -> int:
-        """Payload and headers."""
+        """The combined size of subject, headers and payload."""
         return len(self.payload) + len(self.subject) + sum(len(name) + len(value) + 4 for name, value in self.headers)
 
 
 class AckMetadata(NamedTuple):
-    """What the acknowledgement subject of a delivered message says about it."""
+    """The metadata encoded in the acknowledgement subject of a delivered JetStream message."""
 
     sequence: int
     delivery: int
@@ -65,10 +65,10 @@ class AckMetadata(NamedTuple):
 
 
 def place_of(reply: str) -> AckMetadata:
-    """Read `$JS.ACK.…`, in the short form and in the longer one of newer servers.
+    """Parse a `$JS.ACK.…` subject, in the short form or the longer form of newer servers.
 
     Raises:
-        ValueError: it is no such subject.
+        ValueError: it is not an acknowledgement subject.
     """
     tokens = reply.split(".")
     if tokens[:2] != ["$JS", "ACK"] or len(tokens) < 9:
@@ -78,20 +78,20 @@ def place_of(reply: str) -> AckMetadata:
 
 
 class Cursor:
-    """Reads the messages of one stream that match some filters.
+    """Ordered reader of the messages in one stream that match a set of filters, using an ephemeral consumer.
 
     Attributes:
-        position: everything that matches has been handed out up to and with this sequence.
+        position: all matching messages up to and including this sequence have been returned.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
-        """Describe it; `open` makes it.
+        """Configure the cursor; `open` creates its consumer.
 
         Args:
-            connection: to the server of the stream.
-            stream: its name.
-            filters: subjects with wildcards; all messages when there are none.
-            after: the first message is the next matching one behind this sequence.
+            connection: the connection to the stream's server.
+            stream: the stream name.
+            filters: subjects with wildcards; empty means all messages.
+            after: reading starts at the first matching message after this sequence.
         """
         self._connection = connection
         self._stream = stream
@@ -107,18 +107,18 @@ class Cursor:
 
     @property
     def pending(self) -> int:
-        """How many matching messages are left, as far as the server has said."""
+        """The number of matching messages still to read, according to the server's last report."""
         return self._undelivered + len(self._ready)
 
     async def open(self) -> None:
-        """Make the consumer.
+        """Create the ephemeral consumer.
 
         Raises:
-            NatsUnavailable: the server is away.
-            StreamGone: there is no such stream.
+            NatsUnavailable: the server is unreachable.
+            StreamGone: the stream does not exist.
         """
         digest = hashlib.blake2s(" ".join((self._stream, *self._filters)).encode(), digest_size=6).hexdigest()
-        name = f"rmb-{digest}-{secrets.token_hex(4)}"  # dots, wildcards and blanks of filters have no place in a name
+        name = f"rmb-{digest}-{secrets.token_hex(4)}"  # a name cannot contain dots, wildcards or spaces
         config: dict[str, Any] = {
             "name": name,
             "deliver_policy": "by_start_sequence",
@@ -156,7 +156,7 @@ class Cursor:
         return await self._connection.api(api, request)
 
     async def _filter_config(self) -> dict[str, Any]:
-        """How the server is to filter; what it cannot do is done here, when messages arrive."""
+        """Return the consumer's filter settings, and enable client-side filtering if the server cannot apply them."""
         self._filters_here = False
         if not self._filters:
             return {}
@@ -169,11 +169,11 @@ class Cursor:
         return {"filter_subject": common_filter(self._filters)}
 
     async def read(self, bytes_max: int, wait_s: float) -> list[Stored]:
-        """The next messages, at least one if there are any within `wait_s`; the first may exceed `bytes_max`.
+        """Return the next messages, waiting up to `wait_s` for the first. Only the first may exceed `bytes_max`.
 
         Raises:
-            NatsUnavailable: the server is away.
-            StreamGone: stream or consumer have been deleted.
+            NatsUnavailable: the server is unreachable.
+            StreamGone: the stream or the consumer was deleted.
         """
         clock = asyncio.get_running_loop().time
         until = clock() + wait_s
@@ -193,7 +193,7 @@ class Cursor:
                     budget.release()
                 else:
                     await pulls.request(BATCH_MESSAGES, WAITING_BYTES, left_s)
-            while pulls.is_open and self._undelivered:  # the server has more at hand
+            while pulls.is_open and self._undelivered:  # the server has more messages ready
                 if not await pulls.wait(SETTLE_S_MAX):
                     break
             if not pulls.is_open and self._undelivered and self._ready_bytes < bytes_max:
@@ -204,7 +204,7 @@ class Cursor:
             raise
 
     async def _fetch(self, bytes_max: int) -> None:
-        """Pull what the server has now, within the budget of the connection."""
+        """Pull the messages that are available without waiting, within the connection's memory budget."""
         budget, pulls = self._connection.budget, self._pulls
         size_bytes = max(bytes_max - self._ready_bytes, WAITING_BYTES)
         await budget.reserve(size_bytes)
@@ -246,11 +246,11 @@ class Cursor:
         self._ready_bytes += stored.size_bytes
 
     def take_missed(self) -> int:
-        """Return 0: no consumer removes messages from the streams that a cursor reads. See `Peeker.take_missed`."""
+        """Return 0 missed messages, since no consumer removes messages from the streams that a cursor reads."""
         return 0
 
     async def close(self) -> None:
-        """Delete the consumer, as far as the server can be reached; it forgets it by itself otherwise."""
+        """Delete the consumer. If the server is unreachable, the consumer expires by itself."""
         self._pulls.close()
         self._connection.budget.release()
         self._ready.clear()

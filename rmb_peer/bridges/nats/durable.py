@@ -31,21 +31,21 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
 
 ACK_EVERY_S = 0.2
-"""Longest delay between a confirmation and its acknowledgement."""
+"""Maximum delay between the readers' confirmation of a message and its JetStream acknowledgement."""
 
 ACK_WAIT_S = 10
-"""After a restart of the bridge, unacknowledged messages are delivered again within this time."""
+"""The consumer's `ack_wait`: after a bridge restart, unacknowledged messages are redelivered within this time."""
 
 _PULL_MESSAGES, _PULL_BYTES, _PULL_S = 1000, 256 * 1024, 15.0
 _LOG = get_logger("bridge")
 
 
 class Durable:
-    """The durable consumer of one publication.
+    """The durable consumer that retains a publication's messages until all readers have stored them.
 
     Attributes:
-        name: of the consumer.
-        last_error: why messages are not held or not acknowledged; empty otherwise.
+        name: the consumer name.
+        last_error: why messages are not retained or not acknowledged; empty otherwise.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class Durable:
         return len(self._held) + self._undelivered
 
     def confirm(self, twin: int, filters: tuple[str, ...], sequence: int, cursor: Cursor | Peeker) -> None:
-        """Note that a twin has stored what matches `filters` through `sequence`; `cursor` is the one that serves it."""
+        """Record that a twin, served by `cursor`, has stored the messages matching `filters` up to `sequence`."""
         if isinstance(cursor, Peeker):
             now_s = asyncio.get_running_loop().time()
             self._confirmations.add(
@@ -75,7 +75,7 @@ class Durable:
             self._has_news = True
 
     async def run(self) -> None:
-        """Keep the consumer and acknowledge what is confirmed, until cancelled. The consumer stays on the server."""
+        """Create the consumer and acknowledge confirmed messages until cancelled. The consumer is never deleted."""
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             pulls = Pulls(self._connection, self._stream, self._hold)
@@ -141,7 +141,7 @@ class Durable:
         self._undelivered, self._has_news = place.pending, True
 
     def _take_confirmed(self) -> bytes:
-        """Return the commands that acknowledge the confirmed messages. A lost one is repeated after the redelivery."""
+        """Remove the confirmed messages and return their ack commands. A lost ack is resent after the redelivery."""
         self._confirmations.expire(asyncio.get_running_loop().time())
         confirmed = [
             sequence

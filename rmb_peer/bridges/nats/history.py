@@ -1,4 +1,4 @@
-"""Finds a position in a stream by its contents (spec bridge 5.1).
+"""Lookup of a stream position by message sequence and timestamp (spec bridge 5.1).
 
 Neither `created` nor a sequence identifies a message: `created` can change while the stream stays the same, and a
 restored stream assigns its sequences a second time. A sequence together with its timestamp does.
@@ -21,13 +21,13 @@ class Mark(NamedTuple):
 
 
 class History:
-    """The messages of one stream at the time of `facts`. Methods raise `NatsUnavailable` and `StreamGone`."""
+    """Position lookups in a stream, as of the snapshot `facts`. Methods raise `NatsUnavailable` and `StreamGone`."""
 
     def __init__(self, connection: NatsConnection, facts: StreamFacts) -> None:
         self._connection, self._facts = connection, facts
 
     async def resume(self, position: Position) -> Position:
-        """Return the position in today's stream that follows everything a reader at `position` has read."""
+        """Return where a reader at `position` must resume, even if the stream was restored or recreated since."""
         created_ns, after = self._facts.incarnation_ns, position.sequence
         is_same = position.incarnation_ns in (0, created_ns)
         if is_same and not after:
@@ -46,7 +46,7 @@ class History:
         return Position(created_ns, older if older > after else min(after, newer - 1), position.time_ns)
 
     async def before(self, start: Start) -> Position:
-        """Return the position just before a start; the end of the stream at the latest."""
+        """Return the position just before `start`, or the end of the stream if `start` is beyond it."""
         if start.time_ns:
             _, newer = await self._around(start.time_ns - 1, self._facts.last)
             return await self._at(newer - 1)
@@ -58,7 +58,7 @@ class History:
         return Position(self._facts.incarnation_ns, sequence, time_ns)
 
     async def _around(self, time_ns: int, limit: int) -> tuple[int, int]:
-        """Bisect up to `limit`: return the last sequence stored by this time (or 0), and the first one stored later."""
+        """Binary-search up to sequence `limit`; return the last sequence stored by `time_ns` (or 0) and the next."""
         low, high = max(self._facts.first, 1), min(limit, self._facts.last)
         older, newer = 0, high + 1
         while low <= high:
@@ -72,7 +72,7 @@ class History:
         return older, newer
 
     async def first_from(self, sequence: int) -> Mark | None:
-        """Return the first message with this sequence or a higher one."""
+        """Return the sequence and timestamp of the first message at or after `sequence`, or `None`."""
         if not self._facts.first or sequence > self._facts.last:
             return None
         request = {"seq": max(sequence, 1), "next_by_subj": ">"}

@@ -1,4 +1,4 @@
-"""How to reach and log in to NATS: every way that its users have."""
+"""NATS connection settings: servers, authentication methods and TLS."""
 
 import hashlib
 import ssl
@@ -14,25 +14,25 @@ from rmb_peer.runtime.text_file import read_text_file
 NAME = "rmb-bridge"
 
 CREDENTIALS_BYTES_MAX = 1024 * 1024
-"""Estimate: a token with many permissions is some kilobytes."""
+"""Maximum size of a credentials file. A JWT with many permissions takes a few kilobytes."""
 
 
 class BadLogin(ValueError):
-    """The settings cannot be used; the text says what to change and holds no secret."""
+    """Invalid NATS connection settings. The message says what to change and contains no secret."""
 
 
 @dataclass(frozen=True)
 class NatsLogin:
-    """Servers, at most one way to log in, and TLS.
+    """NATS connection settings: servers, at most one authentication method, and TLS.
 
     Attributes:
-        servers: URLs (`nats://`, `tls://`, `ws://`, `wss://`) or `host:port`; any of them will do.
-        user, password: a login.
-        token: instead of a login.
-        nkey: seed of an nkey, instead of a login.
-        credentials: path of a `.creds` file, instead of a login.
-        ca: file with the certificates that sign the server's; those of the system by default.
-        certificate, key: files with our own certificate and its key.
+        servers: URLs (`nats://`, `tls://`, `ws://`, `wss://`) or `host:port`; any one of them is used.
+        user, password: for password authentication.
+        token: for token authentication.
+        nkey: the seed for nkey authentication.
+        credentials: path of a `.creds` file.
+        ca: CA certificates that verify the server; the system's by default.
+        certificate, key: files with the client certificate and its key.
         domain: the JetStream domain, if it is not that of the server.
         api_prefix: instead of a domain, the prefix under which the JetStream API is imported from another account.
         inbox_prefix: replaces `_INBOX` in the subjects on which responses arrive.
@@ -68,10 +68,10 @@ class NatsLogin:
         return digest.digest()
 
     def check(self) -> None:
-        """See whether the settings go together.
+        """Validate the server URLs, the authentication method and the prefixes.
 
         Raises:
-            BadLogin: they do not.
+            BadLogin: a setting is invalid or conflicts with another.
         """
         if not self.servers:
             raise BadLogin("name at least one NATS server")
@@ -106,10 +106,10 @@ class NatsLogin:
                 raise BadLogin(f"`{name}` must be usable in a NATS subject: {error}") from None
 
     def options(self) -> dict[str, Any]:
-        """Arguments of the library's `connect`.
+        """Return the keyword arguments for nats-py's `connect`.
 
         Raises:
-            BadLogin: a file cannot be read.
+            BadLogin: a credentials or certificate file cannot be read.
         """
         options: dict[str, Any] = {"servers": [with_scheme(server) for server in self.servers], "name": NAME}
         if self.user is not None:
@@ -141,7 +141,10 @@ class NatsLogin:
 
 
 def _credentials(path: Path) -> Any:
-    """The content of a credentials file; what is not UTF-8 with `\\n`, the library refuses, or reads for ever."""
+    """Read and validate a `.creds` file, normalized to UTF-8 with LF line endings.
+
+    nats-py rejects other encodings and line endings, or never finishes reading them.
+    """
     from nats.aio.client import RawCredentials
 
     try:
@@ -159,12 +162,12 @@ def _credentials(path: Path) -> Any:
 
 
 def with_scheme(server: str) -> str:
-    """A URL; a bare `host:port` is plain NATS."""
+    """Return a server address as a URL, adding `nats://` to a bare `host:port`."""
     return server if "://" in server else f"nats://{server}"
 
 
 def public(server: str) -> str:
-    """The URL without a login in it."""
+    """Return a server's URL without embedded credentials, for logs and errors."""
     scheme, _, rest = with_scheme(server).partition("://")
     return f"{scheme}://{rest.rpartition('@')[2]}"
 

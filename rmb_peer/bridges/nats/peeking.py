@@ -1,7 +1,7 @@
-"""Reads streams whose messages a consumer would use up: work queues, and streams that keep messages for interest alone.
+"""Non-destructive reading of work queue and interest streams, from which a consumer would remove messages.
 
-Messages are asked for one by one by their place, which takes nothing from anybody and is slower than a `Cursor`. What
-the stream's own consumers have finished before it is read here is gone, and is counted; `durable.py` prevents that.
+Messages are fetched one by one with `STREAM.MSG.GET`, which is slower than a `Cursor`. Messages that the stream's own
+consumers acknowledge before they are read here are lost, and are counted; `durable.py` prevents that loss.
 """
 
 import asyncio
@@ -17,28 +17,28 @@ from rmb_peer.bridges.nats.cursor import Cursor, Stored, StreamGone
 from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
 
 LOOK_EVERY_S = 0.25
-"""Pause between looks while there is nothing new: the server says nothing by itself."""
+"""Polling interval while the stream has no new messages; without a consumer the server sends no notification."""
 
 MESSAGES_MAX = 500
-"""Messages of one read; each costs a request."""
+"""Maximum number of messages per read; each one costs a request."""
 
 PROBES_MAX = 64
-"""Requests of one read that tell removed messages from those on other subjects. Gaps beyond that are not counted."""
+"""Maximum requests per read to tell removed messages from those on other subjects. Further gaps are not counted."""
 
 _LIMITS = "limits"
 
 
 class Peeker:
-    """As a `Cursor`, without a consumer.
+    """Stream reader with the interface of `Cursor` that fetches messages by sequence, without a consumer.
 
     Attributes:
-        position: everything that matches has been handed out up to and with this sequence.
-        pending: an upper bound of the matching messages that are left.
+        position: all matching messages up to and including this sequence have been returned.
+        pending: an upper bound on the matching messages still to read.
         newest_ns: the time of the newest message known to be in this incarnation of the stream.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
-        """Read what matches `filters` behind `after`."""
+        """Read the messages that match `filters`, starting after the sequence `after`."""
         self._connection = connection
         self._stream = stream
         self._filters = tuple(filters) or (">",)
@@ -50,7 +50,7 @@ class Peeker:
         self._reads_all_subjects = False
 
     async def open(self) -> None:
-        """Note the state of the stream. Raises as `Cursor.open`."""
+        """Load the stream's initial state. Raises `NatsUnavailable` or `StreamGone`."""
         state = await self._refresh()
         self._client = await self._connection.client()
         if state["messages"]:
@@ -59,7 +59,7 @@ class Peeker:
             self._counted_through = self._last
 
     async def close(self) -> None:
-        """There is nothing to delete."""
+        """Release the current task's share of the memory budget; there is no consumer to delete."""
         self._connection.budget.release()
 
     def take_missed(self) -> int:
@@ -71,7 +71,7 @@ class Peeker:
         return missed
 
     async def read(self, bytes_max: int, wait_s: float) -> list[Stored]:
-        """See `Cursor.read`. Returns nothing before `wait_s` has passed if messages were missed."""
+        """Return the next messages, polling for up to `wait_s`. Return early, possibly empty, if any were missed."""
         clock = asyncio.get_running_loop().time
         until = clock() + wait_s
         self._connection.budget.release()
@@ -85,7 +85,7 @@ class Peeker:
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def _refresh(self) -> dict[str, Any]:
-        """Return the state of the stream, if it still is the one that was opened."""
+        """Fetch the stream's state, and raise `StreamGone` if it was recreated or restored since it was opened."""
         if self._client is not None and not self._connection.is_current(self._client):
             raise NatsUnavailable(self._connection.last_error or "the connection to NATS was interrupted")
         info = await self._info()
@@ -132,7 +132,7 @@ class Peeker:
         return nearest
 
     async def _count_missed(self, before: int) -> None:
-        """Count the removed messages between the position and this sequence."""
+        """Count the removed messages between the current position and the sequence `before`."""
         at = max(self.position, self._counted_through)
         if self._reads_all_subjects:
             self._missed += max(0, before - at - 1)
@@ -167,6 +167,6 @@ class Peeker:
 
 
 def reader(connection: NatsConnection, facts: StreamFacts, filters: Sequence[str], after: int) -> Cursor | Peeker:
-    """What reads this stream without using up its messages; to be opened."""
+    """Return an unopened non-destructive reader: a `Cursor` for limits retention, otherwise a `Peeker`."""
     kind = Cursor if facts.retention == _LIMITS else Peeker
     return kind(connection, facts.name, filters, after)

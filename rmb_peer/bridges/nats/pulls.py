@@ -1,4 +1,4 @@
-"""Pull requests to one JetStream consumer: one at a time, limited by count and bytes, and watched for silence."""
+"""Pull requests to one JetStream consumer: one at a time, limited by count and bytes, with heartbeat monitoring."""
 
 import asyncio
 import json
@@ -15,20 +15,21 @@ HEARTBEAT_S = 2.0
 """How often the server confirms that a waiting pull is still open."""
 
 SILENCE_S_MAX = 7.0
-"""An open pull without a message, status or heartbeat for this long means that the consumer is gone."""
+"""Time without a message, status or heartbeat on an open pull after which the consumer counts as deleted."""
 
 _NS = 1_000_000_000
 _EXPIRES_NS_MIN = 1_000_000
 
 
 class StreamGone(Exception):
-    """The stream, or the consumer in it, is not there; the text says which."""
+    """The stream or its consumer no longer exists; the message says which."""
 
 
 class Pulls:
-    """Bound to the connection on which it subscribed: after a reconnect the server may hold other data.
+    """Sender of pull requests to one JetStream consumer, and receiver of their deliveries.
 
-    Its methods raise `NatsUnavailable` when that connection is lost, and `StreamGone` when the consumer is.
+    It is bound to the connection on which it subscribed, because after a reconnect the server may hold other data. Its
+    methods raise `NatsUnavailable` when that connection is lost, and `StreamGone` when the consumer is lost.
 
     Attributes:
         has_more: the last pull ended because the next message did not fit.
@@ -64,12 +65,12 @@ class Pulls:
         await self._connection.calling(subscribe)
 
     def use(self, info: dict[str, Any]) -> None:
-        """Pull from the consumer with this info, within the limits that the server has set in it."""
+        """Direct later pulls to the consumer described by `info`, within the limits of its configuration."""
         self._config = info["config"]
         self._subject = f"{self._connection.api_prefix}.CONSUMER.MSG.NEXT.{self._stream}.{info['name']}"
 
     def close(self) -> None:
-        """Unsubscribe."""
+        """Unsubscribe from the delivery inbox and discard unprocessed messages."""
         client, self._client = self._client, None
         if client is not None:
             client.on_denied.discard(self._on_denied)
@@ -108,7 +109,7 @@ class Pulls:
         else:
             pull["no_wait"] = True
         self._number += 1
-        self._reply = f"{self._inbox}.{self._number}"  # tells its status from that of an earlier pull
+        self._reply = f"{self._inbox}.{self._number}"  # distinguishes this pull's status from an earlier one's
         self._messages_left, self._bytes_left = pull["batch"], pull.get("max_bytes", 0)
         self._received, self.has_more = 0, False
         self._heard_s = asyncio.get_running_loop().time()
@@ -119,14 +120,14 @@ class Pulls:
         return min(value, self._config.get(name) or value)
 
     async def fetch(self, count: int, bytes_max: int) -> int:
-        """Pull what the server has now; return the number of messages."""
+        """Pull the messages that are available without waiting, and return their number."""
         await self.request(count, bytes_max, 0)
         while self.is_open:
             await self.wait(SILENCE_S_MAX)
         return self._received
 
     async def wait(self, timeout_s: float) -> bool:
-        """Process what arrives next for the open pull; return whether anything did in time."""
+        """Wait for the open pull's next deliveries and process them; return whether any arrived in time."""
         clock = asyncio.get_running_loop().time
         if not self._arrived:
             self._live_client()
@@ -142,7 +143,7 @@ class Pulls:
         return has_arrived
 
     def collect(self) -> None:
-        """Process what has arrived."""
+        """Process the buffered deliveries and status messages without waiting."""
         self._live_client()
         if self._arrived:
             self._heard_s = asyncio.get_running_loop().time()

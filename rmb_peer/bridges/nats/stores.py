@@ -1,4 +1,7 @@
-"""Frees the chunks of replaced and deleted objects. At the origin a client purges them, and a purge is no message."""
+"""Purging of the chunks of replaced and deleted NATS objects at the target.
+
+At the source a client purges them, and a purge is not a message, so it is not replicated.
+"""
 
 import base64
 from collections.abc import Mapping
@@ -17,10 +20,10 @@ _SCAN_BYTES = 1024 * 1024
 async def free_replaced(
     connection: NatsConnection, stream: str, config: Mapping[str, Any], filter_: str, subject: str, record: Record
 ) -> None:
-    """Purge the chunks that this object metadata supersedes, if they are within the subscription's `filter_`.
+    """Purge the chunks that the object metadata in `record` supersedes, if they match the subscription's `filter_`.
 
-    Call it when all earlier records are stored and before this one is published, which deletes the previous metadata.
-    In that order a crash leaves no chunks behind, and repeating the call does no harm.
+    Call this after all earlier records are stored and before `record` is published, which deletes the previous
+    metadata. In that order a crash leaves no chunks behind, and the call is idempotent.
 
     Raises:
         NatsUnavailable, JetStreamRefused, StreamGone: the target cannot be read or purged.
@@ -53,7 +56,7 @@ def _is_repeat(record: Record, previous: Record) -> bool:
 
 
 async def _is_renamed(connection: NatsConnection, stream: str, prefix: str, nuid: str, after: int) -> bool:
-    """Return whether later metadata uses the same chunks under another name."""
+    """Return whether later object metadata refers to the same chunks (`nuid`), which means a rename."""
     cursor = Cursor(connection, stream, (f"{prefix}.M.>",), after)
     needle = nuid.encode()
     try:

@@ -1,4 +1,4 @@
-"""Facts about a stream, as its NATS server tells them."""
+"""JetStream API queries for stream names and stream state."""
 
 import re
 from collections.abc import Sequence
@@ -12,11 +12,11 @@ _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d
 
 
 class StreamFacts(NamedTuple):
-    """What the server says about a stream.
+    """A snapshot of a stream's creation time, sequence range and retention policy.
 
     Attributes:
-        incarnation_ns: when it was made; another one after it was deleted and made again.
-        first, last: sequences that it holds; 0 while it is empty.
+        incarnation_ns: the creation time, which changes when the stream is recreated.
+        first, last: its first and last sequence; `first` is 0 while the stream is empty.
         retention: `limits`, `interest` or `workqueue`.
     """
 
@@ -28,11 +28,11 @@ class StreamFacts(NamedTuple):
 
 
 async def stream_facts(connection: NatsConnection, name: str) -> StreamFacts:
-    """Ask for them.
+    """Query a stream's creation time, sequence range and retention policy.
 
     Raises:
-        NatsUnavailable: the server is away.
-        StreamGone: there is no such stream.
+        NatsUnavailable: the server is unreachable.
+        StreamGone: the stream does not exist.
     """
     try:
         answer = await connection.api(f"STREAM.INFO.{name}")
@@ -44,10 +44,10 @@ async def stream_facts(connection: NatsConnection, name: str) -> StreamFacts:
 
 
 async def streams_with(connection: NatsConnection, filters: Sequence[str]) -> list[str]:
-    """The names of the streams that hold any of these subjects.
+    """Return the sorted names of the streams that capture any of these subjects.
 
     Raises:
-        NatsUnavailable: the server is away.
+        NatsUnavailable: the server is unreachable.
     """
     names: set[str] = set()
     for one in filters:
@@ -57,10 +57,10 @@ async def streams_with(connection: NatsConnection, filters: Sequence[str]) -> li
 
 
 def nanoseconds(text: str) -> int:
-    """A time as the server writes it (RFC 3339 with up to nine digits of a second), in nanoseconds since 1970.
+    """Convert an RFC 3339 timestamp with up to nine fractional digits to nanoseconds since 1970.
 
     Raises:
-        ValueError: it is no such time.
+        ValueError: the timestamp is malformed.
     """
     found = _TIME.fullmatch(text)
     if found is None:

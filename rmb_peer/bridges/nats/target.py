@@ -1,11 +1,12 @@
-"""Writes records into the local JetStream in their order, and says what is stored.
+"""Ordered, pipelined publishing of records to the local JetStream, with acknowledgement tracking.
 
 A record is published only if a local stream captures its subject, and only that stream's acknowledgement counts.
-Many records are in flight at once, but none follows one that the stream may reject: it would overtake it. A record that
-the server already has counts as stored: its message id says so within the duplicate window, and `stored_since` looks
-beyond that.
 
-`Nats-Expected-Last-Msg-Id` is not used for the order: any other writer breaks such a chain, plain subscribers receive
+Many records are in flight at once, but none is sent after a record that the stream may reject, because it would
+overtake that record. A duplicate counts as stored: the server detects it by message id within the duplicate window, and
+`stored_since` finds older ones.
+
+`Nats-Expected-Last-Msg-Id` is not used for ordering: any other writer breaks such a chain, plain subscribers receive
 each rejected message twice, and a program that copies the stored header gets its own message rejected.
 """
 
@@ -38,21 +39,21 @@ ROUTES_TTL_S, BATCH_ROUTES_TTL_S = 1.0, 0.05
 """How long the configuration of the local streams is cached for a single record, and for several."""
 
 PROVEN_MAX = 1024
-"""Subjects whose first message is sent alone, in case the NATS user may not publish to them."""
+"""Maximum number of subjects whose first message is sent alone, to test the NATS user's publish permission."""
 
 _ADVISORIES = "$JS.EVENT.ADVISORY.STREAM.*.*"
-"""Ends the caching at once when a stream is updated or deleted. Without this permission the time limits apply."""
+"""Subject of the advisories that invalidate the stream cache. Without permission for it, the cache only expires."""
 
 _OVERSIZED = (10054, 10097)
 """JetStream's error codes for a message and for headers that are too large."""
 
 
 class NotStored(Exception):
-    """The server did not store a record; trying again may help. The text says what to do, where that is known.
+    """The target server did not store a record; a retry may succeed. The message suggests a fix if one is known.
 
     Attributes:
-        record: which one, if the error concerns one.
-        is_oversized: it is larger than the target accepts.
+        record: the affected record, if the error concerns one.
+        is_oversized: the record is larger than the target accepts.
     """
 
     def __init__(self, text: str, record: Record | None = None, *, is_oversized: bool = False) -> None:
@@ -68,14 +69,14 @@ class StreamPosition(NamedTuple):
 
 
 class Placement(NamedTuple):
-    """How the records of one call of `Target.store` are published.
+    """Publishing options for one call of `Target.store`.
 
     Attributes:
         filter_: the subjects that may be written.
-        subject_of: maps the author's subject to the one here.
-        generation: see `headers_at_target`.
-        window: most records in flight.
-        check_stream: is called with the name and creation time of each stream before it is written, and may raise.
+        subject_of: maps a source subject to the target subject.
+        generation: part of the message id, see `headers_at_target`.
+        window: maximum number of records in flight.
+        check_stream: called with the name and creation time of each stream before it is written; it may raise.
     """
 
     filter_: str = ">"
@@ -89,7 +90,7 @@ _UNCHANGED = Placement()
 
 
 class _Stream(NamedTuple):
-    """A local stream."""
+    """The cached name, creation time, configuration and limits of a target stream."""
 
     name: str
     created_ns: int
@@ -98,7 +99,7 @@ class _Stream(NamedTuple):
 
 
 class _Message(NamedTuple):
-    """A record as it is published. If it `may_fail`, nothing follows it before its acknowledgement."""
+    """A record prepared for publishing. If it `may_fail`, later messages wait for its acknowledgement."""
 
     record: Record
     subject: str
@@ -109,13 +110,13 @@ class _Message(NamedTuple):
 
 @dataclass
 class _Batch:
-    """The messages of one call of `Target.store`.
+    """The messages and acknowledgement state of one call of `Target.store`.
 
     Attributes:
-        results: by index in `messages`, where it was stored or why not.
+        results: for each index in `messages`, the stored position or the error.
         sent: how many of `messages` are published.
         streams: the stream that captures each subject.
-        changed_stream: one of them that was updated or deleted since; nothing more is sent then.
+        changed_stream: name of one of these streams that was updated or deleted; sending stops if it is set.
     """
 
     number: int
@@ -127,7 +128,7 @@ class _Batch:
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def sendable(self, sent: int, done: int, window: int) -> range:
-        """Return the indexes to publish next."""
+        """Return the indexes of the messages that may be published next within the in-flight window."""
         if sent - done > window // 2 or (sent > done and self.messages[sent - 1].may_fail):
             return range(sent, sent)
         limit = min(done + window, len(self.messages))
@@ -135,10 +136,9 @@ class _Batch:
 
 
 class Target:
-    """Publishes into one NATS server. Several calls of `store` may run at the same time."""
+    """Writer of replicated records to the local JetStream. Several calls of `store` may run concurrently."""
 
     def __init__(self, connection: NatsConnection) -> None:
-        """Write through this connection."""
         self.connection = connection
         self._client: Any = None
         self._inbox = ""
@@ -154,13 +154,13 @@ class Target:
         records: Sequence[tuple[Record, bytes]],
         placement: Placement = _UNCHANGED,
     ) -> AsyncGenerator[Sequence[tuple[Record, StreamPosition]], None]:
-        """Store records with their signatures; yields them in order, some at a time, when they are confirmed.
+        """Publish signed records, and yield them in order, in batches, as the server acknowledges them.
 
-        After an unforeseen rejection, the last yield has those that were in flight and stored nevertheless.
+        After an unexpected rejection, the last batch holds the later records that were in flight and were stored.
 
         Raises:
-            NotStored: the server refused one; those before it are stored.
-            NatsUnavailable: the server is away.
+            NotStored: the server rejected a record; the earlier ones are stored.
+            NatsUnavailable: the server is unreachable.
         """
         batch = _Batch(next(self._numbers))
         self._batches[str(batch.number)] = batch
@@ -201,7 +201,7 @@ class Target:
             del self._batches[str(batch.number)]
 
     async def _drain(self, batch: _Batch, indexes: range) -> list[tuple[Record, StreamPosition]]:
-        """Return which of the messages in flight are stored. A stream responds in order, so the last one tells."""
+        """Wait for the in-flight messages and return those that were stored. Acknowledgements arrive in order."""
         while indexes and indexes[-1] not in batch.results and await self._wait(batch):
             pass
         results = ((batch.messages[index].record, batch.results.get(index)) for index in indexes)
@@ -213,7 +213,7 @@ class Target:
         records: Sequence[tuple[Record, bytes]],
         placement: Placement,
     ) -> NotStored | None:
-        """Add records to the batch up to the first that must not be published now; return why it must not."""
+        """Add records to the batch until one cannot be published; return the error for that record, if any."""
         await self._expire_routes(len(records))
         batch_bytes, streams = 0, batch.streams
         for record, signature in records:
@@ -243,7 +243,10 @@ class Target:
         return None
 
     def _foreseen(self, message: _Message, size_bytes: int, limits: Limits) -> NotStored | None:
-        """Return a certain rejection. Publishing would show the message to plain subscribers at every retry."""
+        """Return an error if the target is certain to reject the message, else `None`.
+
+        Publishing it anyway would show the message to plain subscribers at every retry.
+        """
         if size_bytes > self.connection.max_payload:
             limit = f"this server accepts {self.connection.max_payload}: raise its max_payload"
         elif 0 < limits.message_bytes < size_bytes:
@@ -255,7 +258,7 @@ class Target:
         return _rejected(message, f"it has {size_bytes} bytes with its headers, and {limit}", is_oversized=True)
 
     async def _expire_routes(self, records: int) -> None:
-        """Forget the cached streams if they are old, can be full by now, or were read on another connection."""
+        """Clear the stream cache if it has expired, a stream may have filled up, or the connection has changed."""
         client = await self.connection.calling(self._listening) if self._client is None else self._client
         now_s = asyncio.get_running_loop().time()
         if (
@@ -282,7 +285,7 @@ class Target:
         return self._cached_stream(subject)
 
     async def _publish(self, batch: _Batch, indexes: range) -> None:
-        """Write many messages at once: one by one each would be a packet of its own."""
+        """Publish the selected messages in one write, to avoid a packet per message."""
         client = await self.connection.calling(self._listening)
         commands, batch.sent = [], indexes.stop
         for index in indexes:
@@ -292,7 +295,7 @@ class Target:
         await self.connection.calling(lambda _: client.write(b"".join(commands)))
 
     async def _listening(self, client: Any) -> Any:
-        """The connection, with a subscription for confirmations."""
+        """Subscribe `client` to acknowledgements and stream advisories if it is new, and return it."""
         async with self._subscribing:
             if client is not self._client:
                 self._client, self._inbox = client, client.new_inbox()
@@ -306,7 +309,7 @@ class Target:
         return client
 
     def close(self) -> None:
-        """End the subscription for confirmations; a later `store` creates a new one."""
+        """Unsubscribe from acknowledgements and advisories; a later `store` subscribes again."""
         client, self._client = self._client, None
         if client is not None:
             client.on_denied.discard(self._denied)
@@ -343,7 +346,7 @@ class Target:
             batch.changed.set()
 
     async def _wait(self, batch: _Batch) -> bool:
-        """Wait for further confirmations; return whether one came in time."""
+        """Wait for another acknowledgement in the batch; return whether one arrived before the timeout."""
         batch.changed.clear()
         try:
             async with asyncio.timeout(ANSWER_S_MAX):
@@ -353,13 +356,13 @@ class Target:
         return True
 
     async def stored_since(self, place: StreamPosition, author: bytes, stream: str) -> AsyncGenerator[Record, None]:
-        """Records of one author's stream that the target has got behind a place.
+        """Yield the records of one author's stream that the target holds after `place`.
 
-        What was being stored when this program was killed, or when a confirmation was lost, is found here.
+        This finds records that were stored just before a crash, or whose acknowledgement was lost.
 
         Raises:
-            NatsUnavailable: the server is away.
-            StreamGone: the target stream is not there any more.
+            NatsUnavailable: the server is unreachable.
+            StreamGone: the target stream no longer exists.
         """
         facts = await stream_facts(self.connection, place.stream)
         if facts.last <= place.sequence:
@@ -381,7 +384,7 @@ class Target:
 
 
 def _result(reply: Raw, message: _Message) -> StreamPosition | NotStored | None:
-    """Return where a record was stored or why not; `None` for the reply of a service that listens on its subject."""
+    """Parse a publish acknowledgement into a position or an error; return `None` for another service's reply."""
     if reply.headers.startswith(b"NATS/1.0 503"):
         return _no_stream(message.record, message.subject)
     try:

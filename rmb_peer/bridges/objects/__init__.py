@@ -1,1 +1,1 @@
-"""Objects of S3 buckets: what is published and what is wanted, and the way between them. See DESIGN.md."""
+"""Replication of S3 buckets: publishing changes, serving object data and fetching it. See DESIGN.md."""

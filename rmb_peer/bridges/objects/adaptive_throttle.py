@@ -1,7 +1,7 @@
-"""Objects give way to messages when processors are short.
+"""Adaptive throttling of object transfers in favour of messages when CPU is scarce.
 
-The sign is how long the thread that carries messages waits for a processor, beside how long it runs: by that much a
-message takes longer. Without messages, or with processors to spare, nothing is held back.
+The signal is the ratio of run-queue wait time to CPU time of the thread that handles messages, which measures the added
+message latency. Without message traffic, or with idle CPU, transfers are not throttled.
 """
 
 import asyncio
@@ -14,19 +14,22 @@ from rmb_peer.bridges.objects.rate_limit import Pace
 
 LOOK_EVERY_S = 0.25
 LIVE_S = 2.0
-"""So long after a message more are expected."""
+"""How long message traffic counts as active after the last message."""
 
 WAITING_MAX = 1.5
-"""Seconds of waiting for each second of running. Measured: the mean then stays near 1, at full speed it is 3."""
+"""Ratio of CPU wait time to run time above which transfers are throttled.
+
+Measured: with this threshold the mean ratio stays near 1; without throttling it is 3.
+"""
 
 BYTES_PER_S_MIN = 10 * 1024 * 1024
-"""Objects come in any case, also when others keep the machine busy."""
+"""Lowest throttled rate, so that objects are still transferred when other processes keep the machine busy."""
 
 UP, DOWN = 1.2, 0.7
 
 
 class Sample(NamedTuple):
-    """Sums since the start, at one time."""
+    """A snapshot of cumulative counters: the thread's CPU run time and wait time, and the bytes transferred."""
 
     at_s: float
     running_ns: int
@@ -35,7 +38,7 @@ class Sample(NamedTuple):
 
 
 def next_rate(bytes_per_s: float, before: Sample, now: Sample) -> float:
-    """The limit while messages cross, after this one; 0 is none."""
+    """Return the next rate limit from the current one and two CPU samples; 0 means unlimited."""
     passed_per_s = (now.passed_bytes - before.passed_bytes) / (now.at_s - before.at_s)
     if now.waiting_ns - before.waiting_ns > WAITING_MAX * (now.running_ns - before.running_ns):
         return max(BYTES_PER_S_MIN, DOWN * min(passed_per_s, bytes_per_s or inf))
@@ -43,10 +46,10 @@ def next_rate(bytes_per_s: float, before: Sample, now: Sample) -> float:
 
 
 class GivingWay(Pace):
-    """The pace of all contents that a bridge hashes, sends and fetches."""
+    """Adaptive rate limiter for all object data that a bridge hashes, sends and fetches; it prioritises messages."""
 
     def __init__(self, messages: Callable[[], int]) -> None:
-        """`messages` is a number that changes when the bridge has carried some."""
+        """Detect message traffic through `messages`, which returns a counter of sent and stored messages."""
         super().__init__()
         self._messages = messages
         self._seen, self._live_until_s = messages(), -inf
@@ -54,7 +57,7 @@ class GivingWay(Pace):
         self._last = Sample(-inf, 0, 0, 0)
 
     async def take(self, count: int) -> None:
-        """See `Pace`."""
+        """Adjust the limit if a new CPU sample is due, then wait until `count` bytes may pass."""
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._last.at_s + LOOK_EVERY_S:
             self.look(Sample(now_s, *_thread_times_ns(), self._passed_bytes))
@@ -62,7 +65,7 @@ class GivingWay(Pace):
         self._passed_bytes += count
 
     def look(self, now: Sample) -> None:
-        """Set the limit anew."""
+        """Recompute the rate limit from a new CPU sample; remove the limit if there is no message traffic."""
         before, self._last = self._last, now
         if (seen := self._messages()) != self._seen:
             self._seen, self._live_until_s = seen, before.at_s + LIVE_S
@@ -70,7 +73,7 @@ class GivingWay(Pace):
 
 
 def _thread_times_ns() -> tuple[int, int]:
-    """Running and waiting; only Linux tells."""
+    """Return this thread's CPU run time and run-queue wait time; zeros on systems other than Linux."""
     try:
         running, waiting, _ = Path("/proc/thread-self/schedstat").read_bytes().split()
     except OSError:

@@ -1,6 +1,6 @@
-"""Compares the local bucket with what the database says is stored there.
+"""Verification of the local bucket against the objects that the subscription's database records as stored.
 
-A listing only selects suspects. Each one is then requested by itself, because objects change during a listing and
+A listing only selects candidates. Each is then checked with a HEAD request, because objects change during a listing and
 some servers omit keys from it.
 """
 
@@ -21,31 +21,31 @@ from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
 
 EVERY_S, RETRY_S = 15.0, 3.0
-"""Pause between two listings, and after a failed one."""
+"""Delay between two listings of the local bucket, and the retry delay after a failed one."""
 
 FREE_PAGES, PAGE_EVERY_S = 4, 5.0
-"""A periodic listing pauses after each page beyond the first few, which bounds its cost for any bucket size."""
+"""Pages that a periodic listing reads without delay, and the pause after each further page, which bounds its cost."""
 
 INSPECTORS = 8
 KEYS_MAX = 100
-"""Keys of each kind that a comparison names."""
+"""Maximum number of missing keys, and of replaced keys, that a comparison reports."""
 
 MISSING, REPLACED = "missing", "replaced"
 
 
 @dataclass
 class Differences:
-    """The result of one comparison.
+    """The missing and replaced objects found by one comparison of the local bucket with the database.
 
     Attributes:
-        counts, keys: how many objects are `MISSING` or `REPLACED`, and the first of their keys.
+        counts, keys: how many objects are `MISSING` or `REPLACED`, and the first `KEYS_MAX` keys of each kind.
     """
 
     counts: Counter[str] = field(default_factory=Counter)
     keys: dict[str, list[str]] = field(default_factory=lambda: {MISSING: [], REPLACED: []})
 
     def add(self, kind: str, key: str) -> None:
-        """Count an object."""
+        """Record an object as missing or replaced."""
         self.counts[kind] += 1
         if len(self.keys[kind]) < KEYS_MAX:
             self.keys[kind].append(key)
@@ -65,7 +65,7 @@ class _RowSet:
 
 
 class _KeyFilter:
-    """A set of keys in 128 KiB that may report keys which were never added."""
+    """A 128 KiB Bloom filter of object keys, with one hash function; it may report false positives."""
 
     _BITS = 1 << 20
 
@@ -82,14 +82,14 @@ class _KeyFilter:
 
 
 class Comparison:
-    """Compares on request.
+    """On-demand comparison of a subscription's local bucket with its database.
 
     Attributes:
-        listed: objects listed by all comparisons so far.
+        listed: the number of objects listed by all comparisons so far.
     """
 
     def __init__(self, local: LocalObjects, notes: SubscribedBucket, lost: Callable[[int], None]) -> None:
-        """`lost` is told how many objects have become wanted again."""
+        """Call `lost` with the number of objects whenever some are queued to be fetched again."""
         self._local, self._notes, self._lost = local, notes, lost
         self._inspecting = asyncio.Lock()
         self._intact: WeakSet[_RowSet] = WeakSet()  # one for each comparison in progress
@@ -101,7 +101,7 @@ class Comparison:
         return self._unknown is None or key in self._unknown
 
     def just_stored(self, rows: Sequence[int]) -> None:
-        """Spare these objects a lookup if a listing in progress has already passed their keys."""
+        """Mark newly stored objects as intact in all running comparisons, whose listings may have passed them."""
         for intact in self._intact:
             for row in rows:
                 intact.add(row)
@@ -110,10 +110,10 @@ class Comparison:
         self, refetch: tuple[str, ...], after_page: Callable[[int], Awaitable[None]] | None = None, *,
         inspect: bool = True,
     ) -> Differences:  # fmt: skip
-        """List the bucket and compare it.
+        """List the local bucket, compare it with the database, and return the differences.
 
         Args:
-            refetch: the kinds of objects that become wanted again.
+            refetch: the kinds of difference (`MISSING`, `REPLACED`) whose objects are queued to be fetched again.
             after_page: called with the number of each page.
             inspect: if false, only look for unknown objects.
 
@@ -162,7 +162,10 @@ class Comparison:
             self._lost(len(lost))
 
     async def _differs(self, one: Stored, version: Version) -> bool:
-        """Another ETag may be the same content, for example after a restore from a backup."""
+        """Return whether an object's content differs from the recorded one, hashing it if its ETag is new.
+
+        The same content can get a new ETag, for example after a restore from a backup.
+        """
         if version.etag in (one.etag, one.other_etag):
             return version.etag != one.etag
         with suppress(ObjectChanged, ObjectGone, ObjectArchived):
@@ -173,18 +176,17 @@ class Comparison:
 
 
 class Audit:
-    """Compares periodically, and has missing objects fetched again.
+    """Periodic verification of a subscription's local bucket, which queues missing objects to be fetched again.
 
     Attributes:
         error: why the local bucket cannot be verified.
         latest: the result of the latest comparison.
-        verified_s: when it ended, on the monotonic clock; `None` before the first one.
+        verified_s: when that comparison ended, on the monotonic clock; `None` before the first one.
         is_bucket_missing: whether the latest attempt found no bucket.
-        may_store: set unless the bucket is missing or has not been looked at.
+        may_store: set unless the bucket is missing or has not been listed yet.
     """
 
     def __init__(self, comparison: Comparison, wanted: WantedBucket) -> None:
-        """Prepare to run."""
         self._comparison, self._wanted = comparison, wanted
         self.error = "the local bucket has not been listed yet"
         self.latest = Differences()
@@ -195,14 +197,14 @@ class Audit:
         self._is_paced = False
 
     def soon(self) -> None:
-        """Compare again without the usual pauses."""
+        """Trigger the next comparison immediately, and run it without pauses between pages."""
         self._is_paced = False
         self._is_due.set()
 
     async def run(self) -> None:
-        """Compare until cancelled."""
+        """Compare the local bucket with the database periodically until cancelled."""
         wanted = self._wanted
-        refetch = (MISSING,) if wanted.overwrite else (MISSING, REPLACED)  # without `overwrite` they become left out
+        refetch = (MISSING,) if wanted.overwrite else (MISSING, REPLACED)  # without `overwrite` they are then skipped
         while True:
             self._is_due.clear()
             try:

@@ -1,4 +1,4 @@
-"""All buckets of a bridge: those that are published and those that are wanted come and go with the settings."""
+"""Lifecycle of a bridge's bucket publications and subscriptions, which start and stop with the settings."""
 
 import asyncio
 from collections.abc import Callable
@@ -34,11 +34,11 @@ if TYPE_CHECKING:
 
 
 class Buckets:
-    """The S3 side of a bridge, with one server.
+    """Manager of all bucket publications and subscriptions of a bridge, on one S3 server.
 
     Attributes:
-        server: answers the questions of others.
-        settings: those that hold now.
+        server: the handler of other bridges' bucket requests.
+        settings: the current settings.
     """
 
     commands = (OBJECTS, BYTES)
@@ -47,10 +47,10 @@ class Buckets:
         self, network: str, key: "SigningKey", settings: BucketSettings, data: Path, ask: Ask,
         is_direct: Callable[[int], bool], authors: Authors, messages: Callable[[], int] = int,
     ) -> None:  # fmt: skip
-        """Keep notes and unfinished work in `data`; `messages` counts those that the bridge has carried.
+        """Open the databases below `data`. `messages` returns the bridge's message count, for throttling.
 
         Raises:
-            OtherError: the notes cannot be used.
+            OtherError: a database cannot be opened.
         """
         self._network, self._ask, self._is_direct, self._authors = network, ask, is_direct, authors
         self._folder = data / "objects"
@@ -72,7 +72,7 @@ class Buckets:
         self._tasks: dict[Publication | WantedBucket, asyncio.Task[None]] = {}
 
     async def apply(self, settings: BucketSettings, tasks: asyncio.TaskGroup) -> None:
-        """Bring what runs in line with these settings."""
+        """Start and stop bucket publications and subscriptions to match `settings`."""
         self.settings = settings
         self._store.use_login(settings.login)
         wanted = {*settings.publish, *settings.subscribe}
@@ -137,7 +137,7 @@ class Buckets:
         self.server.holders = tuple(self._followers.values())
 
     async def _locate(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """Where this content is, in any bucket that we know."""
+        """Return bucket, key, ETag and size of a local object with this root hash, from any known bucket."""
 
         def look() -> tuple[str, str, str, int] | None:
             for follower in tuple(self._followers.values()):
@@ -153,15 +153,15 @@ class Buckets:
         return await asyncio.to_thread(look)
 
     async def answer(self, peer: int, command: str, payload: bytes) -> bytes:
-        """Answer one of `commands`.
+        """Handle a peer's `bridge.objects` or `bridge.bytes` request and return the response.
 
         Raises:
-            PeerError: why it is not answered; the asker is told.
+            PeerError: the request is rejected; the error is returned to the peer.
         """
         return await (self.server.changes if command == OBJECTS else self.server.contents)(peer, payload)
 
     async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Execute an operator command; see `control.Handler`."""
+        """Execute the operator command `check`, `check-progress` or `confirm`, and return its result."""
         if self._scratch is not None:
             raise BadRequest("a dry run is in progress: repeat the command when it has ended")
         return await self._operations.execute(
@@ -169,14 +169,14 @@ class Buckets:
         )
 
     def happened(self, event: bytes) -> None:
-        """Take a notification of the S3 server: it only says where to look."""
+        """Handle an S3 event notification by having the publishers recheck the objects that it names."""
         for bucket, key in changed_objects(event):
             for publisher in self._publishers.values():
                 if publisher.bucket.name == bucket:
                     publisher.look([key])
 
     def status(self) -> dict[str, list[dict[str, Any]]]:
-        """Each bucket: how much is here, what is on its way, the last error."""
+        """Return the object counts, transfer progress and last error of each published and subscribed bucket."""
         return {
             "published": [
                 of_publisher(self._publishers[one], one.readers)
@@ -193,7 +193,7 @@ class Buckets:
         }
 
     async def close(self) -> None:
-        """Stop all of it."""
+        """Stop all publications and subscriptions, and close the S3 client and the databases."""
         with suppress(asyncio.CancelledError):
             await end_tasks(self._tasks.values())
         self.server.close()

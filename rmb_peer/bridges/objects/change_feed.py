@@ -1,6 +1,6 @@
-"""Asks what has changed in a bucket, and notes it: its author, and others who hold it while the author is away.
+"""Polling of a remote bucket's changes into the local database, from the author or, while it is offline, from mirrors.
 
-Only the author moves the position. Of a holder's answer nothing is believed but the changes, which are signed.
+Only the author's responses advance the position. From a mirror's response, only the signed changes are trusted.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from rmb_peer.bridges.objects.subscribed import SubscribedBucket
 from rmb_peer.protocol.errors import RmbError
 
 WAIT_S, TIMEOUT_S = 8.0, 20.0
-"""How long the author may hold a request, and after how long without a response it counts as offline."""
+"""Long-poll duration of a request for changes, and the timeout after which the author counts as offline."""
 
 ARCHIVED_EVERY_S = 3600.0
 """How often archived objects are requested again, in case they have been restored."""
@@ -27,15 +27,15 @@ EMPTY_EVERY_S = 0.1
 """Shortest time between two requests when the author returns no changes instead of waiting for some."""
 
 HOLDERS_S_MAX = 60.0
-"""Longest time spent on holders before the author is tried again."""
+"""Maximum time spent querying mirrors before the author is tried again."""
 
 
 class ChangeFeed:
-    """That of one subscription.
+    """Reader of one subscription's bucket changes, which it records in the database.
 
     Attributes:
-        has_caught_up: whether the author's last answer left nothing to note.
-        has_all_so_far: whether all changes are noted that an author with an unreadable source can announce.
+        has_caught_up: whether the author's last response left no changes to record.
+        has_all_so_far: whether all changes are recorded that an author with an unreadable source can announce.
         listing: the state of the source in that response; `None` if the author's release does not report it.
     """
 
@@ -43,7 +43,7 @@ class ChangeFeed:
         self, sources: Sources, notes: SubscribedBucket, news: Callable[[], None], *,
         deletions: Deletions | None = None, needs_fresh: bool = False,
     ) -> None:  # fmt: skip
-        """Call `news` whenever something is noted. With `needs_fresh`, catch up with a listing that begins from now."""
+        """Call `news` after recording changes. With `needs_fresh`, require a source listing that starts after now."""
         self._sources, self._notes, self._news = sources, notes, news
         self._deletions = None if deletions is None or deletions.limit is None else deletions
         self.listing: Listing | None = None
@@ -52,7 +52,7 @@ class ChangeFeed:
         self._needs_review = True
         self.has_caught_up = self.has_all_so_far = False
         self._began_at = 0
-        self._handed_on: dict[int, int] = {}  # the last change that each holder has told
+        self._handed_on: dict[int, int] = {}  # the last change number received from each mirror
 
     @property
     def listed_s_ago(self) -> float | None:
@@ -62,10 +62,10 @@ class ChangeFeed:
         return self.listing.age_s + time.monotonic() - self._responded_s
 
     async def ask_author(self, *, wait: bool) -> None:
-        """Note its next changes; with `wait` it holds the question while there are none.
+        """Request the next changes from the author and record them. With `wait`, long-poll until there are some.
 
         Raises:
-            RmbError, TimeoutError: it does not answer, or not as it should.
+            RmbError, TimeoutError: the author does not respond, or its response is invalid.
         """
         notes = self._notes
         question = replace(
@@ -117,7 +117,7 @@ class ChangeFeed:
             await asyncio.to_thread(self._notes.reconsider, ARCHIVED)
 
     async def ask_holders(self) -> None:
-        """Note what the others know. That the author is away is the trouble to tell of, not that they are."""
+        """Record the changes that the mirrors have. Their errors are ignored: the author's outage is reported."""
         with suppress(TimeoutError):
             async with asyncio.timeout(HOLDERS_S_MAX):
                 await asyncio.gather(*map(self._ask_holder, self._sources.twins[1:]))

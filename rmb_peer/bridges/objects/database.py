@@ -1,4 +1,4 @@
-"""A small SQLite file with tables that one program uses."""
+"""A thread-safe SQLite database with schema migrations, used by one process."""
 
 import sqlite3
 import threading
@@ -11,19 +11,18 @@ from rmb_peer.protocol.errors import OtherError
 
 
 class Database:
-    """One connection, which threads take in turn."""
+    """A SQLite connection that threads share under a lock."""
 
     def __init__(self, path: Path, migrations: Sequence[str], sync: Literal["FULL", "NORMAL"]) -> None:
-        """Open or make it.
+        """Open or create the database, and apply pending migrations.
 
         Args:
-            path: of the file.
-            migrations: the first one makes the tables of version 1, each further one the next version of them.
-            sync: `FULL`: a change is on the disk when it is done; `NORMAL`: the newest ones may be gone after a power
-                failure, all of them together.
+            path: the database file.
+            migrations: SQL scripts; the first creates schema version 1, and each further one upgrades by one version.
+            sync: `FULL` makes each commit durable; with `NORMAL` a power failure may roll back the latest commits.
 
         Raises:
-            OtherError: the file is of a newer program, or none of ours.
+            OtherError: the file was written by a newer release, or is not a usable database.
         """
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._lock = threading.Lock()
@@ -42,7 +41,7 @@ class Database:
 
     @contextmanager
     def change(self) -> Iterator[sqlite3.Connection]:
-        """Change several rows together, or none of them."""
+        """Run the block in a write transaction, which is rolled back on an exception."""
         with self._lock:
             self._connection.execute("BEGIN IMMEDIATE")
             try:
@@ -54,16 +53,16 @@ class Database:
 
     @contextmanager
     def look(self) -> Iterator[sqlite3.Connection]:
-        """Read."""
+        """Lock the connection and yield it for reading."""
         with self._lock:
             yield self._connection
 
     def copy_to(self, path: Path) -> None:
-        """Write a consistent copy."""
+        """Write a consistent copy of the database to `path`."""
         with self._lock, closing(sqlite3.connect(path)) as copy:
             self._connection.backup(copy)
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the SQLite connection."""
         with self._lock:
             self._connection.close()

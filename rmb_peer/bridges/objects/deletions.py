@@ -1,7 +1,7 @@
-"""Holds a mass deletion until an operator confirms it.
+"""The `max-delete` safeguard, which holds back a mass deletion until an operator confirms it.
 
-With `max-delete`, a deletion is first stored as pending. All pending ones are released together if they and those of
-the last hour stay within the limit. Otherwise they are held, and so is every later one.
+A deletion is first stored as pending. All pending deletions are released together if they and those of the last hour
+stay within the limit. Otherwise they are held, and so is every later one.
 """
 
 import sqlite3
@@ -22,15 +22,15 @@ _TABLES = (
 
 
 class Deletions:
-    """The pending deletions of one subscription.
+    """Enforcer of one subscription's `max-delete` limit on its pending deletions.
 
     Attributes:
-        limit: the one in force, if any.
+        limit: the effective limit, if any.
         held: how many deletions wait for `confirm`.
     """
 
     def __init__(self, database: Database, subscription: int, wanted: WantedBucket) -> None:
-        """Load the state. A changed limit applies to all deletions that have not been executed."""
+        """Load the subscription's deletion state. A changed limit applies to all deletions not yet executed."""
         self._database, self._id, self.limit = database, subscription, wanted.delete_limit
         setting = "" if self.limit is None else str(self.limit)
         with database.change() as rows:
@@ -45,7 +45,7 @@ class Deletions:
             self.held = self._pending(rows) if is_holding and stored == setting else 0
 
     def review(self, now_s: float) -> None:
-        """Release or hold the pending deletions; called when no further changes are known to follow."""
+        """Release the pending deletions, or hold them if they exceed the limit. Call this once caught up."""
         if self.limit is None:
             return
         minute = int(now_s // 60)
@@ -84,7 +84,7 @@ class Deletions:
         return released
 
     def _pending(self, rows: sqlite3.Connection) -> int:
-        """Only deletions of objects that are stored here count."""
+        """Count the pending deletions of objects that are stored in the local bucket."""
         query = "SELECT count(*) FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
         return int(rows.execute(query, (self._id, PENDING)).fetchone()[0])
 

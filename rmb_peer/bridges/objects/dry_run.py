@@ -1,4 +1,4 @@
-"""A subscription that reports what it would do. It works on a copy of the database and never writes to a bucket."""
+"""Dry run of a bucket subscription, which works on a copy of the database and never writes to a bucket."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ LOOKUPS = 8
 
 
 class DryRun(BucketFollower):
-    """Follows the changes once, and passes each action to `SingleRun.planned`."""
+    """A bucket subscriber that reads the changes once and only reports each action to `SingleRun.planned`."""
 
     _is_planned = False
 
@@ -22,13 +22,13 @@ class DryRun(BucketFollower):
         return self._is_planned or self.audit.is_bucket_missing
 
     def _lost(self, count: int) -> None:
-        """They are reported as objects to fetch."""
+        """Do nothing: a dry run reports lost objects as objects to fetch."""
 
     def _stall(self) -> str:
         return ""
 
     async def run(self) -> None:
-        """Report the actions, then idle until cancelled."""
+        """Report the actions that a real run would take, then idle until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             workers = tasks.create_task(self._changes()), tasks.create_task(self.audit.run())
             while not self.has_caught_up or self.audit.verified_s is None:  # noqa: ASYNC110 - two conditions

@@ -1,4 +1,4 @@
-"""What computes hashes in a bridge."""
+"""Selection of the BLAKE3 hashing engine for bridges."""
 
 import threading
 from functools import cache
@@ -9,7 +9,10 @@ _MAKING = threading.Lock()
 
 
 def small_engine() -> Engine:
-    """That of wasmtime, where it works: LLVM is twice as fast, and takes 70 MB for itself. S3 is slower than both."""
+    """Return the wasmtime hashing engine, or the best available one if wasmtime does not work.
+
+    The LLVM engine is twice as fast but needs 70 MB, and S3 is slower than both.
+    """
     with _MAKING:
         return _made()
 

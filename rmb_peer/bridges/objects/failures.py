@@ -1,4 +1,4 @@
-"""What fails in a subscription: counted, logged once per reason, and kept until it works again."""
+"""Failures of a bucket subscription: counted, logged once per reason, and kept until the operation succeeds."""
 
 import logging
 import time
@@ -11,7 +11,7 @@ from rmb_peer.bridges.restarts import short
 from rmb_peer.runtime.logs import event, get_logger
 
 STUCK_MAX = 100
-"""Failed objects that are remembered. Others are recorded at a later retry, when there is space."""
+"""Maximum number of failed objects that are tracked. Others are recorded at a later retry, when there is space."""
 
 STARTING = "not asked yet"
 
@@ -27,16 +27,15 @@ class Failure(NamedTuple):
 
 
 class Failures:
-    """Those of one subscription.
+    """The current failures of one bucket subscription.
 
     Attributes:
         stuck: failed objects by row id.
         feed: why changes cannot be read from the author.
-        sidecar: why the latest sidecar that failed could not be written.
+        sidecar: why the last failed sidecar write failed.
     """
 
     def __init__(self, bucket: str, counts: Counter[str]) -> None:
-        """Count failures in `counts`."""
         self._bucket, self._counts = bucket, counts
         self.stuck: dict[int, Failure] = {}
         self.feed, self.sidecar = STARTING, ""
@@ -63,7 +62,10 @@ class Failures:
         self._count(self.sidecar, is_news=self.sidecar != before)
 
     def unsafe(self, one: Wanted, why: str) -> None:
-        """Count by reason; only the first of each is a warning, so that an author cannot flood the log."""
+        """Count and log an object that is skipped as unsafe. Only the first per reason is logged as a warning.
+
+        This keeps an author from flooding the log.
+        """
         name = f"left out: {why}"
         self._counts[name] += 1
         level = logging.WARNING if self._counts[name] == 1 else logging.DEBUG
@@ -75,7 +77,7 @@ class Failures:
             self.stuck.pop(row, None)
 
     def stalled_s(self, progress: Hashable) -> float:
-        """Return for how long calls have had this value of `progress`; `None` means that there is nothing to do."""
+        """Return the seconds since the value of `progress` last changed. `None` means idle and resets the timer."""
         if progress is None or progress != self._progress:
             self._progress, self._moved_s = progress, time.monotonic()
         return time.monotonic() - self._moved_s

@@ -1,7 +1,7 @@
-"""Follows a bucket of another author: notes what changes there, and brings it here.
+"""The subscriber side of bucket replication: records a remote bucket's changes and applies them to the local bucket.
 
-Changes are noted first and fetched then, so that nothing is asked for twice, whatever is killed. Small objects travel
-several to a question; those of one part a few at a time, and larger ones one after the other, beside them.
+Changes are recorded before they are fetched, so a crash never causes a repeated request for them. Small objects are
+fetched in batches, single-part objects a few at a time, and multipart objects one at a time, all concurrently.
 """
 
 import asyncio
@@ -43,47 +43,47 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
 
 SMALL_BYTES = RELAYED_BYTES
-"""Up to this size an object is one piece."""
+"""Maximum size of a small object, which is fetched as one byte range."""
 
 BATCH = 64
-"""Small objects of one question."""
+"""Maximum number of small objects per request."""
 
 BATCHES_UNDER_WAY = 4
 BATCH_BYTES = 1024 * 1024
-"""Of one question for them, over a direct link."""
+"""Maximum bytes in one request for small objects over a direct link."""
 
 MEDIUM_UNDER_WAY = 4
-"""Objects of one part."""
+"""Number of single-part objects that are fetched concurrently."""
 
 COPY_BYTES_MAX = 256 * 1024**2
-"""Larger objects are copied in parts: S3 takes 5 GiB at most in one request, and may be silent while it works."""
+"""Size above which an object is copied in parts. S3 copies at most 5 GiB per request, and may be silent meanwhile."""
 
 RETRY_S_MAX = 5.0
-"""Longest pause between two requests to an author that fails."""
+"""Maximum backoff between failed requests to the author."""
 
 SIDECARS_MAX = 100_000
-"""Existing sidecars that a new subscription keeps in memory; other objects are adopted by hashing them."""
+"""Maximum number of existing sidecar keys that a new subscription loads; other objects are adopted by hashing them."""
 
 STALL_S = 20.0
-"""A backlog that does not move for this long is an error."""
+"""Time without progress after which a backlog is reported as an error."""
 
 Locate = Callable[[bytes], Awaitable[tuple[str, str, str, int] | None]]
-"""Bucket, key, ETag and size of an object here that has a content."""
+"""Callback that returns bucket, key, ETag and size of a local object with the given root hash, if there is one."""
 
 _LOG = get_logger("bridge")
 
 
 class BucketFollower:
-    """One subscription.
+    """Replicator of one remote bucket into a local bucket.
 
     Attributes:
-        author: whose bucket it is.
-        subscription: what is wanted of it.
-        notes: what is wanted and what is here.
+        author: the publisher's key.
+        subscription: the subscription's settings.
+        notes: the database of pending and stored objects.
         feed, local, comparison, audit, deletions, failures: see their classes.
-        counts: objects fetched, removed, copied, and what went wrong.
-        rate: at which contents come.
-        sidecars: of the local bucket.
+        counts: objects fetched, removed and copied, and failures.
+        rate: the measured download rate.
+        sidecars: the sidecars of the local bucket.
     """
 
     def __init__(
@@ -91,9 +91,9 @@ class BucketFollower:
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
         coming: set[bytes], pace: Pace | None = None, single_run: SingleRun | None = None,
     ) -> None:  # fmt: skip
-        """Bring the objects of `wanted` into `store`; `twins` are asked, the author's own first.
+        """Replicate `wanted` into `store` from `twins`, the first of which is the author's.
 
-        All subscriptions of a bridge share `pace`, and `coming`: the contents that are on their way.
+        All subscriptions of a bridge share `pace`, and `coming`: the root hashes that are being downloaded.
         """
         self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
         self._locate, self._coming, self._single_run = locate, coming, single_run
@@ -124,7 +124,7 @@ class BucketFollower:
 
     @property
     def large(self) -> tuple[Wanted, LargeFetch] | None:
-        """The largest object that is on its way in pieces."""
+        """The largest object that is being fetched in byte ranges, with its transfer; `None` if there is none."""
         return max(self._fetches.items(), key=lambda item: item[0].size, default=None)
 
     @property
@@ -134,7 +134,7 @@ class BucketFollower:
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing is left to do, or the rest needs an operator."""
+        """Whether replication has finished, or the remaining work needs an operator."""
         if self.audit.is_bucket_missing:
             return True
         listing = self.feed.listing
@@ -144,7 +144,7 @@ class BucketFollower:
 
     @property
     def last_error(self) -> str:
-        """Why the local bucket is not known to follow the source; empty if it is."""
+        """The errors that keep the local bucket from being verifiably in sync with the source; empty if none."""
         listing, held, replaced = self.feed.listing, self.deletions.held, self.audit.latest.counts[REPLACED]
         if not self.notes.totals().wanted:
             self._lost_count = 0
@@ -190,28 +190,28 @@ class BucketFollower:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether all changes of the author are noted."""
+        """Whether all of the author's changes are recorded in the database."""
         return self.feed.has_caught_up
 
     @property
     def remote_bucket(self) -> str:
-        """See `Holder`."""
+        """The name of the bucket at the publisher."""
         return self.subscription.remote
 
     @property
     def readers(self) -> Readers:
-        """See `Holder`."""
+        """The twins that may fetch the replicated objects from this bridge."""
         return self.subscription.readers
 
     def place(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """See `Holder`."""
+        """Return bucket, key, ETag and size of a replicated object with this root hash, or `None`."""
         held = self.notes.find(root)
         if held is None:
             return None
         return self.subscription.local, self.subscription.prefix + held.key, held.etag, held.size
 
     async def run(self) -> None:
-        """Follow until cancelled."""
+        """Replicate the bucket until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.sidecars.run(self.notes, self.subscription.prefix, lambda: bool(self._busy)))
             tasks.create_task(self.audit.run())
@@ -243,7 +243,7 @@ class BucketFollower:
             await asyncio.sleep(pauses.next_s())
 
     def refresh(self) -> None:
-        """Act on what an operator command has changed."""
+        """Trigger an audit and wake the workers after an operator command has changed the database."""
         self.audit.soon()
         self._wake()
 
@@ -260,7 +260,7 @@ class BucketFollower:
 
     @contextmanager
     def _reported(self, *objects: Wanted) -> Iterator[None]:
-        """An object that makes trouble stays wanted, and holds up no other."""
+        """Record an exception in the block as a failure of `objects`, which stay pending and block no others."""
         try:
             yield
         except (NotFetched, StoreError, OSError) as error:
@@ -272,7 +272,10 @@ class BucketFollower:
             self.failures.failed(unexpected(error), *objects)
 
     def _claim(self, one: Wanted, claims: ExitStack) -> bool:
-        """Whether it is for us to fetch this content; otherwise it is copied when it has come."""
+        """Claim the download of an object's content; return false if another task is already fetching that content.
+
+        The object is then copied locally once the other download has finished.
+        """
         if not one.size:
             return True
         if one.root in self._coming:
@@ -353,10 +356,10 @@ class BucketFollower:
         self.rate.add(time.monotonic(), len(content))
         return one, etag
 
-    # --- every object -------------------------------------------------------------------------------------------------
+    # --- objects of any size ------------------------------------------------------------------------------------------
 
     async def _settled_here(self, one: Wanted, fetch: LargeFetch | None = None) -> bool:
-        """Whether nothing has to be fetched: it is not wanted, or its content is here already."""
+        """Try to finish an object without a download, by skipping, adopting or copying it; return whether it worked."""
         if why := await self._why_left_out(one):
             await self._leave_out(one, why)
             return True
@@ -389,11 +392,11 @@ class BucketFollower:
         await asyncio.to_thread(self.notes.left, one, why)
 
     def _may_exist(self, one: Wanted) -> bool:
-        """False saves a request for each object that the latest listing did not show."""
+        """Return whether the object may exist locally, judging by the database and the last listing, without a HEAD."""
         return one.held_etag is not None or self.comparison.may_be_unknown(one.key)
 
     async def _adopt(self, one: Wanted, fetch: LargeFetch | None) -> bool:
-        """Keep an object that is already there with the right content, and correct its metadata."""
+        """Adopt an existing local object if it has the right content, fixing its metadata; return whether it did."""
         policy = self.subscription
         try:
             there = await self.local.head(one.key, tags=policy.write.tags)
@@ -411,7 +414,7 @@ class BucketFollower:
 
     async def _copy(self, one: Wanted, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
         bucket, key = self.subscription.local, self.subscription.prefix + one.key
-        if (await self._store.head(*source))[0].etag != etag:  # not every server heeds the condition of a copy
+        if (await self._store.head(*source))[0].etag != etag:  # some servers ignore a copy's condition
             raise ObjectChanged(f"{'/'.join(source)} has changed")
         if fetch is not None and one.size > COPY_BYTES_MAX:
             made = await fetch.copy(source, etag)
@@ -419,7 +422,7 @@ class BucketFollower:
             made = await self._store.copy(bucket, key, source, etag, one.headers)
         if one.size > GROUP_BYTES and source != (bucket, key):
             outboard = source[0], outboard_key(source[1])
-            with suppress(ObjectGone):  # only those who ask us for the content need it
+            with suppress(ObjectGone):  # only needed to serve the object to other bridges
                 version, _ = await self._store.head(*outboard)
                 await self._store.copy(bucket, outboard_key(key), outboard, version.etag, ())
         return made
@@ -433,7 +436,7 @@ class BucketFollower:
         return self.subscription.deletes and one.held_etag is not None and not await self._other_there(one)
 
     async def _remove(self, one: Wanted) -> None:
-        """The author has deleted it. What somebody else has put there since stays."""
+        """Apply the author's deletion of an object, unless another writer has replaced the local copy."""
         policy = self.subscription
         key = policy.prefix + one.key
         if await self._may_delete(one):
@@ -480,5 +483,5 @@ class BucketFollower:
 
 
 def _trees(contents: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
-    """Root and outboard of each; in one go, because messages need the same few threads."""
+    """Return the root hash and outboard of each content, in one thread call since messages share the thread pool."""
     return [encode_outboard(content, engine=small_engine()) for content in contents]

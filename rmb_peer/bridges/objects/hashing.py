@@ -1,7 +1,6 @@
-"""The tree of hashes over an object in S3, read in pieces of one version.
+"""Computation of an S3 object's BLAKE3 hash tree (outboard), reading one version in byte ranges.
 
-Large objects are hashed in steps. What is done of them stays in a folder, so that a program that was killed goes on
-with the step it was at.
+Large objects are hashed in steps that are checkpointed on disk, so hashing resumes at the current step after a crash.
 """
 
 import asyncio
@@ -24,14 +23,14 @@ from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, Version
 
 UNDER_WAY = 2
-"""Pieces that are being read or hashed; each is a batch of the engine, 4 MiB."""
+"""Number of byte ranges that are read or hashed concurrently; each is one 4 MiB batch of the engine."""
 
 STEP_BYTES = 256 * 1024 * 1024
-"""A complete subtree."""
+"""Bytes hashed between two checkpoints; the size of a complete subtree of the hash tree."""
 
 
 class Hashing:
-    """One version of one object."""
+    """Resumable hashing job for one version of one S3 object."""
 
     def __init__(
         self,
@@ -41,20 +40,20 @@ class Hashing:
         step_bytes: int = STEP_BYTES,
         watch: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
-        """Keep unfinished work in `folder`. Each read runs inside `watch`."""
+        """Keep checkpoints in `folder`, and run each S3 read inside the context manager that `watch` returns."""
         self._watch = watch
         self._store, self._folder, self._pace, self._step_bytes = store, folder, pace, step_bytes
         self.done_bytes = 0
 
     async def run(self, bucket: str, key: str, version: Version) -> tuple[bytes, Path]:
-        """Hash it.
+        """Hash one version of an object.
 
         Returns:
-            the root, and a file with the outboard; whoever calls removes it.
+            The root hash, and a file with the outboard, which the caller must delete.
 
         Raises:
-            ObjectChanged, ObjectGone: it is not that version any more.
-            StoreError: it cannot be read.
+            ObjectChanged, ObjectGone: the object is no longer that version.
+            StoreError: the object cannot be read.
         """
         name = hashlib.blake2s("\0".join((bucket, key, version.etag, str(version.size))).encode()).hexdigest()
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -63,7 +62,7 @@ class Hashing:
         with pairs.open("r+b" if done else "w+b") as file, steps.open("ab" if done else "wb") as log:
             try:
                 root = await self._encode(bucket, key, version, file, log, done)
-            except (ObjectArchived, ObjectChanged, ObjectGone):  # nobody will go on with this version
+            except (ObjectArchived, ObjectChanged, ObjectGone):  # this version will not be resumed
                 pairs.unlink()
                 steps.unlink()
                 raise
@@ -79,7 +78,7 @@ class Hashing:
         sink = PlacedPairs(version.size, CHUNK_LOG, "pre", write)
         tree = OutboardEncoder(CHUNK_LOG, small_engine())
         groups = self._step_bytes // GROUP_BYTES
-        whole = max(0, version.size - 1) // self._step_bytes  # steps that more content follows
+        whole = max(0, version.size - 1) // self._step_bytes  # all steps except the last
         for step in range(whole):
             cv = done[step * CV_BYTES : (step + 1) * CV_BYTES]
             if len(cv) < CV_BYTES:
@@ -96,7 +95,7 @@ class Hashing:
     async def _step(
         self, bucket: str, key: str, version: Version, step: int, encoder: OutboardEncoder, sink: PlacedPairs
     ) -> Encoded:
-        """Give the encoder the content of one step, and finish it."""
+        """Feed the bytes of one checkpoint step to the encoder, and return the finished subtree."""
         start, end = step * self._step_bytes, min((step + 1) * self._step_bytes, version.size)
         *batches, last = list(pieces(start, end, encoder.batch_bytes)) or [(0, 0)]
         ahead = ReadAhead(self._store)

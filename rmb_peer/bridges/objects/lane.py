@@ -1,6 +1,6 @@
-"""Works through the wanted objects of some sizes, again and again until none is left.
+"""Scheduling of a subscription's pending objects by size class, with retries until none is left.
 
-Each range of sizes has a lane of its own, so that an object that takes hours holds up none that takes a second.
+Each size class has its own lane, so that an object that takes hours does not block one that takes a second.
 """
 
 import asyncio
@@ -15,23 +15,23 @@ RETRY_S_FIRST, RETRY_S_MAX = 0.25, 10.0
 
 
 class Lane:
-    """One range of sizes.
+    """Scheduler for the pending objects in one size class.
 
     Attributes:
-        news: to be set when there may be more to do.
+        news: set it to wake the lane when there may be new work.
     """
 
     def __init__(
         self, notes: SubscribedBucket, sizes: range, work: Callable[[Sequence[Wanted]], Awaitable[None]],
         busy: set[int], *, batch: int, under_way: int,
     ) -> None:  # fmt: skip
-        """Hand `work` up to `batch` objects, `under_way` times at once; `busy` has the notes that any lane works at."""
+        """Call `work` with up to `batch` objects, `under_way` calls at once; `busy` holds all lanes' active row ids."""
         self._notes, self._sizes, self._work, self._busy, self._batch = notes, sizes, work, busy, batch
         self._slots = asyncio.Semaphore(under_way)
         self.news = asyncio.Event()
 
     async def run(self) -> None:
-        """Work until cancelled. What is still wanted after a round is tried again after a pause, or with news."""
+        """Process pending objects until cancelled, retrying failed ones after a backoff or when `news` is set."""
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         async with asyncio.TaskGroup() as tasks:
             while True:
@@ -43,11 +43,11 @@ class Lane:
                     pauses.reset()
 
     async def _round(self, tasks: asyncio.TaskGroup) -> bool:
-        """Begin with all that are wanted; whether there were any."""
+        """Start work on every pending object of this size class; return whether there were any."""
         after = 0
         while True:
             await self._slots.acquire()
-            busy = set(self._busy)  # one that ends while the notes are read may still be among them
+            busy = set(self._busy)  # an object that finishes during the query may still be in its result
             found = await asyncio.to_thread(self._notes.wanted, after, self._batch, self._sizes[0], self._sizes[-1])
             free = [one for one in found if one.id not in busy and one.id not in self._busy]
             if free:

@@ -1,4 +1,4 @@
-"""When a published bucket is listed, and how current its last listing is."""
+"""Scheduling of a published bucket's listings, and tracking of their freshness."""
 
 import asyncio
 import math
@@ -7,18 +7,18 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 LISTING_SHARE = 4
-"""A listing that takes long is followed by a pause of so many times its length."""
+"""Minimum pause after a listing as a multiple of its duration, which limits the load of large buckets."""
 
 REQUESTED_PAUSE_S = 2.0
 """Shortest pause before a listing that a subscriber has requested."""
 
 STALLED_S = 15.0
-"""A page that takes longer is reported; the client gives up only after minutes."""
+"""Time after which a hanging S3 request is reported; the S3 client itself times out only after minutes."""
 
 
 @contextmanager
 def stall_alarm(report: Callable[[str], None]) -> Iterator[None]:
-    """Report an S3 request that takes `STALLED_S`. The client's own timeouts and retries take minutes."""
+    """Call `report` if the block takes `STALLED_S`. The S3 client's own timeouts and retries take minutes."""
     alarm = asyncio.get_running_loop().call_later(STALLED_S, report, f"S3 has not responded for {STALLED_S:g} s")
     try:
         yield
@@ -27,13 +27,13 @@ def stall_alarm(report: Callable[[str], None]) -> Iterator[None]:
 
 
 class Listings:
-    """The listings of one bucket. Times are those of `time.monotonic` at which a listing began.
+    """Schedule and state of one published bucket's listings. Times are listing start times on the monotonic clock.
 
     Attributes:
         began_s: the current or last listing.
-        listed_s: the last complete one.
-        settled_s: the last one whose findings are all announced or reported.
-        requested_s: a subscriber waits for one that began at or after this time.
+        listed_s: the last complete listing.
+        settled_s: the last listing whose changes are all announced or reported as problems.
+        requested_s: a subscriber waits for a listing that began at or after this time.
         error: why the bucket cannot be listed.
     """
 
@@ -49,17 +49,17 @@ class Listings:
 
     @property
     def age_s(self) -> float | None:
-        """Of the last complete listing."""
+        """Seconds since the last complete listing began; `None` if there has been none."""
         return None if self.listed_s == -math.inf else time.monotonic() - self.listed_s
 
     def begin(self) -> None:
-        """Start a listing."""
+        """Record the start of a new listing."""
         self.began_s, self._pages, self._took_s = time.monotonic(), 0, 0.0
         self._is_requested.clear()
 
     @contextmanager
     def page(self) -> Iterator[None]:
-        """Time the request for a page. An error is cleared once a listing gets further than the one that failed."""
+        """Time the request for one listing page. Clear the error once a listing gets further than the failed one."""
         start_s = time.monotonic()
         try:
             with stall_alarm(self.fail):
@@ -71,29 +71,29 @@ class Listings:
             self.error = ""
 
     def fail(self, why: str) -> None:
-        """Record why the current listing does not get on."""
+        """Record why the current listing has failed or stalled."""
         self._failed(why)
         self.error, self._failed_page = why, self._pages
 
     def end(self, pending: set[str]) -> None:
-        """Complete the listing; these keys still have to be read."""
+        """Mark the listing as complete; `pending` are the keys that still have to be hashed or checked."""
         self.listed_s, self.error, self._failed_page = self.began_s, "", 0
         self._unsettled[1:] = [(self.began_s, pending)]  # the oldest and the newest are enough
 
     def done(self, key: str) -> None:
-        """Record that a key is announced or reported."""
+        """Remove a key from the listings' pending keys, once it is announced or reported as a problem."""
         for _, pending in self._unsettled:
             pending.discard(key)
 
     def take_settled(self) -> float | None:
-        """Return the newest listing that has no pending keys left, once."""
+        """Return the start time of the newest listing without pending keys, and stop tracking it; `None` if none."""
         newest_s = max((began_s for began_s, pending in self._unsettled if not pending), default=None)
         if newest_s is not None:
             self._unsettled = [one for one in self._unsettled if one[0] > newest_s]
         return newest_s
 
     def request(self, since_s: float) -> None:
-        """Have the bucket listed soon, unless a listing has begun since then."""
+        """Request an early listing, unless one has begun at or after `since_s`."""
         self.requested_s = max(self.requested_s, since_s)
         if since_s > self.began_s:
             self._is_requested.set()

@@ -1,4 +1,4 @@
-"""The objects of a subscription in its local bucket, and whether they have the expected content."""
+"""Read access to a subscription's objects in the local bucket, and verification of their content."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -14,7 +14,7 @@ from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, Version
 
 
 class LocalObjects:
-    """Reads the local bucket. Keys are the publisher's, without the subscription's prefix."""
+    """Reader of a subscription's local bucket. Keys are the publisher's, without the subscription's prefix."""
 
     def __init__(self, store: S3Store, wanted: WantedBucket, directory: Path, pace: Pace | None = None) -> None:
         """Keep temporary hash trees in `directory`."""
@@ -25,7 +25,7 @@ class LocalObjects:
 
     @property
     def hashed_bytes(self) -> int:
-        """How much has been read to compare hashes."""
+        """The total bytes read from the local bucket to verify hashes."""
         return self._hashed_bytes + sum(one.done_bytes for one in self._running)
 
     async def head(self, key: str, *, tags: bool = False) -> tuple[Version, Headers] | None:
@@ -39,7 +39,7 @@ class LocalObjects:
         """Return whether this version has the given hash; if so, `store_tree` writes its hash tree to the bucket.
 
         Raises:
-            StoreError, OSError: it cannot be read or hashed.
+            StoreError, OSError: the object cannot be read or hashed.
         """
         if version.size != size:
             return False

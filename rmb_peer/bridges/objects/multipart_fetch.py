@@ -1,7 +1,8 @@
-"""Brings one large object here: its tree of hashes first, then pieces in any order, each checked before it is used.
+"""Verified, resumable download of one large object into the local bucket.
 
-Parts are uploaded as they are complete; the object appears when it is whole. After a kill the store says which parts it
-has, and the rest is fetched. An object of one part is stored at once.
+The outboard (hash tree) is fetched first, then byte ranges in any order, each verified before use. Parts are uploaded
+as they complete, and the object appears when the upload is complete. After a crash, S3 lists the uploaded parts and
+only the rest is fetched. A single-part object is stored with one PUT.
 """
 
 import asyncio
@@ -32,22 +33,22 @@ from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
 PARTS_UNDER_WAY = 3
 PIECES_UNDER_WAY = 3
 WRONG_MAX = 5
-"""How often one piece may come wrong before the object is left for later."""
+"""Maximum attempts for a byte range that fails verification, before the object is postponed."""
 
 
 class Superseded(Exception):
-    """Another version is wanted by now."""
+    """The author has announced a newer version of the object that is being fetched."""
 
 
 @dataclass
 class TransferContext:
-    """What the objects of one subscription share on their way.
+    """The sources and limits shared by all object downloads of one subscription.
 
     Attributes:
-        sources: who is asked.
+        sources: the peers to fetch from.
         relay_bytes: larger objects need a direct link.
-        pace, rate: how fast contents may come, and do.
-        slots: for pieces, which are in memory.
+        pace, rate: the download rate limit, and the measured rate.
+        slots: limits the number of byte ranges in memory.
     """
 
     sources: Sources
@@ -57,10 +58,10 @@ class TransferContext:
     slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PIECES_UNDER_WAY))
 
     def piece_bytes(self, wanted: Wanted, start: int) -> int:
-        """How much to ask for now.
+        """Return the length of the byte range to request at `start`, based on the link type and measured rate.
 
         Raises:
-            NotFetched: nothing, without a direct link.
+            NotFetched: the object is too large for relays and there is no direct link.
         """
         if self.sources.has_direct:
             return piece_bytes(start, self.rate.per_s(time.monotonic()), RELAYED_BYTES, DIRECT_BYTES)
@@ -69,18 +70,18 @@ class TransferContext:
         return RELAYED_BYTES
 
     async def ask(self, piece: Piece) -> tuple[bytes | memoryview, int]:
-        """A piece, and who sent it."""
+        """Fetch one byte range within the rate limit; return its data and the twin that sent it."""
         await self.pace.take(piece.length)
         (data,), twin = await self.sources.pieces([piece])
         return data, twin
 
 
 class LargeFetch:
-    """One object.
+    """The resumable download of one large object into the local bucket.
 
     Attributes:
-        outboard: the file with its tree of hashes.
-        done_bytes: of the content that are here.
+        outboard: the file with the object's hash tree.
+        done_bytes: the object bytes that have been transferred.
     """
 
     def __init__(
@@ -92,7 +93,7 @@ class LargeFetch:
         line: TransferContext,
         folder: Path,
     ) -> None:
-        """Bring `wanted` to `target`, a bucket and a key; keep what belongs to it in `folder`."""
+        """Prepare to fetch `wanted` into `target` (bucket and key), with temporary files in `folder`."""
         self._store, self._target, self._wanted, self._notes = store, target, wanted, notes
         self._line, self._folder = line, folder
         self.outboard = folder / f"{wanted.id}-{wanted.root.hex()}.pairs"
@@ -104,15 +105,12 @@ class LargeFetch:
         self.done_bytes = 0
 
     async def run(self) -> str:
-        """Bring it here.
-
-        Returns:
-            the ETag of the object.
+        """Download the object, store it in the local bucket, and return its ETag.
 
         Raises:
-            NotFetched: nobody has it now.
-            Superseded: the author has changed it.
-            StoreError, OSError: it cannot be stored.
+            NotFetched: no source can provide the object at present.
+            Superseded: the author has changed the object.
+            StoreError, OSError: the object cannot be stored.
         """
         size = self._wanted.size
         if size <= part_bytes(size):
@@ -122,7 +120,7 @@ class LargeFetch:
                     await self._fill(file, range(size))
                     return await self._store.put(*self._target, file, self._wanted.headers)
             except BaseException:
-                self.outboard.unlink(missing_ok=True)  # no note leads to it
+                self.outboard.unlink(missing_ok=True)  # no database row refers to it
                 raise
         done = await self._begun()
         if done is None and (etag := await self._finished_before()) is not None:
@@ -135,10 +133,10 @@ class LargeFetch:
             return await self._in_parts(done, partial(self._fetched_part, files))
 
     async def copy(self, source: tuple[str, str], etag: str) -> str:
-        """Make it of a version of another object here, part by part; the answer is its ETag.
+        """Create the object by a server-side multipart copy of a local object, and return its ETag.
 
         Raises:
-            ObjectChanged, ObjectGone: that version is not there any more.
+            ObjectChanged, ObjectGone: the source version no longer exists.
             Superseded, StoreError: as `run`.
         """
 
@@ -150,7 +148,7 @@ class LargeFetch:
         return await self._in_parts(await self._begun(), copied_part)
 
     async def clear_away(self) -> None:
-        """Throw away what was begun under this key, of whatever version."""
+        """Abort this key's unfinished multipart upload, of any version, and delete its temporary files."""
         if self._upload:
             await self._store.abort(*self._target, self._upload)
             for path in self._folder.glob(f"{self._wanted.id}-*"):
@@ -161,7 +159,7 @@ class LargeFetch:
     async def _in_parts(self, done: list[Part] | None, make: Callable[[int, range], Awaitable[Part]]) -> str:
         wanted = self._wanted
         if done is None:
-            await self._store.abort_uploads(*self._target)  # begun, and never noted
+            await self._store.abort_uploads(*self._target)  # uploads that were started but never recorded
             self._upload, self._is_upload_ours = await self._store.begin_upload(*self._target, wanted.headers), True
             await asyncio.to_thread(self._notes.uploads, wanted, f"{wanted.root.hex()} {self._upload}")
         cut = dict(enumerate(pieces(0, wanted.size, part_bytes(wanted.size)), 1))
@@ -181,17 +179,17 @@ class LargeFetch:
         self._upload = ""
         return etag
 
-    # --- what an earlier life has left --------------------------------------------------------------------------------
+    # --- recovery after a restart -------------------------------------------------------------------------------------
 
     async def _begun(self) -> list[Part] | None:
-        """The parts of the upload that was begun for this version, if there is one."""
+        """Return the uploaded parts of this version's unfinished upload, or `None`. Abort another version's upload."""
         if self._is_upload_ours:
             return await self._store.resumable_parts(*self._target, self._upload)
         await self.clear_away()
         return None
 
     async def _finished_before(self) -> str | None:
-        """The ETag of the object, if it was completed, and the program killed before it could note that."""
+        """Return the object's ETag if its upload completed just before a crash and was not recorded, else `None`."""
         if not self._is_upload_ours:
             return None
         try:
@@ -227,7 +225,10 @@ class LargeFetch:
             coming.unlink(missing_ok=True)
 
     async def _fetched_part(self, free_files: list[BinaryIO], number: int, span: range) -> Part:
-        """A part is never in our memory. Its file is used again: new pages cost more than writing to them."""
+        """Download one part into a temporary file, not into memory, and upload it.
+
+        The files are reused, because allocating new pages costs more than overwriting them.
+        """
         file = free_files.pop()
         file.truncate(len(span))
         await self._fill(file, span)
@@ -236,7 +237,7 @@ class LargeFetch:
         return part
 
     async def _fill(self, file: BinaryIO, span: range) -> None:
-        """Fetch these bytes into a file. Parts take turns, so that one is uploaded while the next one comes."""
+        """Download `span` into `file`. Parts download one at a time, so one uploads while the next downloads."""
         slots, start = self._line.slots, span.start
         try:
             async with asyncio.TaskGroup() as tasks, self._asking:
@@ -266,7 +267,7 @@ class LargeFetch:
                 self.done_bytes += length
                 self._line.rate.add(time.monotonic(), length)
                 return
-            if damage.item == "parent":  # the tree of hashes itself is wrong
+            if damage.item == "parent":  # the hash tree itself is corrupt
                 self.outboard.unlink(missing_ok=True)
                 for sender in self._outboard_from:
                     self._line.sources.sent_wrong(sender)
@@ -285,7 +286,7 @@ class LargeFetch:
 
 
 async def _side_by_side(work: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
-    """Run it several times at once; the first error ends all, and is raised as it is."""
+    """Run `count` copies of `work` concurrently; the first error cancels the rest and is raised unwrapped."""
     tasks = [asyncio.create_task(work()) for _ in range(count)]
     try:
         await asyncio.gather(*tasks)
@@ -300,7 +301,7 @@ def _part_of(data: memoryview, start: int, offset: int, length: int) -> Bytes:
 
 
 def damages(check: Check, groups: range) -> Iterable[Damage]:
-    """What is wrong in some groups of a content, or on the way to them."""
+    """Yield the hash mismatches in a range of chunk groups, and in the tree nodes above them."""
     waiting: list[Subtree] = [check.whole]
     while waiting:
         subtree = waiting.pop()

@@ -1,4 +1,4 @@
-"""`bridge check` and `bridge confirm`, for running subscriptions and for those of a bridge that is stopped."""
+"""The commands `bridge check` and `bridge confirm`, for both running and stopped bridges."""
 
 import asyncio
 import logging
@@ -22,22 +22,21 @@ _LOG = get_logger("bridge")
 
 
 class Subscription(Protocol):
-    """What the commands need of a subscription."""
+    """The interface of a bucket subscription that `bridge check` and `bridge confirm` use."""
 
     notes: SubscribedBucket
     comparison: Comparison
     deletions: Deletions
 
     def refresh(self) -> None:
-        """A command has changed its state."""
+        """Notify the subscription that an operator command has changed its stored state."""
         ...
 
 
 class Stopped:
-    """A subscription that is not running."""
+    """The stored state of a bucket subscription that is not running, opened for operator commands."""
 
     def __init__(self, database: Database, author: bytes, local: LocalObjects) -> None:
-        """Load its state."""
         self.notes = SubscribedBucket(database, author, local.wanted, reconsider=False)
         self.comparison = Comparison(local, self.notes, lambda _: None)
         self.deletions = Deletions(database, self.notes.id, local.wanted)
@@ -47,10 +46,10 @@ class Stopped:
 
 
 class Operations:
-    """Executes the commands."""
+    """Executor of the operator commands `check`, `check-progress` and `confirm` on bucket subscriptions."""
 
     def __init__(self, database: Database, store: S3Store, directory: Path) -> None:
-        """`directory` holds the database."""
+        """Keep temporary files below `directory`, the directory of the database."""
         self._database, self._store, self._directory = database, store, directory
         self._checking: list[tuple[Subscription, int]] = []
 
@@ -87,10 +86,10 @@ class Operations:
 
 
 def select(subscriptions: Iterable[WantedBucket], bucket: str | None) -> Sequence[WantedBucket]:
-    """Return the subscriptions with this remote or local bucket; all of them without a name.
+    """Return the subscriptions whose remote or local bucket is `bucket`, or all if `bucket` is `None`.
 
     Raises:
-        BadRequest: there is none.
+        BadRequest: no subscription matches.
     """
     chosen = [one for one in subscriptions if bucket in (None, one.remote, one.local)]
     if not chosen:
@@ -101,10 +100,10 @@ def select(subscriptions: Iterable[WantedBucket], bucket: str | None) -> Sequenc
 
 @asynccontextmanager
 async def without_bridge(settings: BucketSettings, data: Path) -> AsyncIterator[Operations]:
-    """Open the state of a bridge that is not running.
+    """Open the database of a stopped bridge, and yield an executor for operator commands.
 
     Raises:
-        OtherError: there is none, or it cannot be used.
+        OtherError: the database does not exist or cannot be opened.
     """
     directory = data / "objects"
     if not (directory / FILE).exists():

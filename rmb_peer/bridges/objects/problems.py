@@ -1,4 +1,4 @@
-"""Objects of a published bucket that cannot be read.
+"""Tracking of the objects in a published bucket that cannot be read.
 
 An archive may hold millions of them, so they are kept in a temporary SQLite database, which spills to disk.
 """
@@ -12,17 +12,16 @@ from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Problem
 from rmb_peer.bridges.s3.store import Version
 
 ARCHIVED_RETRY_S = 6 * 3600.0
-"""A listing does not show that an object was restored. A restored object stays readable for at least a day."""
+"""Retry interval for archived objects. A listing does not show a restore, which lasts at least a day."""
 
 DENIED_S = 15.0
 """How long a denied read of an announced object is reported, unless a subscriber's retry is denied again."""
 
 
 class Problems:
-    """Those of one bucket. Not for use from threads."""
+    """The unreadable and archived objects of one published bucket. Not thread-safe."""
 
     def __init__(self) -> None:
-        """Begin with none."""
         self._rows = sqlite3.connect("", isolation_level=None, check_same_thread=False)
         weakref.finalize(self, self._rows.close)
         self._rows.executescript(
@@ -34,12 +33,12 @@ class Problems:
 
     @property
     def unreadable(self) -> int:
-        """How many cannot be read for another reason than being archived."""
+        """The number of objects that cannot be read for a reason other than archival."""
         return self._counts[False]
 
     @property
     def archived(self) -> int:
-        """How many are archived."""
+        """The number of objects that cannot be read because they are archived."""
         return self._counts[True]
 
     def add(self, problem: Problem, version: Version | None, now_s: float, *, is_announced: bool = False) -> bool:
@@ -58,7 +57,7 @@ class Problems:
         return bool(self._counts.total()) and self._delete("key = ?", key)
 
     def due(self, changed: Mapping[str, Version], now_s: float) -> list[str]:
-        """Return which new or changed objects of a listing are to be read: all but those known to be archived."""
+        """Return the keys in `changed` that should be read: all except archived objects whose retry is not due."""
         if not self._counts.total():
             return list(changed)
         due = []
@@ -72,15 +71,15 @@ class Problems:
         return due
 
     def expire(self, listing_began_s: float) -> None:
-        """Forget what a complete listing has not confirmed."""
+        """Remove the problems that the latest complete listing did not confirm, and expired denials."""
         self._delete("CASE WHEN is_announced THEN until_s ELSE seen_s END < ?", listing_began_s)
 
     def are_all_announced(self) -> bool:
-        """Return whether subscribers know all of these objects."""
+        """Return whether every unreadable object has already been announced to subscribers."""
         return not self._rows.execute("SELECT 1 FROM problems WHERE NOT is_announced LIMIT 1").fetchone()
 
     def examples(self) -> tuple[Problem, ...]:
-        """Return the first few, unreadable ones first."""
+        """Return up to `PROBLEMS_MAX` problems, unreadable objects before archived ones."""
         if not self._counts.total():
             return ()
         rows = self._rows.execute(

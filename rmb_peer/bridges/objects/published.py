@@ -1,6 +1,6 @@
-"""What is known of the buckets that are published here: each key once, with its newest version and change number.
+"""The publisher's database: one row per key of each published bucket, with its latest version and change number.
 
-Numbers are on the disk before anybody hears of them: a subscriber never asks again for what it has noted.
+Change numbers are on disk before they are sent, because a subscriber never requests a recorded change again.
 """
 
 import json
@@ -22,7 +22,7 @@ keep_former_names(__name__)
 FILE = "published.sqlite"
 
 KEEP_GONE_S = 30 * 24 * 3600
-"""How long it is remembered that an object was deleted. Who was away for longer compares the whole bucket."""
+"""Retention time of deletion records (tombstones). A subscriber that was offline longer compares the whole bucket."""
 
 _VERSION_1 = """
 CREATE TABLE buckets (
@@ -50,17 +50,17 @@ CREATE TRIGGER removed AFTER DELETE ON objects WHEN old.root != zeroblob(32) BEG
 _VERSION_3 = r"""
 UPDATE objects SET etag = 'unknown' WHERE instr(headers, '\u00');
 """
-"""Earlier versions hold UTF-8 headers decoded as Latin-1; those objects are read again."""
+"""Migration that forces objects to be read again whose UTF-8 headers earlier releases decoded as Latin-1."""
 MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
 _RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
 RUNS_MAX = 1000
-"""Starts that are remembered for each bucket. A subscriber that last read before them compares the whole bucket."""
+"""Number of publisher starts remembered per bucket. A subscriber that last read earlier compares the whole bucket."""
 
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """A version of an object, and what it holds."""
+    """A hashed version of an object, ready to be recorded as a change: key, version, root hash and headers."""
 
     key: str
     version: Version
@@ -70,7 +70,7 @@ class Noted:
 
 @dataclass(frozen=True, slots=True)
 class ObjectRef:
-    """Where a content is."""
+    """The key, ETag and size of an object in a published bucket."""
 
     key: str
     etag: str
@@ -78,19 +78,20 @@ class ObjectRef:
 
 
 class PublishedBucket:
-    """One bucket.
+    """The change log of one published bucket, stored in SQLite.
 
     Attributes:
-        name: in S3.
-        incarnation_ns: when its numbers began.
-        last: the newest change.
-        run: a random id of this start.
-        forgotten: up to this change, deletions may have been forgotten.
-        is_whole: whether all objects that are there are known. Before that, nobody may take an unknown one for gone.
+        name: the bucket name in S3.
+        incarnation_ns: when the change numbering began.
+        last: the latest change number.
+        run: a random id of this start of the publisher.
+        forgotten: deletion records up to this change number may have been purged.
+        is_whole: whether all objects in the bucket are recorded. Until then, an unknown object must not count as
+            deleted.
     """
 
     def __init__(self, database: Database, name: str, wall_clock: Callable[[], float] = time.time) -> None:
-        """Go on with what is known of it."""
+        """Load or create the bucket's change log, and register a new run."""
         self._database = database
         self._clock = wall_clock
         self.name = name
@@ -112,15 +113,15 @@ class PublishedBucket:
         self.is_whole = bool(is_whole)
 
     def has_assigned(self, number: int, run: int) -> bool:
-        """Return whether a change number that was read in this run (0: unknown) belongs to our history.
+        """Return whether a change number that a subscriber read during `run` (0 if unknown) belongs to this log.
 
-        It does not if this file was restored from an earlier copy, which assigns the same numbers again.
+        It does not if the database was restored from an earlier copy, which assigns the same numbers again.
         """
         end: int = self.last if run in (0, self.run) else self._ends.get(run, 0)
         return number <= end
 
     def compare(self, page: Mapping[str, Version]) -> tuple[list[str], list[int]]:
-        """Keys of a listing that are new or have changed, and the numbers of those that have not."""
+        """Compare a listing page with the log; return the new or changed keys, and the known keys' change numbers."""
         with self._database.look() as rows:
             known = {
                 key: (number, Version(etag, size, modified_ns))
@@ -135,7 +136,7 @@ class PublishedBucket:
         return changed, [known[key][0] for key in page if key in known]
 
     def unseen(self, seen: Iterable[int], through: int) -> list[str]:
-        """Keys up to a change that a whole listing has not shown: they seem to be gone."""
+        """Return the live keys up to change `through` whose numbers are not in `seen`; they may have been deleted."""
         bits = bytearray(through // 8 + 1)
         for number in seen:
             if number <= through:
@@ -146,7 +147,7 @@ class PublishedBucket:
     def _living_through(self, through: int) -> Iterator[list[tuple[int, str]]]:
         after = 0
         while True:
-            with self._database.look() as rows:  # in steps: others wait for the file meanwhile
+            with self._database.look() as rows:  # in batches, so that other threads can use the database
                 found = rows.execute(
                     "SELECT number, key FROM objects WHERE bucket = ? AND number > ? AND number <= ? AND root != ?"
                     " ORDER BY number LIMIT 1000",
@@ -158,7 +159,7 @@ class PublishedBucket:
             after = found[-1][0]
 
     def living(self, keys: Iterable[str]) -> set[str]:
-        """Those of these keys that are known to have an object."""
+        """Return the subset of `keys` that the log records as existing objects."""
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT key FROM objects WHERE bucket = ? AND root != ? AND key IN (SELECT value FROM json_each(?))",
@@ -167,7 +168,7 @@ class PublishedBucket:
             return {key for (key,) in found}
 
     def note(self, objects: Sequence[Noted]) -> None:
-        """Give these versions the next numbers."""
+        """Record these object versions as changes, assigning the next change numbers."""
         now_s = int(self._clock())
         with self._database.change() as rows:
             (last,) = rows.execute("SELECT last FROM buckets WHERE id = ?", (self._id,)).fetchone()
@@ -184,7 +185,7 @@ class PublishedBucket:
         self.last = max(self.last, last + len(objects))
 
     def note_gone(self, keys: Iterable[str]) -> None:
-        """These objects were deleted."""
+        """Record a deletion change for each of these keys."""
         now_ns = int(self._clock() * 1e9)
         self.note([Noted(key, Version("", 0, now_ns), GONE) for key in keys])
 
@@ -198,12 +199,12 @@ class PublishedBucket:
         return count
 
     def doubt(self, key: str) -> None:
-        """Let this object seem changed at the next look."""
+        """Invalidate an object's recorded ETag, so that the next check treats the object as changed."""
         with self._database.change() as rows:
             rows.execute("UPDATE objects SET etag = 'unknown' WHERE bucket = ? AND key = ?", (self._id, key))
 
     def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
-        """See `Described`."""
+        """Return up to `count` objects after change `after` that need a sidecar, as change number and sidecar."""
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT number, root, size, key, etag FROM objects INDEXED BY objects_without_sidecar"
@@ -213,7 +214,7 @@ class PublishedBucket:
             return [(number, Meta(root, size, key, self.name, etag=etag)) for number, root, size, key, etag in found]
 
     def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
-        """See `Described`."""
+        """Record that the sidecars of these objects have been written."""
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET needs_sidecar = 0 WHERE bucket = ? AND number = ?",
@@ -221,13 +222,13 @@ class PublishedBucket:
             )
 
     def note_whole(self) -> None:
-        """All objects that are there are known now."""
+        """Record that the log contains all objects in the bucket."""
         with self._database.change() as rows:
             rows.execute("UPDATE buckets SET is_whole = 1 WHERE id = ?", (self._id,))
         self.is_whole = True
 
     def forget_gone(self) -> None:
-        """Forget deletions of long ago."""
+        """Purge the deletion records that are older than `KEEP_GONE_S`."""
         old = {"bucket": self._id, "gone": GONE, "before_s": int(self._clock()) - KEEP_GONE_S}
         with self._database.change() as rows:
             (newest,) = rows.execute(
@@ -240,7 +241,7 @@ class PublishedBucket:
         self.forgotten = newest
 
     def changes(self, network: str, author: bytes, after: int, count: int) -> list[Change]:
-        """The next changes, in their order."""
+        """Return up to `count` changes after the number `after`, in order."""
         with self._database.look() as rows:
             return [
                 Change(
@@ -255,7 +256,7 @@ class PublishedBucket:
             ]  # fmt: skip
 
     def find(self, root: bytes) -> ObjectRef | None:
-        """The newest object with this content, which is the least likely to be archived."""
+        """Return the newest object with this root hash (the least likely to be archived), or `None`."""
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT key, etag, size FROM objects WHERE bucket = ? AND root = ? ORDER BY id DESC LIMIT 1",
@@ -264,16 +265,16 @@ class PublishedBucket:
         return None if found is None or root == GONE else ObjectRef(*found)
 
     def totals(self) -> tuple[int, int]:
-        """Objects and their bytes."""
+        """Return the number of published objects and their total size in bytes."""
         with self._database.look() as rows:
             count, size = rows.execute("SELECT count, bytes FROM buckets WHERE id = ?", (self._id,)).fetchone()
         return int(count), int(size)
 
 
 def open_published(data: Path) -> Database:
-    """The file with these tables.
+    """Open or create the publisher's database in the directory `data`.
 
     Raises:
-        OtherError: it cannot be used.
+        OtherError: the database cannot be opened.
     """
     return Database(data / FILE, MIGRATIONS, "FULL")

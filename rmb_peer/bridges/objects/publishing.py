@@ -1,7 +1,6 @@
-"""Watches a bucket that is published: finds what changes, hashes it, and gives it a change number.
+"""The publisher side of bucket replication: detects changed objects, hashes them and assigns change numbers.
 
-A change is found by ETag, size and time together. The listing is what counts; events of the server only make it
-quicker.
+A change is detected by ETag, size and modification time. Listings are authoritative; S3 events only reduce the delay.
 """
 
 import asyncio
@@ -39,14 +38,14 @@ from rmb_peer.runtime.logs import event, get_logger
 keep_former_names(__name__)
 
 SMALL_BYTES = 1024 * 1024
-"""Objects up to this size are read at once, several at a time; larger ones one after the other."""
+"""Objects up to this size are read in one request, several at a time; larger ones are hashed one at a time."""
 
 WORKERS = 12
 CACHE_BYTES, CACHE_OBJECTS = 4 * 1024 * 1024, 4096
-"""Contents of small objects that are kept for those who will ask for them now."""
+"""Size limits of the cache of recently hashed small objects, which subscribers are about to request."""
 
 PUT_BYTES_MAX = 5 * 1024**3
-"""S3's limit for one upload. The tree of an object above 1.25 TiB is larger, and stays in the data directory."""
+"""S3's limit for one upload. The hash tree of an object above 1.25 TiB is larger, and stays in the data directory."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 5.0
 
@@ -54,22 +53,22 @@ _LOG = get_logger("bridge")
 
 
 class Publisher:
-    """One bucket.
+    """Watcher of one published bucket that turns its changed objects into numbered changes.
 
     Attributes:
-        bucket: what is known of it.
-        counts: objects hashed, and what went wrong.
+        bucket: the bucket's change log.
+        counts: objects hashed, and failures.
         hashing: objects that wait to be hashed, with their sizes.
-        listings: when it was listed.
-        trees: the hash trees that are not in the bucket.
-        selected: set once `bucket` holds nothing that the publication leaves out.
+        listings: the schedule and state of the listings.
+        trees: the hash trees that are stored locally instead of in the bucket.
+        selected: set once `bucket` holds no object that the publication excludes.
     """
 
     def __init__(
         self, store: S3Store, bucket: PublishedBucket, folder: Path, poll_s: float, pace: Pace,
         publication: Publication | None = None, trees: Path | None = None,
     ) -> None:  # fmt: skip
-        """Watch it with a listing every `poll_s`; keep unfinished work in `folder`, and hash trees below `trees`."""
+        """List the bucket every `poll_s`; keep hashing checkpoints in `folder`, and hash trees below `trees`."""
         self._store, self.bucket, self._folder, self._poll_s, self._pace = store, bucket, folder, poll_s, pace
         self._publication = publication or Publication(bucket.name)
         self.counts: Counter[str] = Counter()
@@ -81,7 +80,7 @@ class Publisher:
         self._excluded = self._pruned_at = self._told_revision = 0
         self._has_progress = asyncio.Event()
         self.news = asyncio.Event()
-        """Set, and replaced, when there are new changes or `listing` has changed."""
+        """Event that is set, and then replaced, when there are new changes or the listing state has changed."""
         self._small: asyncio.Queue[tuple[str, Version]] = asyncio.Queue(4 * WORKERS)
         self._large: asyncio.Queue[tuple[str, Version]] = asyncio.Queue()
         self._looked_at: set[str] = set()
@@ -98,7 +97,7 @@ class Publisher:
         self._sidecars.is_read_only = self._publication.read_only
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """List the bucket, hash changed objects and record their changes until cancelled."""
         if self._publication.prefix or self._publication.exclude:
             withdrawn = await asyncio.to_thread(self.bucket.withdraw, self._publication.publishes)
             if withdrawn:
@@ -115,19 +114,19 @@ class Publisher:
             await self._watch()
 
     def look(self, keys: Iterable[str]) -> None:
-        """Something has happened to these objects."""
+        """Queue these keys to be checked for changes, without waiting for the next listing."""
         self._looked_at.update(key for key in keys if not key.startswith(PREFIX) and self._publication.publishes(key))
         self._look.set()
 
     def cached(self, root: bytes) -> bytes | None:
-        """The content of a small object that was hashed a moment ago."""
+        """Return the content of a recently hashed small object by its root hash, or `None` if it is not cached."""
         return self._cache.get(root)
 
     # --- state --------------------------------------------------------------------------------------------------------
 
     @property
     def last_error(self) -> str:
-        """Why the bucket cannot be listed, an object cannot be read or a sidecar cannot be written."""
+        """The current error in listing the bucket, reading an object or writing a sidecar; empty if none."""
         return self.listings.error or self.listing().trouble or self._sidecars.last_error
 
     @last_error.setter
@@ -135,7 +134,7 @@ class Publisher:
         self.listings.error = why
 
     def listing(self, since_s: float | None = None) -> Listing:
-        """Return the state of the source for a subscriber, which may have requested a listing since `since_s`."""
+        """Return the listing state to send to a subscriber. It is fresh if a listing begun since `since_s` is done."""
         listings, problems = self.listings, self._problems
         is_complete = self.bucket.is_whole or (math.isfinite(listings.settled_s) and not problems.unreadable)
         state = is_complete, listings.error, problems.unreadable, problems.archived
@@ -152,7 +151,7 @@ class Publisher:
         )
 
     def details(self) -> dict[str, Any]:
-        """Return the part of the status that says what is not published, and why."""
+        """Return the status fields about the listing and about excluded, unreadable and archived objects."""
         listing = self.listing()
         return {
             "listed_s_ago": None if listing.age_s is None else round(listing.age_s, 1),
@@ -173,7 +172,7 @@ class Publisher:
         elif self._problems.discard(key):
             self._has_progress.set()
 
-    # --- finding changes ----------------------------------------------------------------------------------------------
+    # --- change detection ---------------------------------------------------------------------------------------------
 
     async def _watch(self) -> None:
         pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
@@ -202,7 +201,7 @@ class Publisher:
             if listed is None:
                 break
             self._has_progress.set()
-            if is_unknown:  # what rhio, or an earlier life of this bridge, has noted is taken over
+            if is_unknown:  # reuse the sidecars written by rhio or by an earlier run of this bridge
                 is_unknown = False
                 with stall_alarm(listings.fail):
                     await self._sidecars.find()
@@ -242,7 +241,7 @@ class Publisher:
                 self._check_done(key)
 
     async def _look_at(self, key: str) -> None:
-        """See what is there now."""
+        """Check one key with a HEAD request, then record its deletion or queue it for hashing if it has changed."""
         try:
             version, _ = await self._store.head(self.bucket.name, key)
         except ObjectGone:
@@ -351,10 +350,10 @@ class Publisher:
         while self._cached_bytes > CACHE_BYTES or len(self._cache) > CACHE_OBJECTS:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1])
 
-    # --- telling ------------------------------------------------------------------------------------------------------
+    # --- announcing ---------------------------------------------------------------------------------------------------
 
     async def _number(self) -> None:
-        """Give numbers to what is ready; while one write is under way the next ones gather."""
+        """Record hashed objects as changes in a loop, batching those that finish during a write (group commit)."""
         while True:
             await self._is_ready.wait()
             self._is_ready.clear()
@@ -367,7 +366,7 @@ class Publisher:
             self._sidecars.wake()
 
     async def _settle(self) -> None:
-        """Wake held requests when the state of the source changes, or a requested listing is done."""
+        """Wake long-poll requests when the listing state changes or a requested listing is done."""
         listings = self.listings
         while True:
             await self._has_progress.wait()
@@ -401,7 +400,7 @@ class Publisher:
 
     @contextmanager
     def _reading(self, key: str) -> Iterator[None]:
-        """Show an object as stuck while a request for it hangs."""
+        """Report an object as stuck while the S3 request in the block hangs."""
         stalled = False
 
         def report(why: str) -> None:

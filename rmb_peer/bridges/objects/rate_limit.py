@@ -1,20 +1,20 @@
-"""How fast bytes flow: kept below a rate, and measured."""
+"""Limiting and measuring of byte rates."""
 
 import asyncio
 from collections import deque
 
 
 class Pace:
-    """So many bytes per second, for all who take from it together."""
+    """A rate limiter in bytes per second, shared by all its callers."""
 
     def __init__(self, bytes_per_s: float = 0.0, within: "Pace | None" = None) -> None:
-        """No limit by default. What passes is taken from `within`, too."""
+        """Limit the rate to `bytes_per_s` (0 means unlimited), and also apply the parent limiter `within`."""
         self._within = within
         self.bytes_per_s = bytes_per_s
         self._free_at_s = 0.0
 
     async def take(self, count: int) -> None:
-        """Wait until so many bytes may pass."""
+        """Wait until the rate limit allows `count` bytes."""
         if self._within is not None:
             await self._within.take(count)
         if not self.bytes_per_s:
@@ -26,21 +26,20 @@ class Pace:
 
 
 class Rate:
-    """Bytes per second over the last seconds."""
+    """A meter of bytes per second over a sliding window of `WINDOW_S` seconds."""
 
     WINDOW_S = 10.0
 
     def __init__(self) -> None:
-        """Begin with nothing."""
         self._steps: deque[tuple[float, int]] = deque()
 
     def add(self, now_s: float, count: int) -> None:
-        """So many bytes have come."""
+        """Record that `count` bytes were transferred at `now_s`."""
         self._steps.append((now_s, count))
         self._forget(now_s)
 
     def per_s(self, now_s: float) -> float:
-        """The rate now."""
+        """Return the average bytes per second in the window that ends at `now_s`."""
         self._forget(now_s)
         if not self._steps:
             return 0.0

@@ -1,7 +1,7 @@
-"""Answers `bridge.objects` and `bridge.bytes`: what has changed in the buckets that are published here, and contents.
+"""Server of `bridge.objects` and `bridge.bytes`: the changes and the object data of published buckets.
 
-Contents are handed out as they are read: whoever asks checks them against the root hash. Changes and contents of
-other authors that are held here are handed on to the readers of the subscription.
+Object data is sent unverified, as it is read; the subscriber checks it against the root hash. Changes and objects
+replicated from other authors are served to the readers of that subscription.
 """
 
 import asyncio
@@ -41,16 +41,16 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 READING = 6
-"""Questions for contents that are answered at a time; more of them wait."""
+"""Maximum number of `bridge.bytes` requests that are handled concurrently; further ones wait."""
 
 CHANGES = 500
-"""Changes that are looked up at once."""
+"""Maximum number of changes that are read from the database for one response."""
 
 STARTING_S = 10.0
 """How long a request waits for a publication that is starting."""
 
 _CHANGED = "the object has changed"
-_CHANGE_BYTES = 300  # of an ordinary one, with its signature
+_CHANGE_BYTES = 300  # typical size of a change with its signature
 
 
 class _NoTree(StoreError):
@@ -59,51 +59,51 @@ class _NoTree(StoreError):
 
 @dataclass(frozen=True)
 class Offer:
-    """A published bucket, and who may read it."""
+    """A published bucket and the twins that may read it."""
 
     publisher: Publisher
     readers: Readers
 
 
 class Holder(Protocol):
-    """Has contents of another author."""
+    """The interface of a subscription that serves another author's objects as a mirror."""
 
     @property
     def author(self) -> bytes:
-        """Who has published them."""
+        """The key of the author that published the objects."""
         ...
 
     @property
     def remote_bucket(self) -> str:
-        """Their bucket there."""
+        """The name of the bucket at the author."""
         ...
 
     @property
     def readers(self) -> Readers:
-        """Who may have them."""
+        """The twins that may fetch the objects from this mirror."""
         ...
 
     @property
     def notes(self) -> SubscribedBucket:
-        """What their author has signed."""
+        """The subscription's database, which holds the author's signed changes."""
         ...
 
     def place(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """Bucket, key, ETag and size of an object with this content; nothing when it is not here."""
+        """Return bucket, key, ETag and size of a local object with this root hash, or `None`."""
         ...
 
 
 class ObjectServer:
-    """Answers questions about buckets.
+    """Handler of other bridges' requests for bucket changes and object data.
 
     Attributes:
-        offers: what is published, by the name of the bucket.
-        holders: subscriptions whose contents are handed on.
-        counts: bytes sent, and questions refused.
+        offers: the published buckets, by name.
+        holders: the subscriptions whose objects are served as a mirror.
+        counts: bytes sent and requests rejected.
     """
 
     def __init__(self, network: str, key: "SigningKey", store: S3Store, pace: Pace | None = None) -> None:
-        """Sign with this key; `offers` and `holders` are set afterwards."""
+        """Sign changes with `key`. The caller sets `offers` and `holders` afterwards."""
         self._network, self._key, self._store = network, key, store
         self._pace = pace or Pace()
         self.author = bytes(key.verify_key)
@@ -113,19 +113,19 @@ class ObjectServer:
         self._reading = asyncio.Semaphore(READING)
         self._turns: WeakValueDictionary[int, asyncio.Semaphore] = WeakValueDictionary()
         self._ahead = ReadAhead(store)
-        self._finding = asyncio.Lock()  # so that pieces are read in the order of the questions
+        self._finding = asyncio.Lock()  # keeps the reads in request order
 
     def close(self) -> None:
-        """Give up what was being read."""
+        """Close the open read-ahead downloads."""
         self._ahead.close()
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
     async def changes(self, twin: int, data: bytes) -> bytes:
-        """Answer `bridge.objects`.
+        """Handle a `bridge.objects` request and return the bucket's next signed changes.
 
         Raises:
-            PeerError: why it is not answered; the asker is told.
+            PeerError: the request is rejected; the error is returned to the twin.
         """
         question = ObjectsQuestion.from_bytes(data)
         count = max(1, min(CHANGES, question.bytes_max // _CHANGE_BYTES))
@@ -188,13 +188,13 @@ class ObjectServer:
         self.counts[f"refused: {type(error).__name__}"] += 1
         return error
 
-    # --- contents -----------------------------------------------------------------------------------------------------
+    # --- object data --------------------------------------------------------------------------------------------------
 
     async def contents(self, twin: int, data: bytes) -> bytes:
-        """Answer `bridge.bytes`.
+        """Handle a `bridge.bytes` request and return the requested byte ranges.
 
         Raises:
-            PeerError: why it is not answered; the asker is told.
+            PeerError: the request is rejected; the error is returned to the twin.
         """
         question = BytesQuestion.from_bytes(data)
         pieces: list[Piece] = []
@@ -280,7 +280,7 @@ class ObjectServer:
 
 
 async def _piece_of(content: bytes, piece: Piece) -> bytes:
-    """Cut a piece from a small content, or from its hash tree."""
+    """Return the requested byte range of a small object, or of its hash tree, which is computed on demand."""
     if piece.is_outboard:
         _, content = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
     return content[piece.start : piece.start + piece.length]

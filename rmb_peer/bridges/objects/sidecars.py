@@ -1,6 +1,6 @@
-"""Writes and reads the sidecars of a bucket.
+"""Reading and writing of a bucket's sidecar files (root hashes and hash trees below `.rhio/`).
 
-They are written behind everything else: they are for rhio, and for a bridge that has lost its own notes.
+They are written with the lowest priority: they are for rhio, and for a bridge that has lost its database.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ from rmb_peer.runtime.logs import event, get_logger
 
 BATCH = 128
 WRITERS = 8
-"""Sidecars on their way at once; only one while objects are."""
+"""Number of concurrent sidecar writes; only one while objects are being processed."""
 
 RETRY_S = 10.0
 
@@ -43,31 +43,31 @@ _LOG = get_logger("bridge")
 
 
 class Described(Protocol):
-    """Knows which objects have no sidecar yet, also after a kill."""
+    """The interface of a database that persistently tracks which objects still need a sidecar."""
 
     def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
-        """The next of them, each with a rising number."""
+        """Return up to `count` objects that need a sidecar, each with an ascending number greater than `after`."""
         ...
 
     def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
-        """These are in the bucket."""
+        """Record that these sidecars have been written to the bucket."""
         ...
 
 
 class Sidecars:
-    """Those of one bucket.
+    """Reader and background writer of one bucket's sidecar files.
 
     Attributes:
-        is_idle: whether each one that is due has been tried.
-        written: how many, since the start.
-        last_error: why the last attempt to write those that are due failed.
+        is_idle: whether every pending sidecar has been attempted.
+        written: the number of sidecars written since the start.
+        last_error: why the last attempt to write the pending sidecars failed.
         is_read_only: whether nothing is written to the bucket.
     """
 
     def __init__(
         self, store: S3Store, bucket: str, failed: Callable[[str], None], *, is_optional: bool = False
     ) -> None:
-        """Tell `failed` why one cannot be written. With `is_optional`, a denied write makes the bucket read-only."""
+        """Report write errors to `failed`. With `is_optional`, a denied write makes the bucket read-only."""
         self._is_optional, self.is_read_only, self.last_error = is_optional, False, ""
         self._store, self._bucket, self._failed = store, bucket, failed
         self._waiting: dict[str, tuple[int, Meta]] = {}
@@ -76,7 +76,7 @@ class Sidecars:
         self.is_idle, self.written = False, 0
 
     async def run(self, objects: Described, prefix: str, is_busy: Callable[[], bool]) -> None:
-        """Write those that `objects` lack, whose keys have `prefix` before them here, until cancelled."""
+        """Write the missing sidecars of `objects` until cancelled; `prefix` is prepended to each object key."""
         while not self.is_read_only:
             self._is_due.clear()
             after, refused = 0, list[str]()
@@ -130,12 +130,12 @@ class Sidecars:
         self.is_read_only = True
 
     def wake(self) -> None:
-        """More of them are due."""
+        """Wake the writer because more sidecars are pending."""
         self.is_idle = False
         self._is_due.set()
 
     async def remove(self, key: str) -> None:
-        """The object is gone."""
+        """Delete the sidecars of a deleted object, unless the bucket is read-only."""
         self._waiting.pop(key, None)
         if self.is_read_only:
             return
@@ -146,7 +146,7 @@ class Sidecars:
                 await self._store.delete(self._bucket, sidecar)
 
     async def find(self, limit: int | None = None) -> None:
-        """See which ones there are, for `taken_over`; stop after about `limit` of them."""
+        """List the bucket's existing sidecars for `taken_over`; stop after about `limit` of them."""
         try:
             async for page in self._store.pages(self._bucket, PREFIX):
                 self._found.update(key for key in page if key.endswith(META))
@@ -157,9 +157,9 @@ class Sidecars:
                 raise
 
     async def taken_over(self, key: str, version: Version | None = None) -> tuple[Meta, Version] | None:
-        """What was noted of the version that is there, if `find` has seen a note.
+        """Return an object's existing sidecar and version, if `find` listed a sidecar that matches that version.
 
-        rhio does not say which version it means, but when it wrote.
+        rhio's sidecars have no ETag, so they are matched by modification time.
         """
         if meta_key(key) not in self._found:
             return None

@@ -1,4 +1,4 @@
-"""Asks for contents: the author, or others who hold them, whoever answers."""
+"""Fetching of object data from the author or from mirrors, with load balancing and failover."""
 
 import asyncio
 import time
@@ -11,47 +11,47 @@ from rmb_peer.bridges.core.object_requests import ARCHIVED, BYTES, BytesQuestion
 from rmb_peer.protocol.errors import RmbError
 
 DIRECT_BYTES = 2 * 1024 * 1024
-"""Of a piece over a direct link, at most."""
+"""Maximum size of a byte range requested over a direct link."""
 
 RELAYED_BYTES = 256 * 1024
-"""Of a piece over relays, which have messages to carry, too."""
+"""Size of a byte range requested through relays; small because relays also carry messages."""
 
 PIECE_OVERHEAD_BYTES = 4096
-"""What a response may contain per piece besides its data, such as the reason why it is missing."""
+"""Allowed response overhead per byte range, for example for the reason why it is missing."""
 
 TIMEOUT_S = 60.0
 REST_S = 10.0
-"""How long a twin that failed is left alone while others answer, at least."""
+"""Minimum time for which a twin that failed is tried last."""
 
 REST_SHARE = 10
-"""One that made us wait in vain rests so many times as long."""
+"""A twin that fails is tried last for this multiple of the time that its failed request took."""
 
 Ask = Callable[[int, str, bytes, float], Awaitable[bytes]]
-"""Asks a twin a command with a payload, within seconds; raises `RmbError` with the reason when there is no answer."""
+"""Callback `(twin, command, payload, timeout_s)` that returns a request's response, or raises `RmbError`."""
 
 
 class NotFetched(Exception):
-    """A content cannot be had now; the text says why."""
+    """An object's data cannot be fetched at present; the message gives the reason."""
 
 
 class NotThere(NotFetched):
-    """Somebody has answered, and nobody has this content: others may be had."""
+    """At least one source responded, but none has this object's data; other objects may be available."""
 
 
 class Archived(NotThere):
-    """The author's copy is in an archive storage class, and no holder has the content."""
+    """The author's copy is in an archive storage class, and no mirror has the data."""
 
 
 @dataclass
 class Sources:
-    """Who has the contents of one bucket.
+    """The peers from which one bucket's object data can be fetched, with their failure state.
 
     Attributes:
-        network, author, bucket: of the contents.
-        twins: the author's twin first.
-        ask: reaches them.
+        network, author, bucket: identify the remote bucket.
+        twins: the author's twin, then the mirrors.
+        ask: sends a request to a twin.
         is_direct: whether a twin is reached without relays.
-        wrong: for each twin, how often what it sent did not have the hash.
+        wrong: for each twin, how often its data failed hash verification.
     """
 
     network: str
@@ -71,22 +71,22 @@ class Sources:
         return next((time.monotonic() - since_s for _, since_s in self._open.values()), 0.0)
 
     def abandon(self, twin: int, older_than_s: float) -> None:
-        """Make old requests to a twin time out now, because it was offline and has probably lost them."""
+        """Time out a twin's requests older than `older_than_s`, because it was offline and has probably lost them."""
         for timeout, (asked, since_s) in self._open.items():
             if asked == twin and time.monotonic() - since_s > older_than_s and not timeout.expired():
                 timeout.reschedule(0)
 
     @property
     def has_direct(self) -> bool:
-        """Whether anybody is reached without relays."""
+        """Whether any source is reachable over a direct link."""
         return any(map(self.is_direct, self.twins))
 
     async def pieces(self, wanted: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
-        """The first of these pieces, at least one, and who sent them.
+        """Fetch a non-empty prefix of the `wanted` byte ranges from one source; return the data and that twin.
 
         Raises:
-            NotThere: nobody has the first one; the text says what each has answered.
-            NotFetched: nobody answers.
+            NotThere: no source has the first range; the message lists each source's response.
+            NotFetched: no source responds.
         """
         question = BytesQuestion(self.network, self.author, self.bucket, wanted).to_bytes()
         said: list[str] = []
@@ -115,7 +115,7 @@ class Sources:
         raise error_type("; ".join(dict.fromkeys(said)))
 
     async def answer_of(self, twin: int, command: str, question: bytes, timeout_s: float) -> bytes:
-        """See `Ask`; one that fails is let rest."""
+        """Send a request to a twin and return the response. If it fails, deprioritise the twin for a while."""
         clock = asyncio.get_running_loop().time
         began_s = clock()
         timeout = asyncio.timeout(None)
@@ -130,16 +130,16 @@ class Sources:
             del self._open[timeout]
 
     def rest(self, twin: int, for_s: float = REST_S) -> None:
-        """Ask others first for a while."""
+        """Deprioritise a twin for `for_s` seconds, so that other sources are tried first."""
         self._rests_until_s[twin] = asyncio.get_running_loop().time() + for_s
 
     def sent_wrong(self, twin: int) -> None:
-        """What it sent does not have the hash that the author has signed."""
+        """Count a twin's data as having failed hash verification, and deprioritise the twin."""
         self.wrong[twin] += 1
         self.rest(twin)
 
     def _order(self) -> list[int]:
-        """Those who work take turns; those with a direct link go first, those who failed go last."""
+        """Return the sources in round-robin order, with direct links first and recently failed twins last."""
         now_s = asyncio.get_running_loop().time()
         self._turn += 1
         turn = self._turn % len(self.twins)

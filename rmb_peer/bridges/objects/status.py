@@ -1,4 +1,4 @@
-"""What operators see of buckets."""
+"""The status entries of published and subscribed buckets, as shown by `bridge status`."""
 
 import time
 from typing import Any
@@ -16,11 +16,11 @@ from rmb_peer.runtime.printable import printable
 Status = dict[str, Any]
 
 EXAMPLES, TEXT_BYTES_MAX = 10, 240
-"""Objects that a subscription names in each state, and the length of each key and reason."""
+"""Maximum number of example objects listed per state, and maximum bytes of each key and reason."""
 
 
 def of_publisher(publisher: Publisher, readers: Readers) -> Status:
-    """A published bucket."""
+    """Return the status entry of a running bucket publication."""
     count, size = publisher.bucket.totals()
     return {
         "bucket": publisher.bucket.name,
@@ -36,7 +36,7 @@ def of_publisher(publisher: Publisher, readers: Readers) -> Status:
 
 
 def of_stopped(publication: PublishedBucket, why: str) -> Status:
-    """A published bucket that is starting, or waits for its restart after an error."""
+    """Return the status entry of a bucket publication that is starting, or waits to restart after an error."""
     return {
         "bucket": publication.bucket,
         "readers": _readers(publication.readers),
@@ -60,7 +60,7 @@ def _readers(readers: Readers) -> str | list[int]:
 
 
 def of_follower(source: str, follower: BucketFollower) -> Status:
-    """A bucket of another author."""
+    """Return the status entry of a running bucket subscription."""
     totals = follower.notes.totals()
     large = follower.large
     on_its_way = 0 if large is None else large[1].done_bytes
@@ -127,7 +127,7 @@ def _cut(text: str) -> str:
 
 
 def of_unknown(wanted: WantedBucket, why: str) -> Status:
-    """A bucket whose author is not found yet, or that waits for its restart after an error."""
+    """Return the status entry of a bucket subscription whose author is not found yet, or that waits to restart."""
     return {
         "source": wanted.source,
         "bucket": wanted.remote,

@@ -1,6 +1,6 @@
-"""What is wanted of the buckets of others, and how much of it is here.
+"""The subscriber's database: the announced objects of each bucket subscription and their replication state.
 
-The position moves together with the changes that were noted, in one transaction. Fetching goes on from the notes.
+The position advances in the same transaction that records the changes. Downloads are driven by this database.
 """
 
 import json
@@ -20,7 +20,7 @@ from rmb_peer.bridges.s3.store import Headers
 FILE = "subscribed.sqlite"
 
 WANTED, HELD, LEFT = 0, 1, 2
-"""States of an object: still to be brought here, here, left out on purpose."""
+"""Object states: still to be fetched or deleted, stored locally, and deliberately skipped."""
 
 PENDING = 3
 """State of a deletion that `max-delete` has not released yet."""
@@ -39,7 +39,7 @@ CREATE TABLE objects (
 CREATE INDEX objects_by_state ON objects (subscription, state, number);
 CREATE INDEX objects_by_held_root ON objects (held_root);
 """
-# Version 1 kept no changes as they were signed, so each bucket is compared once more.
+# Version 1 did not keep the signed changes, so each bucket is compared once more.
 _VERSION_2 = """
 CREATE TABLE changes (
     subscription INTEGER NOT NULL, key TEXT NOT NULL, number INTEGER NOT NULL, record BLOB NOT NULL,
@@ -71,21 +71,21 @@ _WANTED_ROWS = (
 )
 
 _UNCONFIRMED = 0
-"""The round of what only a holder has told."""
+"""Comparison round assigned to changes that came from a mirror and that the author has not confirmed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """An object that is to be brought here, or removed.
+    """An object that is pending: it has to be fetched into the local bucket or deleted from it.
 
     Attributes:
-        id: of the note.
-        key: at the author.
-        number: of the change.
-        size, root, headers: of the version that is wanted.
-        signature: of the author, under its change.
-        held_root, held_etag: what we have stored under that key; nothing before the first time.
-        upload: an upload that was begun.
+        id: the database row id.
+        key: the object's key at the author.
+        number: the change number.
+        size, root, headers: describe the version to fetch.
+        signature: the author's signature of the change.
+        held_root, held_etag: the version stored locally under that key; `None` if there is none.
+        upload: the root hash and id of an unfinished multipart upload, if any.
     """
 
     id: int
@@ -102,7 +102,7 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A content that is here."""
+    """The key, ETag and size of a replicated object in the local bucket."""
 
     key: str
     etag: str
@@ -111,12 +111,12 @@ class Held:
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """An object that should be in the local bucket.
+    """An object that the database records as stored in the local bucket.
 
     Attributes:
         id, key, root, size: as in `Wanted`.
-        etag: with which it was stored.
-        other_etag: of a version that is known to have other content; empty if there is none.
+        etag: the ETag with which the object was stored.
+        other_etag: the ETag of a version that is known to have other content; empty if there is none.
     """
 
     id: int
@@ -129,7 +129,7 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """Objects and bytes of a subscription, by state."""
+    """A subscription's object counts and sizes by state: pending (`wanted`), stored (`held`) and skipped (`left`)."""
 
     wanted: int = 0
     wanted_bytes: int = 0
@@ -139,16 +139,16 @@ class Totals:
 
 
 class SubscribedBucket:
-    """The notes of one subscription.
+    """The replication state of one bucket subscription, stored in SQLite.
 
     Attributes:
-        id: of the subscription.
-        incarnation_ns, number: the last change that was noted.
-        run: the publisher's start in which it was read; 0 if unknown.
+        id: the subscription's row id.
+        incarnation_ns, number: identify the last recorded change.
+        run: the id of the publisher's start in which that change was read; 0 if unknown.
     """
 
     def __init__(self, database: Database, author: bytes, wanted: WantedBucket, *, reconsider: bool = True) -> None:
-        """Load the subscription. With `reconsider`, what was left out is wanted again: settings may have changed."""
+        """Load the subscription. With `reconsider`, skipped objects become pending, as settings may have changed."""
         self._database, self._author, self._bucket = database, author, wanted.remote
         self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
         name = author.hex() + _name_after_author(wanted)
@@ -169,11 +169,11 @@ class SubscribedBucket:
 
     @property
     def is_comparing(self) -> bool:
-        """Whether objects that the author has not announced again are still to be deleted."""
+        """Whether a full resync is in progress, after which objects that were not announced again are deleted."""
         return bool(self._compares)
 
     def begin_anew(self, incarnation_ns: int) -> None:
-        """All of the bucket follows; what is not named then is gone."""
+        """Start a full resync from change 0; objects that the author does not announce again count as deleted."""
         with self._database.change() as rows:
             self._begin_anew(rows, incarnation_ns)
 
@@ -190,13 +190,13 @@ class SubscribedBucket:
         self.number = number
 
     def note(self, changes: Sequence[tuple[Change, bytes]], through: int, *, is_all: bool, run: int = 0) -> None:
-        """Note changes with their signatures, and the position behind them.
+        """Record the author's signed changes and advance the position, in one transaction.
 
         Args:
-            changes: in their order.
-            through: up to where there are no others.
-            is_all: whether the author has nothing else.
-            run: the publisher's start that sent them.
+            changes: the changes in order, each with its signature.
+            through: the new position; there are no other changes up to this number.
+            is_all: whether the author has announced its whole bucket.
+            run: the id of the publisher's start that sent the changes.
         """
         with self._database.change() as rows:
             for change, signature in changes:
@@ -223,9 +223,9 @@ class SubscribedBucket:
         self.run = run
 
     def note_handed_on(self, changes: Sequence[tuple[Change, bytes]]) -> None:
-        """Note those of a holder's changes that are certainly newer than what is known. The position stays."""
+        """Record a mirror's changes that are certainly newer than the known ones, without advancing the position."""
         with self._database.change() as rows:
-            if self._compares and self._round > 1:  # the numbers of what is here say nothing now
+            if self._compares and self._round > 1:  # stored change numbers are not comparable during a resync
                 return
             for change, signature in changes:
                 if self._round == 0:
@@ -255,7 +255,7 @@ class SubscribedBucket:
         )
 
     def signed_changes(self, after: int, count: int) -> list[tuple[int, bytes, bytes]]:
-        """Number, bytes and signature of the next changes, to be handed on."""
+        """Return number, encoding and signature of up to `count` changes after `after`, to serve as a mirror."""
         with self._database.look() as rows:
             return rows.execute(
                 "SELECT number, record, signature FROM changes WHERE subscription = ? AND number > ?"
@@ -264,7 +264,7 @@ class SubscribedBucket:
             ).fetchall()
 
     def wanted(self, after: int, count: int, size_min: int, size_max: int) -> list[Wanted]:
-        """The next objects to bring here, in the order of their changes."""
+        """Return up to `count` pending objects within the size range after change `after`, in change order."""
         return self._select(
             "state = ? AND number > ? AND size BETWEEN ? AND ? ORDER BY number LIMIT ?",
             WANTED, after, size_min, size_max, count,
@@ -288,13 +288,13 @@ class SubscribedBucket:
             ]  # fmt: skip
 
     def is_newest(self, one: Wanted) -> bool:
-        """Whether no other version is wanted by now."""
+        """Return whether `one` is still the latest announced content of its key."""
         with self._database.look() as rows:
             (root,) = rows.execute("SELECT root FROM objects WHERE id = ?", (one.id,)).fetchone()
         return bool(root == one.root)
 
     def held(self, objects: Sequence[tuple[Wanted, str]], *, needs_sidecar: bool = True) -> None:
-        """These versions are here, with these ETags; another version of the same key may be wanted by now."""
+        """Record these versions as stored with the given ETags. A key stays pending if it has a newer version."""
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET held_root = ?, held_etag = ?, held_size = ?, upload = NULL, needs_sidecar = ?,"
@@ -307,7 +307,7 @@ class SubscribedBucket:
             )
 
     def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
-        """See `Described`."""
+        """Return up to `count` stored objects after row id `after` that need a sidecar, as row id and sidecar."""
         with self._database.look() as rows:
             return [
                 (id_, Meta(root, size, key, self._bucket, True, self._author, signature, etag))
@@ -319,7 +319,7 @@ class SubscribedBucket:
             ]
 
     def note_sidecars(self, written: Sequence[tuple[int, Meta]]) -> None:
-        """See `Described`."""
+        """Record that the sidecars of these objects have been written."""
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET needs_sidecar = 0 WHERE id = ? AND held_etag = ?",
@@ -327,13 +327,13 @@ class SubscribedBucket:
             )
 
     def removed(self, one: Wanted) -> None:
-        """An object that is gone at the author is gone here, too, or stays as it is."""
+        """Record that the author's deletion of an object has been handled, whether or not it was applied locally."""
         with self._database.change() as rows:
             rows.execute("DELETE FROM objects WHERE id = ? AND root = ?", (one.id, GONE))
             rows.execute("UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0 WHERE id = ?", (one.id,))
 
     def left(self, one: Wanted, reason: str) -> None:
-        """This version is not wanted here."""
+        """Mark this version of an object as skipped, with the reason."""
         with self._database.change() as rows:
             rows.execute(
                 "UPDATE objects SET state = ?, reason = ? WHERE id = ? AND number = ?",
@@ -341,7 +341,7 @@ class SubscribedBucket:
             )
 
     def reconsider(self, reason: str) -> None:
-        """Make the objects wanted again that were left out for this reason."""
+        """Make the objects that were skipped for `reason` pending again."""
         with self._database.change() as rows:
             rows.execute(
                 "UPDATE objects SET state = ? WHERE subscription = ? AND state = ? AND reason = ?",
@@ -349,12 +349,12 @@ class SubscribedBucket:
             )
 
     def uploads(self, one: Wanted, upload: str | None) -> None:
-        """An upload was begun, or given up."""
+        """Record an object's unfinished multipart upload, or clear it with `None`."""
         with self._database.change() as rows:
             rows.execute("UPDATE objects SET upload = ? WHERE id = ?", (upload, one.id))
 
     def find(self, root: bytes) -> Held | None:
-        """An object with this content."""
+        """Return a stored object with this root hash, or `None`."""
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT key, held_etag, held_size FROM objects INDEXED BY objects_by_held_root"
@@ -370,7 +370,7 @@ class SubscribedBucket:
             return {key: row for key in keys if (row := rows.execute(query, (self.id, key)).fetchone())}
 
     def stored(self, after_key: str) -> tuple[list[Stored], str | None]:
-        """Return the stored objects among the next rows, and the key to continue after; `None` at the end."""
+        """Scan the next batch of rows; return its stored objects and the key to continue after (`None` at the end)."""
         with self._database.look() as rows:
             found = rows.execute(
                 "SELECT state, id, key, root, size, held_etag, reason FROM objects"
@@ -380,19 +380,19 @@ class SubscribedBucket:
         return [Stored(*row[1:]) for row in found if row[0] == HELD], found[-1][2] if found else None
 
     def note_difference(self, one: Stored, other_etag: str) -> bool:
-        """Record what is in the object's place; return false if another version has been stored or wanted since."""
+        """Record the ETag found in place of a stored object; return false if the object's row has changed since."""
         query = "UPDATE objects SET reason = ? WHERE id = ? AND held_etag = ? AND state = ?"
         with self._database.change() as rows:
             return bool(rows.execute(query, (other_etag, one.id, one.etag, HELD)).rowcount)
 
     def note_etag(self, one: Stored, etag: str) -> None:
-        """Record that the same content has another ETag now."""
+        """Record a new ETag for a stored object whose content is unchanged."""
         query = "UPDATE objects SET held_etag = ?, reason = '' WHERE id = ? AND held_etag = ? AND state = ?"
         with self._database.change() as rows:
             rows.execute(query, (etag, one.id, one.etag, HELD))
 
     def lost(self, objects: Sequence[Stored]) -> None:
-        """Make objects wanted again that the bucket no longer has."""
+        """Mark objects that the local bucket has lost as pending again."""
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET state = ?, held_root = NULL, held_etag = NULL, held_size = 0"
@@ -415,7 +415,7 @@ class SubscribedBucket:
             ).fetchall()
 
     def totals(self) -> Totals:
-        """How much is here, and how much is still to come."""
+        """Return the counts and sizes of the subscription's pending, stored and skipped objects."""
         with self._database.look() as rows:
             found = {
                 state: (count, size)
@@ -442,9 +442,9 @@ def known_author(database: Database, wanted: WantedBucket) -> bytes | None:
 
 
 def open_subscribed(data: Path) -> Database:
-    """The file with these tables.
+    """Open or create the subscriber's database in the directory `data`.
 
     Raises:
-        OtherError: it cannot be used.
+        OtherError: the database cannot be opened.
     """
     return Database(data / FILE, MIGRATIONS, "NORMAL")

@@ -1,4 +1,4 @@
-"""Hash trees of published objects that cannot be stored in their bucket: files named by their root hash."""
+"""Local files, named by root hash, for the hash trees of published objects that cannot be stored in their bucket."""
 
 import os
 from collections.abc import Callable
@@ -6,21 +6,21 @@ from pathlib import Path
 
 
 class LocalTrees:
-    """Those of one bucket. All methods block."""
+    """Directory of locally stored hash trees for one published bucket. All methods do blocking I/O."""
 
     def __init__(self, directory: Path) -> None:
-        """Use this directory, which is created with the first tree."""
+        """Store trees in `directory`, which is created with the first tree."""
         self._directory = directory
 
     def keep(self, root: bytes, tree: Path) -> None:
-        """Move a file here; its content is on disk before its object is announced."""
+        """Sync the file `tree` and move it into the directory, so it is durable before its object is announced."""
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         with tree.open("rb") as file:
             os.fsync(file.fileno())
         tree.replace(self._directory / root.hex())
 
     def read(self, root: bytes, start: int, length: int) -> bytes | None:
-        """Return a piece of a tree, or None if the tree is not here."""
+        """Return a byte range of the hash tree with this root, or `None` if the tree is not stored locally."""
         try:
             with (self._directory / root.hex()).open("rb") as file:
                 return os.pread(file.fileno(), length, min(start, os.fstat(file.fileno()).st_size))

@@ -1,1 +1,1 @@
-"""The S3 side: how to reach and log in to a server, and its buckets."""
+"""S3 access for bridges: connection settings, credentials and bucket operations."""

@@ -1,4 +1,4 @@
-"""The botocore client of a store and its threads. The client is replaced when credentials may have changed."""
+"""The botocore client and thread pool of an `S3Store`. The client is replaced when credentials may have changed."""
 
 import asyncio
 import threading
@@ -9,20 +9,20 @@ from typing import Any
 from rmb_peer.bridges.s3.login import S3Login
 
 RENEW_S = 5.0
-"""Shortest life of a client whose login is rejected; creating one takes about 0.1 s of processor time."""
+"""Minimum lifetime of a client whose credentials are rejected; creating a client takes about 0.1 s of CPU time."""
 
 
 class Connection:
-    """Shared by a store and its views.
+    """The botocore client and thread pool that an `S3Store` shares with its views.
 
     Attributes:
-        login: used for the next client.
-        threads: run the requests.
+        login: the settings for the next client.
+        threads: the pool that runs the requests.
         needs_md5: buckets that reject uploads without a checksum.
     """
 
     def __init__(self, login: S3Login, size: int) -> None:
-        """Allow `size` requests at a time; the client is created with the first."""
+        """Allow `size` concurrent requests. The client is created on first use."""
         self.login, self._size = login, size
         self.threads = ThreadPoolExecutor(size, "s3")
         self.needs_md5: set[str] = set()
@@ -32,10 +32,10 @@ class Connection:
         self._creating = threading.Lock()  # each client takes 15 MB
 
     def client(self) -> Any:
-        """Return the current client. Requests in progress finish on the one that they have.
+        """Return the botocore client, creating it if it is missing or outdated. Running requests keep their client.
 
         Raises:
-            BadS3Login: none can be created.
+            BadS3Login: the client cannot be created.
         """
         with self._creating:
             if self._client is None or self._is_outdated:
@@ -49,7 +49,7 @@ class Connection:
         self.login = login
 
     def rejected(self) -> None:
-        """Read the credentials again, unless they are part of the login or were read a moment ago."""
+        """Have the next request reload rejected credentials, unless they are in the settings or were just loaded."""
         if self.login.access_key is None and time.monotonic() - self._created_s >= RENEW_S:
             self._is_outdated = True
 

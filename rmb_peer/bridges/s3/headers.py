@@ -1,4 +1,4 @@
-"""Headers, metadata and tags of an object, between botocore's form and the one that travels."""
+"""Conversion of an object's headers, metadata and tags between botocore's format and the wire format."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -9,13 +9,13 @@ from urllib.parse import quote, urlencode
 from rmb_peer.bridges.core.sidecars import PREFIX
 
 Headers = tuple[tuple[str, str], ...]
-"""What a store keeps beside the content: `content-type` and its like, the owner's `x-amz-meta-…`, and `TAGS`."""
+"""An object's metadata as name-value pairs: `content-type` and similar headers, `x-amz-meta-…`, and `TAGS`."""
 
 TAGS = "x-amz-tagging"
-"""All tags as a URL query. Subscribers ignore headers that they do not know."""
+"""Header that carries all of an object's tags as a URL query. Subscribers ignore headers that they do not know."""
 
 DEFAULT_TYPES = ("binary/octet-stream", "application/octet-stream")
-"""What servers say of objects without a type."""
+"""Content types that S3 servers report for objects that were stored without one."""
 
 ENCRYPTIONS = ("AES256", "aws:kms", "aws:kms:dsse")
 
@@ -31,13 +31,13 @@ _META = "x-amz-meta-"
 
 @dataclass(frozen=True)
 class WriteOptions:
-    """How objects are stored; the bucket's defaults apply otherwise.
+    """Storage options for the objects that a subscription writes; unset ones use the bucket's defaults.
 
     Attributes:
         storage_class: such as `STANDARD_IA`. Sidecars stay in the default class, so that they can be read.
         encryption: server-side encryption, one of `ENCRYPTIONS`.
         kms_key: ID or ARN of the key for KMS encryption.
-        tags: whether the tags of the original are written.
+        tags: whether the source object's tags are written.
     """
 
     storage_class: str | None = None
@@ -89,7 +89,7 @@ def tags_header(tags: Iterable[Mapping[str, str]]) -> Headers:
 
 
 def _as_utf8(value: str) -> str:
-    """Python reads headers as Latin-1, and botocore writes them as UTF-8."""
+    """Decode a header value as UTF-8 if possible. Python reads headers as Latin-1, but botocore writes UTF-8."""
     try:
         return value.encode("latin-1").decode()
     except UnicodeError:

@@ -1,4 +1,4 @@
-"""A session of botocore whose descriptions of AWS take 6 MB less: plain dictionaries, without their documentation."""
+"""A botocore session that saves 6 MB by loading the AWS service models as plain dictionaries without documentation."""
 
 import gzip
 import json
@@ -10,7 +10,7 @@ from botocore.session import get_session
 
 
 def lean_session() -> Any:
-    """A new one."""
+    """Return a new botocore session that loads service models without their documentation."""
     session = get_session()
     session.get_component("data_loader").file_loader = _LeanLoader()
     return session

@@ -1,4 +1,4 @@
-"""How to reach and log in to S3: every way that its users have."""
+"""S3 connection settings: endpoint, credentials and TLS."""
 
 import os
 import ssl
@@ -16,22 +16,22 @@ _CONNECT_S, _READ_S = 10, 60
 
 
 class BadS3Login(ValueError):
-    """The settings cannot be used; the text says what to change and holds no secret."""
+    """Invalid S3 connection settings. The message says what to change and contains no secret."""
 
 
 @dataclass(frozen=True)
 class S3Login:
-    """A server and who we are there.
+    """The endpoint and credentials of an S3 server.
 
     Attributes:
-        endpoint: URL of the server; that of AWS by default.
-        region: as the server calls it.
-        access_key, secret_key, session_token: a login; without one, that of the profile, of the variables `AWS_…`, or
-            of the machine (an instance role).
+        endpoint: URL of the server; AWS by default.
+        region: the server's region name.
+        access_key, secret_key, session_token: static credentials; without them, those of the profile, the `AWS_…`
+            variables or the instance role are used.
         profile: a section of `~/.aws/credentials`.
-        ca: file with the certificates that sign the server's; those of the system by default.
-        addressing: whether buckets are a part of the path or of the host's name; `auto`: as the AWS configuration
-            says, else path for a named endpoint.
+        ca: CA certificates that verify the server; the system's by default.
+        addressing: path-style or virtual-hosted bucket URLs; `auto` follows the AWS configuration, and otherwise uses
+            path style for a custom endpoint.
     """
 
     endpoint: str | None = None
@@ -44,10 +44,10 @@ class S3Login:
     addressing: Addressing = "auto"
 
     def check(self) -> None:
-        """See whether the settings go together.
+        """Validate the endpoint, the combination of credentials and the CA file.
 
         Raises:
-            BadS3Login: they do not.
+            BadS3Login: a setting is invalid or conflicts with another.
         """
         if self.endpoint is not None:
             try:
@@ -67,10 +67,10 @@ class S3Login:
             raise BadS3Login(f"there is no file {self.ca} with certificates for S3")
 
     def verify(self) -> None:
-        """Check the settings and the AWS configuration that they refer to, without any request.
+        """Validate the settings and the AWS configuration that they refer to, without sending any request.
 
         Raises:
-            BadS3Login: they cannot be used.
+            BadS3Login: the settings or the AWS configuration are invalid.
         """
         self.check()
         with _as_bad_login():
@@ -80,7 +80,7 @@ class S3Login:
                 raise ValueError("the AWS profile has an access key and no secret key")
 
     def client(self, connections: int) -> Any:
-        """A client of the library, for use from many threads.
+        """Create a thread-safe boto3 S3 client with a pool of `connections` connections.
 
         Raises:
             BadS3Login: a profile or region is missing.
@@ -95,7 +95,7 @@ class S3Login:
             max_pool_connections=connections,
             retries={"mode": "standard", "total_max_attempts": 3},
             s3=None if self.addressing == "auto" else {"addressing_style": self.addressing},
-            # Contents are checked by their tree of hashes; servers other than AWS refuse the newer checksums.
+            # Object data is verified by its hash tree; servers other than AWS reject the newer checksums.
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
         )
@@ -125,7 +125,7 @@ class S3Login:
 
 
 def _system_ca() -> str | None:
-    """The system's certificate file; None leaves the choice to botocore, which otherwise trusts only its own list."""
+    """Return the system's CA file, or `None` to leave the choice to botocore, which defaults to its own CA list."""
     return None if os.environ.get("REQUESTS_CA_BUNDLE") else ssl.get_default_verify_paths().cafile
 
 

@@ -1,4 +1,4 @@
-"""Pieces of an object that are read one after the other share a request, which costs more than a MiB of content."""
+"""Read-ahead for S3: sequential byte ranges share one GET request, since a request costs more than a MiB of data."""
 
 import asyncio
 from contextlib import suppress
@@ -6,26 +6,25 @@ from contextlib import suppress
 from rmb_peer.bridges.s3.store import Download, S3Store, StoreError
 
 PIECE_BYTES_MIN = 1024 * 1024
-"""Who asks for smaller pieces is on a slow line."""
+"""Minimum byte range size for read-ahead. Smaller ranges indicate a slow link."""
 
 REQUEST_BYTES = 32 * 1024 * 1024
 IDLE_S = 2.0
 OPEN_MAX = 8
 
 _Place = tuple[str, str, str, int]
-"""Bucket, key, ETag and offset."""
+"""Key of an open download: bucket, object key, ETag and next offset."""
 
 
 class ReadAhead:
-    """Requests that wait to be read on. What is ahead stays in their sockets."""
+    """A pool of open S3 GET requests that later sequential reads continue. Unread data stays in the sockets."""
 
     def __init__(self, store: S3Store) -> None:
-        """Begin without any."""
         self._store = store
         self._open: dict[_Place, tuple[Download, asyncio.TimerHandle]] = {}
 
     async def read(self, bucket: str, key: str, etag: str, start: int, length: int, size: int) -> bytes:
-        """As `S3Store.read`, of an object of this size."""
+        """Read a byte range of an object of `size` bytes, continuing an open request if there is one."""
         end = start + length
         if length >= PIECE_BYTES_MIN and end <= size:
             download = self._take((bucket, key, etag, start))
@@ -38,12 +37,12 @@ class ReadAhead:
             self._keep((bucket, key, etag, end), download)
             if start == download.span.start:
                 return await download.read(start, length)
-            with suppress(StoreError):  # the server need not have waited for us
+            with suppress(StoreError):  # the server may have closed the idle connection
                 return await download.read(start, length)
         return await self._store.read(bucket, key, etag, start, length)
 
     def close(self) -> None:
-        """Give all requests up."""
+        """Close all open GET requests."""
         for place in list(self._open):
             self._drop(place)
 

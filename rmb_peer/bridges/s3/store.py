@@ -1,7 +1,6 @@
-"""Buckets of one S3 server: boto3 with its calls in threads, and its errors in our words.
+"""Async S3 client: runs boto3 calls in threads and maps their errors to `StoreError` subclasses.
 
-Every read names the version that is meant, and looks at the version that came: servers that ignore the condition are
-found out, too.
+Each read of a specific version sends `If-Match` and also checks the returned ETag, for servers that ignore the header.
 """
 
 import asyncio
@@ -24,30 +23,30 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 CONNECTIONS = 24
-"""Requests that are open at a time; more of them wait."""
+"""Maximum number of concurrent S3 requests; further ones wait."""
 
 LAST_CHARACTER = "\U0010ffff"
 
 _BAD_LOGIN = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "TokenRefreshRequired")
-_PLACE_MAX = 200  # of a bucket and key in an error
+_PLACE_MAX = 200  # characters of bucket and key in an error message
 
 T = TypeVar("T")
 
 
 class StoreError(Exception):
-    """A request to S3 failed; the text says why."""
+    """A failed S3 request; the message gives the reason."""
 
 
 class ObjectGone(StoreError):
-    """There is no such object, upload or part."""
+    """The S3 object, upload or part does not exist."""
 
 
 class ObjectChanged(StoreError):
-    """The object is another version than the one that was meant."""
+    """The S3 object no longer has the expected version (ETag)."""
 
 
 class BucketMissing(StoreError):
-    """There is no such bucket."""
+    """The S3 bucket does not exist."""
 
 
 class ObjectArchived(StoreError):
@@ -72,12 +71,12 @@ class CopyRejected(ObjectChanged):
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """Which version of an object is there.
+    """The identity of one version of an S3 object: ETag, size and modification time.
 
     Attributes:
-        etag: opaque; a hash of the content only by chance.
-        size: bytes.
-        modified_ns: when it was stored.
+        etag: opaque; not necessarily a hash of the content.
+        size: the size in bytes.
+        modified_ns: when the version was stored.
     """
 
     etag: str
@@ -95,16 +94,16 @@ class Part:
 
 
 class S3Store:
-    """The buckets of one server."""
+    """Async client for the buckets and objects of one S3 server."""
 
     def __init__(self, login: S3Login) -> None:
-        """Log in when the first request is made."""
+        """Store the settings; the connection is made on the first request."""
         self._connection = Connection(login, CONNECTIONS)
         self._options = WriteOptions()
 
     @property
     def login(self) -> S3Login:
-        """The current login."""
+        """The current endpoint and credentials."""
         return self._connection.login
 
     @login.setter
@@ -112,7 +111,7 @@ class S3Store:
         self.use_login(login)
 
     def use_login(self, login: S3Login) -> None:
-        """Use this login from the next request on. Credential files are read again, also if it is the same."""
+        """Use this login from the next request on. Credential files are reloaded even if the login is unchanged."""
         self._connection.use_login(login)
 
     def writing(self, options: WriteOptions) -> "S3Store":
@@ -122,7 +121,7 @@ class S3Store:
         return view
 
     async def close(self) -> None:
-        """Give threads and connections back."""
+        """Shut down the thread pool and close the connections."""
         await self._connection.close()
 
     async def _call(self, work: Callable[[Any], T], bucket: str, key: str = "") -> T:
@@ -169,15 +168,15 @@ class S3Store:
             data.seek(start)
         return send(Body=data, ContentMD5=base64.b64encode(md5.digest()).decode(), **arguments)
 
-    # --- looking ------------------------------------------------------------------------------------------------------
+    # --- reading ------------------------------------------------------------------------------------------------------
 
     async def pages(self, bucket: str, prefix: str = "", *, leave_out: str = "") -> AsyncIterator[dict[str, Version]]:
-        """All objects below a prefix, up to a thousand at a time, in the server's own order.
+        """Yield the objects below a prefix in pages of up to 1,000, in the server's order.
 
         Args:
-            bucket: which.
-            prefix: of the keys.
-            leave_out: keys with this prefix are not listed, however many there are.
+            bucket: the bucket to list.
+            prefix: only keys with this prefix are listed.
+            leave_out: keys with this prefix are skipped, however many there are.
 
         Raises:
             StoreError: the bucket cannot be listed.
@@ -190,7 +189,7 @@ class S3Store:
             yield found
             if not is_truncated:
                 return
-            if len(found) < len(listed) and not has_jumped:  # go on behind the last of them
+            if len(found) < len(listed) and not has_jumped:  # skip past the keys in `leave_out`
                 has_jumped = True
                 where = {"Bucket": bucket, "Prefix": prefix, "StartAfter": leave_out + LAST_CHARACTER}
             elif token and token != where.get("ContinuationToken"):
@@ -199,11 +198,11 @@ class S3Store:
                 raise StoreError(f"the listing of {bucket} is cut off: the S3 server must support ListObjectsV2")
 
     async def head(self, bucket: str, key: str, *, tags: bool = False) -> tuple[Version, Headers]:
-        """The version that is there, and what is kept beside it; with `tags` also those.
+        """Return an object's current version and metadata, including its tags if `tags` is set.
 
         Raises:
-            ObjectGone: there is none.
-            StoreError: it cannot be seen.
+            ObjectGone: the object does not exist.
+            StoreError: the request failed.
         """
 
         def head(s3: Any) -> tuple[Version, Headers]:
@@ -213,11 +212,11 @@ class S3Store:
         return await self._call(head, bucket, key)
 
     async def read(self, bucket: str, key: str, etag: str | None, start: int, length: int) -> bytes:
-        """A piece of one version; of whichever is there, without an ETag.
+        """Read a byte range of the object version with this ETag, or of the current version if `etag` is `None`.
 
         Raises:
-            ObjectChanged, ObjectGone: that version is not there any more.
-            StoreError: it cannot be read.
+            ObjectChanged, ObjectGone: that version no longer exists.
+            StoreError: the object cannot be read.
         """
         span = range(start, start + length)
         return await self._call(partial(_read, bucket, key, etag, span), bucket, key) if span else b""
@@ -225,12 +224,12 @@ class S3Store:
     async def read_whole(
         self, bucket: str, key: str, bytes_max: int, *, tags: bool = False
     ) -> tuple[Version, Headers, bytes]:
-        """All of a small object; with `tags` its headers include those.
+        """Return the version, metadata and entire content of a small object, including its tags if `tags` is set.
 
         Raises:
-            ObjectGone: there is none.
-            ObjectChanged: it has become larger than that.
-            StoreError: it cannot be read.
+            ObjectGone: the object does not exist.
+            ObjectChanged: the object is larger than `bytes_max`.
+            StoreError: the object cannot be read.
         """
 
         def get(s3: Any) -> tuple[Version, Headers, bytes]:
@@ -251,15 +250,11 @@ class S3Store:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def make_bucket(self, bucket: str) -> None:
-        """Make a new bucket; bridges leave that to their operators."""
+        """Create a bucket. Bridges never call this; operators create their buckets."""
         await self._call(lambda s3: s3.create_bucket(Bucket=bucket), bucket)
 
     async def put(self, bucket: str, key: str, data: bytes | BinaryIO, headers: Headers = ()) -> str:
-        """Store an object as a whole: bytes, or an open file.
-
-        Returns:
-            its ETag.
-        """
+        """Upload an object from bytes or an open file in one request, and return its ETag."""
         kept = self._options.arguments(key, headers)
         said = await self._call(
             lambda s3: self._upload(s3.put_object, data, Bucket=bucket, Key=key, **kept), bucket, key
@@ -267,11 +262,7 @@ class S3Store:
         return _etag(said)
 
     async def copy(self, bucket: str, key: str, source: tuple[str, str], etag: str, headers: Headers) -> str:
-        """Copy a version within the server; up to 5 GiB.
-
-        Returns:
-            the ETag of the copy.
-        """
+        """Copy the version `etag` of `source` (up to 5 GiB) on the server side, and return the copy's ETag."""
         kept = self._options.arguments(key, headers)
         if self._options.tags:
             kept["TaggingDirective"] = "REPLACE"
@@ -296,20 +287,20 @@ class S3Store:
             raise CopyRejected(f"cannot copy: {error}") from None
 
     async def delete(self, bucket: str, key: str) -> None:
-        """Delete an object; one that is gone already is no error."""
+        """Delete an object; a missing object is not an error."""
         await self._call(lambda s3: s3.delete_object(Bucket=bucket, Key=key), bucket, key)
 
-    # --- uploads in parts ---------------------------------------------------------------------------------------------
+    # --- multipart uploads --------------------------------------------------------------------------------------------
 
     async def begin_upload(self, bucket: str, key: str, headers: Headers) -> str:
-        """Begin an object that appears when all its parts are there."""
+        """Start a multipart upload and return its id."""
         kept = self._options.arguments(key, headers)
         return await self._call(
             lambda s3: str(s3.create_multipart_upload(Bucket=bucket, Key=key, **kept)["UploadId"]), bucket, key
         )
 
     async def upload_part(self, bucket: str, key: str, upload: str, number: int, data: Any) -> Part:
-        """Store a part: bytes, or an open file."""
+        """Upload one part of a multipart upload from bytes or an open file."""
         size = len(data) if isinstance(data, bytes | bytearray | memoryview) else data.seek(0, 2)
 
         def put(s3: Any) -> Part:
@@ -323,10 +314,10 @@ class S3Store:
     async def copy_part(
         self, bucket: str, key: str, upload: str, number: int, source: tuple[str, str], etag: str, span: range
     ) -> Part:
-        """Make a part of some bytes of another object of this server.
+        """Create one part of a multipart upload by a server-side copy of a byte range of `source`.
 
         Raises:
-            ObjectChanged, ObjectGone: the source is not that version any more.
+            ObjectChanged, ObjectGone: the source is no longer the version `etag`.
         """
 
         def copy(s3: Any) -> Part:
@@ -344,10 +335,10 @@ class S3Store:
         return await self._copied(copy, bucket, key)
 
     async def parts(self, bucket: str, key: str, upload: str) -> list[Part]:
-        """The parts that the store has.
+        """Return the parts that have been uploaded to a multipart upload.
 
         Raises:
-            ObjectGone: it knows no such upload.
+            ObjectGone: the upload does not exist.
         """
 
         def find(s3: Any) -> list[Part]:
@@ -359,7 +350,7 @@ class S3Store:
         return await self._call(find, bucket, key)
 
     async def uploads(self, bucket: str, key: str) -> list[str]:
-        """Unfinished uploads of an object."""
+        """Return the ids of an object's unfinished multipart uploads."""
 
         def find(s3: Any) -> list[str]:
             said = s3.list_multipart_uploads(Bucket=bucket, Prefix=key)
@@ -386,11 +377,7 @@ class S3Store:
                 await self.abort(bucket, key, upload)
 
     async def complete(self, bucket: str, key: str, upload: str, parts: Sequence[Part]) -> str:
-        """Make the object appear.
-
-        Returns:
-            its ETag.
-        """
+        """Complete a multipart upload and return the object's ETag."""
         listed = [{"PartNumber": part.number, "ETag": part.etag} for part in sorted(parts, key=lambda one: one.number)]
 
         def complete(s3: Any) -> str:
@@ -401,7 +388,7 @@ class S3Store:
         return await self._call(complete, bucket, key)
 
     async def abort(self, bucket: str, key: str, upload: str) -> None:
-        """Throw an unfinished upload away; one that is gone already is no error."""
+        """Abort a multipart upload; a missing upload is not an error."""
         try:
             await self._call(lambda s3: s3.abort_multipart_upload(Bucket=bucket, Key=key, UploadId=upload), bucket, key)
         except ObjectGone:
@@ -409,10 +396,10 @@ class S3Store:
 
 
 class Download:
-    """One request for a span of one version, whose answer is read piece by piece."""
+    """One ranged GET request for an object version, whose response body is read incrementally."""
 
     def __init__(self, store: S3Store, bucket: str, key: str, etag: str, span: range) -> None:
-        """Ask with the first piece."""
+        """Prepare the request, which is sent on the first read."""
         self.span = span
         self._store, self._object = store, (bucket, key, etag)
         self._next: int | None = span.start
@@ -422,10 +409,10 @@ class Download:
         self._is_closed = False
 
     async def read(self, start: int, length: int) -> bytes:
-        """The next piece. Calls may overlap; each is carried out, also when its caller gives up.
+        """Read the next byte range. Overlapping calls run in order, and each completes even if it is cancelled.
 
         Raises:
-            StoreError: as `S3Store.read`; or an earlier piece has failed.
+            StoreError: as `S3Store.read`, or an earlier read has failed.
         """
         reading = asyncio.create_task(self._in_turn(start, length))
         self._reads.add(reading)
@@ -433,7 +420,7 @@ class Download:
         return await asyncio.shield(reading)
 
     def close(self) -> None:
-        """Give the rest up, behind the pieces that were asked for."""
+        """Close the response once the pending reads have finished."""
         self._is_closed = True
         if self._body is not None and not self._reads:
             self._body.close()
@@ -481,7 +468,7 @@ def _list(arguments: Mapping[str, str], s3: Any) -> tuple[dict[str, Version], bo
 
 
 def _tags(s3: Any, bucket: str, key: str, said: Mapping[str, Any]) -> Headers:
-    """Request tags only for an object that has some. A login that may not read them publishes none."""
+    """Fetch an object's tags as a header, if it has any. Return none if the credentials may not read tags."""
     from botocore.exceptions import ClientError
 
     if said["ResponseMetadata"]["HTTPHeaders"].get("x-amz-tagging-count", "0") == "0":
