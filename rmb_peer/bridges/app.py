@@ -108,16 +108,20 @@ class Bridge:
         try:
             await self._run()
         except ExceptionGroup as group:
-            ours: BaseException | None = group.subgroup(LocalError)
-            while isinstance(ours, ExceptionGroup):
-                ours = ours.exceptions[0]
-            raise (ours or group) from None
+            local_error: BaseException | None = group.subgroup(LocalError)
+            while isinstance(local_error, ExceptionGroup):
+                local_error = local_error.exceptions[0]
+            raise (local_error or group) from None
 
     async def _run(self) -> None:
         async with AsyncExitStack() as stack:
             positions = await stack.enter_async_context(open_positions(self.settings.redis, self.settings.data))
             opening = open_carrier(
-                self.settings, self._identity, self._asked, lambda twin: self.settings.may_know(twin), self._admission
+                self.settings,
+                self._identity,
+                self._handle_request,
+                lambda twin: self.settings.may_know(twin),
+                self._admission,
             )
             self._carrier = carrier = await stack.enter_async_context(opening)
             self._nats = NatsConnection(self.settings.nats)
@@ -126,11 +130,11 @@ class Bridge:
             async with until_stopped() as tasks:
                 stopping = tasks.create_task(self._stop.wait())
                 connecting = tasks.create_task(carrier.connect(tasks))
-                telling = tasks.create_task(self._keep_status(positions))
+                status_task = tasks.create_task(self._save_status_periodically(positions))
                 with waiting_for_registry():
                     await asyncio.wait({stopping, connecting}, return_when=asyncio.FIRST_COMPLETED)
                 if not connecting.done():
-                    await self._withdraw_status(positions, telling)
+                    await self._mark_stopped(positions, status_task)
                     raise Stopped
                 connecting.result()
                 authors = Authors(carrier, positions)
@@ -141,7 +145,7 @@ class Bridge:
                 event(_LOG, logging.INFO, "bridge runs", twin=twin, author=self.author.hex())
                 tasks.create_task(report_running(twin, lambda: carrier.has_relay))
                 await self._stop.wait()
-                await self._withdraw_status(positions, telling)
+                await self._mark_stopped(positions, status_task)
                 await self._streams.close()
                 if self._buckets is not None:
                     await self._buckets.close()
@@ -169,7 +173,7 @@ class Bridge:
 
     # --- requests from peers ------------------------------------------------------------------------------------------
 
-    async def _asked(self, peer: int, command: str, payload: bytes) -> bytes:
+    async def _handle_request(self, peer: int, command: str, payload: bytes) -> bytes:
         if command == AUTHOR:
             return announcement(self._key, None if self.twin is None else self.twin.id, payload)
         if self._buckets is not None and command in self._buckets.commands:
@@ -240,7 +244,7 @@ class Bridge:
 
     # --- status -------------------------------------------------------------------------------------------------------
 
-    async def _keep_status(self, positions: Positions) -> None:
+    async def _save_status_periodically(self, positions: Positions) -> None:
         while True:
             try:
                 await positions.save(STATUS, json.dumps(self.status() | {"positions_error": ""}))
@@ -251,9 +255,9 @@ class Bridge:
                 self._positions_error = f"cannot save positions: {error}"
             await asyncio.sleep(STATUS_EVERY_S)
 
-    async def _withdraw_status(self, positions: Positions, telling: asyncio.Task[None]) -> None:
+    async def _mark_stopped(self, positions: Positions, status_task: asyncio.Task[None]) -> None:
         """Mark the saved status as stopped. If the position store is unavailable, the last status becomes stale."""
-        await end_tasks([telling])
+        await end_tasks([status_task])
         saving = asyncio.wait_for(positions.save(STATUS, json.dumps({"time_s": 0})), STATUS_EVERY_S)
         await asyncio.gather(saving, return_exceptions=True)
 

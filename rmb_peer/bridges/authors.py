@@ -65,17 +65,17 @@ class Authors:
             author, twin: the configured author key, twin id, or both.
             waits: called with the reason after each failed attempt.
         """
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
-                return await self._found(author, twin)
+                return await self._resolve(author, twin)
             except (RmbError, RegistryUnavailable) as error:
                 waits(short(str(error)))
                 source = f"twin {twin}" if author is None else author.hex()
-                event(_LOG, logging.WARNING, "an author is not found", source=source, reason=short(str(error)))
-            await asyncio.sleep(pauses.next_s())
+                event(_LOG, logging.WARNING, "cannot find the author", source=source, reason=short(str(error)))
+            await asyncio.sleep(backoff.next_s())
 
-    async def _found(self, author: bytes | None, twin: int | None) -> tuple[bytes, tuple[int, ...]]:
+    async def _resolve(self, author: bytes | None, twin: int | None) -> tuple[bytes, tuple[int, ...]]:
         if twin is None:
             assert author is not None
             if (stored := await self._positions.load(_twin_name(author))) is None:
@@ -111,7 +111,7 @@ class Authors:
     async def _request_key(self, twin: int) -> bytes:
         key, signer = await self._carrier.ask_signed(twin, AUTHOR, REQUEST_TIMEOUT_S)
         if len(key) != AUTHOR_BYTES:
-            raise OtherError(f"twin {twin} names no key for its records")
+            raise OtherError(f"twin {twin} did not return a valid author key")
         await self._positions.save(
             _signer_name(twin, key), signer.hex()
         )  # first, so that no key is stored without its signer

@@ -206,14 +206,14 @@ class BucketSettings:
                 raise BadSetting(f"the bucket {remote} of {source} is subscribed {count} times: keep one entry")
         for place, one in enumerate(self.subscribe):
             if one.local in published:
-                raise BadSetting(f"the bucket {one.local} is published: objects of others need another local bucket")
+                raise BadSetting(f"the bucket {one.local} is published: a subscription needs another local bucket")
             for other in self.subscribe[:place]:
                 if one.local == other.local and _overlap(one.prefix, other.prefix):
                     raise BadSetting(
                         f"two subscriptions write into the bucket {one.local}: give them different buckets or prefixes"
                     )
             if own is not None and one.author == own:
-                raise BadSetting(f"{own.hex()} is our own key: a bridge does not follow itself")
+                raise BadSetting(f"{own.hex()} is this bridge's own key: a bridge cannot subscribe to itself")
 
 
 def matches_any(key: str, patterns: tuple[str, ...]) -> bool:
@@ -232,7 +232,9 @@ def check_bucket(text: str) -> str:
         ValueError: the name is invalid.
     """
     if not _BUCKET.fullmatch(text):
-        raise ValueError(f"{text[:80]!r} is no name of a bucket: letters, digits, dots and hyphens, at least three")
+        raise ValueError(
+            f"{text[:80]!r} is not a bucket name: expected at least three letters, digits, dots or hyphens"
+        )
     return text
 
 

@@ -62,7 +62,7 @@ class Fields:
         if value is None or (isinstance(value, str) and not value.strip()):
             return None
         if isinstance(value, bool) or not isinstance(value, str | int | float):
-            raise self.wrong(name, f"expected a text, not {_kind(value)}")
+            raise self.wrong(name, f"expected a string, not {_kind(value)}")
         return str(value).strip()
 
     def needed(self, name: str) -> str:
@@ -84,7 +84,7 @@ class Fields:
         except ValueError:
             number = None
         if number is None or not least <= number <= most:
-            raise self.wrong(name, f"expected a whole number from {least} to {most}, not {value!r}")
+            raise self.wrong(name, f"expected an integer from {least} to {most}, not {value!r}")
         return number
 
     def switch(self, name: str, default: bool) -> bool:
@@ -137,7 +137,7 @@ class Fields:
         found = self.several(name)
         for value in found:
             if not isinstance(value, str):
-                raise self.wrong(name, f"expected texts, not {_kind(value)}")
+                raise self.wrong(name, f"expected strings, not {_kind(value)}")
         return several(found)
 
     def patterns(self, name: str) -> tuple[str, ...]:
@@ -205,5 +205,12 @@ def key_of(name: object) -> str:
 
 
 def _kind(value: object) -> str:
-    names = {dict: "a table", list: "a list", str: "a text", bool: "true or false", int: "a number", float: "a number"}
+    names = {
+        dict: "a table",
+        list: "a list",
+        str: "a string",
+        bool: "true or false",
+        int: "a number",
+        float: "a number",
+    }
     return names.get(type(value), type(value).__name__)

@@ -129,15 +129,17 @@ def metrics(status: Status) -> bytes:
         problem_objects += [(names | {"state": state}, one.get(state) or 0) for state in _OBJECT_STATES]
     relay: list[Sample] = [] if status["relay"] is None else [({}, status["relay"])]
     lines = [
-        *family("message_receive_total", "counter", "Messages of others that are stored here.", received),
-        *family("message_send_total", "counter", "Messages handed to others.", [({}, counts.get("messages sent", 0))]),
-        *family("message_failure_total", "counter", "What kept messages of others away, by reason.", dropped),
+        *family("message_receive_total", "counter", "Replicated messages stored locally.", received),
+        *family(
+            "message_send_total", "counter", "Messages sent to subscribers.", [({}, counts.get("messages sent", 0))]
+        ),
+        *family("message_failure_total", "counter", "Message replication failures, by reason.", dropped),
         *family("message_withheld_total", "counter", "Published messages that were not sent, by reason.", withheld),
-        *family("message_behind", "gauge", "Messages that wait at their author.", behind),
-        *family("blobs_download_total", "counter", "Objects of others that came here, or did not.", downloads),
-        *family("blobs_wanted_bytes", "gauge", "Bytes of objects that are still to come.", wanted),
+        *family("message_behind", "gauge", "Messages at the publisher that are not replicated yet.", behind),
+        *family("blobs_download_total", "counter", "Object downloads, by result.", downloads),
+        *family("blobs_wanted_bytes", "gauge", "Bytes of objects that are not downloaded yet.", wanted),
         *family("blobs_not_replicated", "gauge", "Objects that are not replicated, by state.", problem_objects),
-        *family("question_refused_total", "counter", "Questions that were not answered, by reason.", refused),
+        *family("question_refused_total", "counter", "Rejected requests, by reason.", refused),
         *family("bridge_healthy", "gauge", "Whether every entry is verified and works.", [({}, not problems(status))]),
         *family("nats_connected", "gauge", "Whether the NATS server is connected.", [({}, not status["nats"])]),
         *family("relay_connected", "gauge", "Whether a relay is connected.", relay),

@@ -172,17 +172,19 @@ class MessageServer:
                 f"{peer_name(twin)} may not read {' '.join(question.filters)}: ask the publisher to add it"
             )
         if not shared:
-            raise NotPublished(f"nothing under {' '.join(question.filters)} of this author is to be had here")
+            raise NotPublished(
+                f"this bridge offers no subject matching {' '.join(question.filters)} from that publisher"
+            )
         return {stream: without_covered(filters) for stream, filters in shared.items()}
 
     def _offered(self, author: bytes) -> Iterator[tuple[str, str, Readers]]:
         if author == self.author:
             yield from ((one.stream, one.subject, one.readers) for one in self.publications)
-        for follower in self._following(author):
+        for follower in self._followers_of(author):
             for stream in follower.copies:
                 yield stream, follower.subscription.subject, follower.subscription.readers
 
-    def _following(self, author: bytes) -> list[Follower]:
+    def _followers_of(self, author: bytes) -> list[Follower]:
         return [follower for follower in self.followers if follower.subscription.author == author]
 
     async def _read(self, twin: int, question: Question, filters: tuple[str, ...]) -> Reply:
@@ -200,7 +202,7 @@ class MessageServer:
             for other in abandoned:  # within the lock, or the flow's second request would overtake this one
                 await other.close()
             try:
-                cursor, source = await self._opened(flow, question)
+                cursor, source = await self._ensure_open(flow, question)
                 if self._flows.get(key) is not flow:
                     raise StreamGone("evicted")
                 self._confirm(twin, question, flow)
@@ -257,9 +259,11 @@ class MessageServer:
             evicted.append(self._flows.pop(next(one for one in self._flows if one[0] == largest)))
         return flow, evicted
 
-    async def _opened(self, flow: _Flow, question: Question) -> tuple[Cursor | Peeker, Source]:
+    async def _ensure_open(self, flow: _Flow, question: Question) -> tuple[Cursor | Peeker, Source]:
         if flow.cursor is None or flow.source is None:
-            flow.source, cursor = await (self._own if question.author == self.author else self._held)(flow, question)
+            flow.source, cursor = await (
+                self._open_published if question.author == self.author else self._open_mirrored
+            )(flow, question)
             try:
                 await cursor.open()
             except BaseException:
@@ -268,7 +272,7 @@ class MessageServer:
             flow.cursor = cursor
         return flow.cursor, flow.source
 
-    async def _own(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
+    async def _open_published(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
         """Return the source and cursor for a locally published stream, after checking the reader's position in it."""
         facts = await stream_facts(self._connection, question.stream)
         history = History(self._connection, facts)
@@ -287,12 +291,12 @@ class MessageServer:
     async def _transforms(self, stream: str) -> bool:
         return "subject_transform" in (await self._connection.api(f"STREAM.INFO.{stream}"))["config"]
 
-    async def _held(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
+    async def _open_mirrored(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
         """Return the source and cursor for another author's records, read from the start of the local copy."""
         stream = question.stream
         followers = [
             one
-            for one in self._following(question.author)
+            for one in self._followers_of(question.author)
             if stream in one.copies and any(overlap(one.subscription.subject, asked) for asked in flow.filters)
         ]
 

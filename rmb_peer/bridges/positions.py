@@ -97,7 +97,9 @@ class FilePositions:
                 if not isinstance(self._all, dict) or not all(isinstance(text, str) for text in self._all.values()):
                     raise ValueError
             except ValueError:
-                raise ValueError(f"{path} holds no positions of a bridge: move it away to begin anew") from None
+                raise ValueError(
+                    f"{path} is not a bridge's positions file: move it away to start from scratch"
+                ) from None
 
     async def load(self, name: str) -> str | None:
         """Return the value saved under `name`, or `None`."""

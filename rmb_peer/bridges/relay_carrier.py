@@ -77,11 +77,11 @@ class RelayCarrier:
             most_format=self._settings.most_format,
         )
         self._endpoint = endpoint = Endpoint(who.under(twin), self._relays, self._cache, tasks)
-        endpoint.on_request(PREFIX, self._asked)
+        endpoint.on_request(PREFIX, self._handle_request)
         endpoint.admit_by(self._admit)
         if self._socket is not None:
             direct = TwinLinks(
-                self._socket, endpoint, self._cache, tasks, ADDRESSES, self._ask_by_relay, self._may_know
+                self._socket, endpoint, self._cache, tasks, ADDRESSES, self._request_via_relay, self._may_know
             )
             self.links = direct.links
             self.links.on_request(PREFIX, self._admission.guarded(self._answer))
@@ -92,7 +92,7 @@ class RelayCarrier:
 
     async def _own_twin(self) -> Twin:
         """Register or look up this bridge's twin, retrying until the registry returns it."""
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
                 if self._settings.register:
@@ -104,7 +104,7 @@ class RelayCarrier:
                 event(_LOG, logging.WARNING, "the registry knows no twin with this identity: run its gateway once")
             except RegistryUnavailable as error:
                 event(_LOG, logging.WARNING, "waiting for the registry of twins", reason=str(error))
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
     @property
     def has_relay(self) -> bool:
@@ -156,7 +156,7 @@ class RelayCarrier:
                 return await self.links.ask(peer, command, payload, timeout_s)
             except NoDirectLink:
                 pass  # fall back to relays; the status shows why
-        return await self._ask_by_relay(peer, command, payload, max(1.0, until_s - clock()))
+        return await self._request_via_relay(peer, command, payload, max(1.0, until_s - clock()))
 
     async def ask_signed(self, peer: int, command: str, timeout_s: float) -> tuple[bytes, bytes]:
         """Send an empty request and return the response and its signing key. Only relayed responses show that key."""
@@ -167,7 +167,7 @@ class RelayCarrier:
         signer = response.sender.account if response.epoch is None else response.epoch.head.sender.signer
         return response.payload, signer
 
-    async def _ask_by_relay(self, twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
+    async def _request_via_relay(self, twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
         assert self._endpoint is not None
         return (await self._endpoint.ask(twin, command, payload, timeout_s=timeout_s, session=SESSION)).payload
 
@@ -181,7 +181,7 @@ class RelayCarrier:
     def _unsent_bytes(self) -> int:
         return 0 if self._endpoint is None else self._endpoint.unsent_response_bytes
 
-    async def _asked(self, arrival: Arrival) -> Answer:
+    async def _handle_request(self, arrival: Arrival) -> Answer:
         """Handle a relayed request, acknowledging it first: it may be a long poll, and callers retry on their own."""
         arrival.settle()
         UNSENT_BYTES.set(self._unsent_bytes)

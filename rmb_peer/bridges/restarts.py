@@ -30,7 +30,7 @@ def unexpected(error: BaseException) -> str:
 
 async def keep_running(work: Callable[[], Awaitable[None]], failed: Callable[[str], None]) -> None:
     """Run `work` until cancelled. After an error, report it to `failed`, and restart `work` with backoff."""
-    pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+    backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
     clock = asyncio.get_running_loop().time
     while True:
         began_s = clock()
@@ -42,5 +42,5 @@ async def keep_running(work: Callable[[], Awaitable[None]], failed: Callable[[st
             event(_LOG, logging.ERROR, "restarting a subscription or publication", reason=reason)
             _LOG.debug("the error that caused the restart", exc_info=error)
         if clock() - began_s > RETRY_S_MAX:
-            pauses.reset()
-        await asyncio.sleep(pauses.next_s())
+            backoff.reset()
+        await asyncio.sleep(backoff.next_s())

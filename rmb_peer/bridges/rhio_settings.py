@@ -89,7 +89,7 @@ def load(path: Path) -> tuple[Mapping[str, Any], dict[str, int]]:
     except NotText as error:
         raise BadSetting(f"{path} {error}") from None
     except yaml.YAMLError as error:
-        raise BadSetting(f"{path} is no YAML: {' '.join(str(error).split())}") from None
+        raise BadSetting(f"{path} is not valid YAML: {' '.join(str(error).split())}") from None
     if values is not None and not isinstance(values, dict):
         raise BadSetting(f"{path} holds no settings: expected lines such as `network_id: NAME`")
     return values or {}, dict(_lines(node, ""))
@@ -181,10 +181,10 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
     if relays and top.several("nodes"):
         notes.append("`nodes` are not used: authors are found through the relay's registry")
     if direct is not None and not (relays or direct.nodes or direct.iroh_relays):
-        notes.append("there are no `nodes`: this bridge reaches only those who dial it")
+        notes.append("there are no `nodes`: this bridge reaches only peers that connect to it")
     buckets = bucket_settings.of_rhio(top, publish, subscribe, check_author)
     if "s3" not in top and (publish.several("s3_buckets") or subscribe.several("s3_buckets")):
-        notes.append("no buckets are bridged: `s3` says where they are, and it is missing")
+        notes.append("no buckets are bridged: the `s3` section is missing")
     for ignored in ("protocol", "discovery", "private_key_path", "log_level"):
         top.several(ignored)
     settings = BridgeSettings(

@@ -48,15 +48,15 @@ class RunningBridge:
             watching.cancel()
 
     async def _watch(self) -> None:
-        seen = self._marks()
+        seen = self._file_signature()
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
-            now = self._marks()
+            now = self._file_signature()
             if now != seen:
                 seen = now
                 self.reload()
 
-    def _marks(self) -> tuple[int, int] | None:
+    def _file_signature(self) -> tuple[int, int] | None:
         try:
             stat = self._file.stat() if self._file is not None else None
         except OSError:
@@ -68,7 +68,7 @@ class RunningBridge:
         try:
             self._bridge.reload(self._read())
         except BadSetting as error:
-            event(_LOG, logging.ERROR, "the changed settings are not taken", reason=str(error))
+            event(_LOG, logging.ERROR, "rejected the changed settings; the old ones stay in use", reason=str(error))
         else:
             event(_LOG, logging.INFO, "settings read again")
 

@@ -181,7 +181,7 @@ def check_stream(text: str) -> str:
         ValueError: the server would reject the name.
     """
     if not _STREAM.fullmatch(text):
-        raise ValueError(f"{text!r} is no name of a stream: dots, wildcards, slashes and blanks are not allowed")
+        raise ValueError(f"{text!r} is not a stream name: dots, wildcards, slashes and whitespace are not allowed")
     return text
 
 
@@ -200,7 +200,7 @@ def check_author(text: str) -> bytes:
     if len(key) != AUTHOR_BYTES:
         raise ValueError(f"a public key has 64 hex digits, not {text[:80]!r}")
     if not crypto_core_ed25519_is_valid_point(key):
-        raise ValueError(f"{text} is no ed25519 public key: is a digit wrong?")
+        raise ValueError(f"{text} is not an ed25519 public key: is a digit wrong?")
     return key
 
 
@@ -223,4 +223,4 @@ def check_rules(publish: Sequence[Publication], subscribe: Sequence[Wanted], own
         if count > 1:
             raise BadSetting(f"{subject} of {source} is subscribed {count} times: keep one entry")
     if own is not None and any(one.author == own for one in subscribe):
-        raise BadSetting(f"{own.hex()} is our own key: a bridge does not follow itself")
+        raise BadSetting(f"{own.hex()} is this bridge's own key: a bridge cannot subscribe to itself")

@@ -43,7 +43,7 @@ class _Entry(NamedTuple):
 
 
 @dataclass
-class _Following:
+class _RunningSubscription:
     """A running subscription: its task, its follower and its last error."""
 
     entry: _Entry
@@ -70,7 +70,7 @@ class Streams:
         self._nats, self._carrier, self._authors, self._positions = nats, carrier, authors, positions
         self._server = MessageServer(settings.network, key, nats, settings.publish)
         self._windows: dict[int, ReceiveWindow] = {}
-        self._following: dict[_Entry, _Following] = {}
+        self._running: dict[_Entry, _RunningSubscription] = {}
         self._checks = PublicationChecks(nats)
         self._publishing: list[asyncio.Task[None]] = []
 
@@ -87,13 +87,13 @@ class Streams:
         """Start and stop subscriptions and publications to match the settings."""
         self._settings = settings
         wanted = {_Entry.of(one, settings.subscribe) for one in settings.subscribe}
-        for gone in self._following.keys() - wanted:
-            following = self._following.pop(gone)
-            if following.task is not None:
-                await end_tasks([following.task])
-        for new in wanted - self._following.keys():
-            following = self._following[new] = _Following(new)
-            following.task = tasks.create_task(self._follow(following))
+        for gone in self._running.keys() - wanted:
+            running = self._running.pop(gone)
+            if running.task is not None:
+                await end_tasks([running.task])
+        for new in wanted - self._running.keys():
+            running = self._running[new] = _RunningSubscription(new)
+            running.task = tasks.create_task(self._follow(running))
         self._serve()
         await end_tasks(self._publishing)
         self._server.durables = {
@@ -130,7 +130,7 @@ class Streams:
         source = str(request.get("source") or "").lower().removeprefix("0x").removeprefix("twin ")
         found = [
             (one.entry.wanted, follower, stream)
-            for one in self._following.values()
+            for one in self._running.values()
             if (follower := one.follower) is not None
             and request.get("subject") in (None, follower.subscription.subject)
             and source in ("", str(follower.subscription.twins[0]), follower.subscription.author.hex())
@@ -148,26 +148,26 @@ class Streams:
 
     async def close(self) -> None:
         """Stop all subscriptions and release the consumers."""
-        await end_tasks(one.task for one in self._following.values() if one.task is not None)
+        await end_tasks(one.task for one in self._running.values() if one.task is not None)
         await end_tasks(self._publishing)
         await self._server.close()
 
     def _serve(self) -> None:
         self._server.publications = self._settings.publish
-        self._server.followers = tuple(one.follower for one in self._following.values() if one.follower is not None)
+        self._server.followers = tuple(one.follower for one in self._running.values() if one.follower is not None)
 
-    async def _follow(self, following: _Following) -> None:
-        wanted, left_to_others = following.entry
+    async def _follow(self, running: _RunningSubscription) -> None:
+        wanted, left_to_others = running.entry
 
         def waits(why: str) -> None:
-            following.follower, following.last_error = None, why
+            running.follower, running.last_error = None, why
             self._serve()
 
         async def run(author: bytes, peers: tuple[int, ...]) -> None:
             subscription = Subscription(
                 author, (*peers, *wanted.also), wanted.subject, wanted.readers, left_to_others, wanted.options
             )
-            following.follower = Follower(
+            running.follower = Follower(
                 self._settings.network,
                 subscription,
                 self._carrier.ask,
@@ -177,7 +177,7 @@ class Streams:
                 self._windows,
             )
             self._serve()
-            await following.follower.run()
+            await running.follower.run()
 
         await keep_running(lambda: self._authors.follow(wanted.author, wanted.twin, waits, run), waits)
 
@@ -185,7 +185,7 @@ class Streams:
         """Return each publication and subscription with its position, lag and last error."""
         return {
             "published": [self._status_of_publication(one) for one in self._settings.publish],
-            "subscribed": [self._status_of(one, now_s) for one in self._following.values()],
+            "subscribed": [self._status_of(one, now_s) for one in self._running.values()],
         }
 
     def _status_of_publication(self, one: Publication) -> dict[str, Any]:
@@ -200,8 +200,8 @@ class Streams:
             status["last_error"] = status["last_error"] or durable.last_error
         return status
 
-    def _status_of(self, following: _Following, now_s: float) -> dict[str, Any]:
-        follower, wanted = following.follower, following.entry.wanted
+    def _status_of(self, running: _RunningSubscription, now_s: float) -> dict[str, Any]:
+        follower, wanted = running.follower, running.entry.wanted
         last_s = 0.0 if follower is None else follower.last_message_s
         pending = 0 if follower is None else sum(follower.pending.values())
         return {
@@ -213,7 +213,7 @@ class Streams:
             "behind_messages": pending,
             "behind_s": round(now_s - follower.last_written_s, 1) if follower and pending and last_s else 0.0,
             "last_message_s_ago": round(now_s - last_s, 1) if last_s else None,
-            "last_error": following.last_error if follower is None else follower.last_error,
+            "last_error": running.last_error if follower is None else follower.last_error,
             "counts": {} if follower is None else dict(follower.counts),
             "skipped": {"total": 0, "latest": []} if follower is None else follower.skipped(),
             "blocked": [] if follower is None else follower.blocked(),

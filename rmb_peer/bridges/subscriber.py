@@ -45,8 +45,11 @@ UNDER_WAY = 2
 WAIT_S = 15.0
 """Long-poll duration: how long the author holds a request while there are no new messages."""
 
-PATIENCE_S = 20.0
+RESPONSE_TIMEOUT_S = 20.0
 """Response timeout in addition to the long-poll duration, to allow for transit and signing."""
+
+PATIENCE_S = RESPONSE_TIMEOUT_S
+"""Former name of `RESPONSE_TIMEOUT_S`, kept for compatibility."""
 
 OVERDUE_S, SILENCE_S = 3.0, 25.0
 """Lateness of a response after which the author is probed, and total silence after which an error is reported."""
@@ -177,7 +180,7 @@ class Follower:
     async def run(self) -> None:
         """Discover and replicate all matching streams of the author until cancelled."""
         watching = asyncio.create_task(self._watch_target())
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         author, *holders = self.subscription.twins
         try:
             while True:
@@ -189,9 +192,9 @@ class Follower:
                     # Interleaved, so that one mirror cannot use up the limit.
                     rows = zip_longest(*(one for one in lists if not isinstance(one, BaseException)))
                     self._start([name for row in rows for name in row if name is not None])
-                    await asyncio.sleep(pauses.next_s())
+                    await asyncio.sleep(backoff.next_s())
                     continue
-                pauses.reset()
+                backoff.reset()
                 await self._stop(self._tasks.keys() - set(names))
                 self._report(_LISTING, self._start(names))
                 await asyncio.sleep(LOOK_FOR_STREAMS_EVERY_S)
@@ -214,7 +217,7 @@ class Follower:
     async def _list_streams(self, twin: int) -> Sequence[str]:
         """Request the names of the matching streams from a twin; return at most `STREAMS_MAX` + 1."""
         question = Question(self._network, self.subscription.author, (self.subscription.subject,))
-        reply = Reply.from_bytes(await self._ask(twin, MESSAGES, question.to_bytes(), PATIENCE_S))
+        reply = Reply.from_bytes(await self._ask(twin, MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S))
         names = reply.streams[: STREAMS_MAX + 1]
         for name in names:
             if not is_stream_name(name):
@@ -251,22 +254,22 @@ class Follower:
     # --- one stream ---------------------------------------------------------------------------------------------------
 
     async def _follow(self, stream: str) -> None:
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
                 await self.copies[stream].load()
                 try:
-                    await self._read_author(stream, pauses)
+                    await self._read_author(stream, backoff)
                 except _PEER_ERRORS as error:
                     if len(self.subscription.twins) == 1 or self.copies[stream].progress.start != ALL:
                         raise
                     self._failed(stream, error)
-                    await self._bridge_outage(stream)
+                    await self._read_during_outage(stream)
             except Exception as error:  # noqa: BLE001 - must not end other streams or subscriptions
                 self._failed(stream, error)
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
-    async def _read_author(self, stream: str, pauses: Backoff) -> None:
+    async def _read_author(self, stream: str, backoff: Backoff) -> None:
         """Read a stream from the author and store its records, until a response is lost or the position must change."""
         copy, clock = self.copies[stream], asyncio.get_running_loop().time
         progress, checked_s = copy.progress, clock()
@@ -286,15 +289,15 @@ class Follower:
                 del made  # or every idle stream would keep its last response in memory
                 self.pending[stream] = pending
                 self._report(stream, "")
-                pauses.reset()
+                backoff.reset()
                 if clock() - checked_s >= CHECK_TARGET_EVERY_S:
                     checked_s = clock()
                     if await copy.is_target_changed():
                         return
 
-    async def _bridge_outage(self, stream: str) -> None:
+    async def _read_during_outage(self, stream: str) -> None:
         """Read a stream from the mirrors until the author responds again."""
-        tasks = [asyncio.create_task(self._probe_author(stream)), asyncio.create_task(self._read_holders(stream))]
+        tasks = [asyncio.create_task(self._probe_author(stream)), asyncio.create_task(self._read_mirrors(stream))]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -306,21 +309,21 @@ class Follower:
 
     async def _probe_author(self, stream: str) -> None:
         """Probe the author with backoff, and return once it responds to a request for this stream."""
-        question = replace(self._question(stream, self.copies[stream].progress.position), wait_s=0, bytes_max=1)
-        pauses = Backoff(RETRY_S_FIRST, PROBE_S_MAX, random.random)
+        question = replace(self._first_request(stream, self.copies[stream].progress.position), wait_s=0, bytes_max=1)
+        backoff = Backoff(RETRY_S_FIRST, PROBE_S_MAX, random.random)
         while True:
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
             with suppress(*_PEER_ERRORS):
-                await self._ask(self.subscription.twins[0], MESSAGES, question.to_bytes(), PATIENCE_S)
+                await self._ask(self.subscription.twins[0], MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S)
                 return
 
-    async def _read_holders(self, stream: str) -> None:
+    async def _read_mirrors(self, stream: str) -> None:
         """Read the mirrors in turn, each while it has new records. A mirror's claims affect only its own cursor."""
         copy = self.copies[stream]
         await copy.load()
         progress = copy.progress
         cursors = dict.fromkeys(self.subscription.twins[1:], progress.reached)
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             for holder in cursors:
                 if progress.overflowed:
@@ -331,16 +334,16 @@ class Follower:
                             await copy.store(made, signatures, from_author=False)
                             self.pending[stream] = pending
                             cursors[holder] = made.end
-                            pauses.reset()
+                            backoff.reset()
                             if not made.records and len(cursors) > 1:
                                 break
                             del made
                 except _PEER_ERRORS as error:
                     self.counts["failed"] += 1
                     event(_LOG, logging.INFO, "cannot read a holder", holder=peer_name(holder), reason=_reason(error))
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
-    def _question(self, stream: str, position: Position) -> Question:
+    def _first_request(self, stream: str, position: Position) -> Question:
         """Return the request that starts reading a stream at `position`, with a new flow id."""
         copy = self.copies[stream]
         return Question(
@@ -366,13 +369,13 @@ class Follower:
         Requests are pipelined. The flow ends when a response is out of order, or the author moves the position.
         """
         copy, is_author = self.copies[stream], twin == self.subscription.twins[0]
-        question = self._question(stream, cursor)
+        question = self._first_request(stream, cursor)
         window = self._windows.setdefault(twin, ReceiveWindow())
         requests: list[asyncio.Task[bytes]] = []
         slots: list[Slot] = []
 
         async def request(question: Question, slot: Slot, is_idle: bool) -> bytes:
-            timeout_s = (WAIT_S + PATIENCE_S) * (1 if is_idle else 1.5)  # a backlog may fill a slow link
+            timeout_s = (WAIT_S + RESPONSE_TIMEOUT_S) * (1 if is_idle else 1.5)  # a backlog may fill a slow link
             data = await self._ask(twin, MESSAGES, question.to_bytes(), timeout_s)
             self._response_bytes[stream] = len(data)
             slot.fill(len(data))
@@ -472,7 +475,11 @@ class Follower:
         """Set or clear the error of one stream, and log a new error. Other streams' errors are unaffected."""
         if why and why not in self._errors.values():
             event(
-                _LOG, logging.WARNING, "nothing comes from an author", author=self.subscription.author.hex(), reason=why
+                _LOG,
+                logging.WARNING,
+                "cannot replicate messages from the publisher",
+                author=self.subscription.author.hex(),
+                reason=why,
             )
         self._errors.pop(stream, None)
         if why:
@@ -482,5 +489,5 @@ class Follower:
 def _reason(error: Exception) -> str:
     """Return an error as one short line."""
     if isinstance(error, _PEER_ERRORS + _TARGET_ERRORS):
-        return short(str(error)) or "no answer"
+        return short(str(error)) or "no response"
     return unexpected(error)

@@ -129,13 +129,15 @@ async def open_carrier(
             except CannotListen as error:
                 if not direct.or_anywhere:
                     raise
-                event(_LOG, logging.WARNING, "taking any free port", reason=str(error))
+                event(
+                    _LOG, logging.WARNING, "cannot listen on the configured port; using a free port", reason=str(error)
+                )
                 socket = await stack.enter_async_context(open_socket(seed, ":0", direct.iroh_relays))
             own = socket.address()
             at = " ".join((*own.addresses, own.relay)).strip()
             event(_LOG, logging.INFO, "listening for direct links; the router is asked to forward the port", at=at)
             if direct.iroh_relays and not own.relay:
-                event(_LOG, logging.WARNING, "no iroh relay answers", relays=" ".join(direct.iroh_relays))
+                event(_LOG, logging.WARNING, "no iroh relay responds", relays=" ".join(direct.iroh_relays))
         if settings.relays:
             known = await stack.enter_async_context(open_known_twins(settings.redis or settings.data))
             ticket_of = Tickets(settings.relay_ticket_file, settings.relays).of

@@ -49,7 +49,7 @@ async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monke
             wants = BridgeSettings(data=tmp_path / "2", subscribe=(Wanted("b.*", "B", author.author),), **common)
             async with running(wants, 2) as reader:
                 entry = lambda: reader.status()["subscribed"][0]  # noqa: E731 - read anew each time
-                await until(lambda: reader.status()["subscribed"] and "nothing under b.*" in entry()["last_error"])
+                await until(lambda: reader.status()["subscribed"] and "matching b.*" in entry()["last_error"])
                 code, document = health(reader.status())
                 assert (code, document["streams"]["subscribed"][0]["status"]) == (500, "Inactive")
                 code, document = health(reader.status(), liveness=True)
@@ -62,7 +62,7 @@ async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monke
                 )
                 reader.reload(wants.__class__(**common))
                 await until(lambda: not reader.status()["subscribed"])
-                with pytest.raises(BadSetting, match="our own key"):
+                with pytest.raises(BadSetting, match="own key"):
                     reader.reload(BridgeSettings(subscribe=(Wanted("x", "B", reader.author),), **common))
         await side.say("b.x")
 

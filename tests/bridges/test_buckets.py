@@ -66,7 +66,7 @@ WRONG = {
     '[[bridge.publish.buckets]]\nbucket = "a.b"\n[[bridge.publish.buckets]]\nbucket = "a.b"': "published 2 times",
     '[[bridge.publish.buckets]]\nbucket = "x"': "at least three",
     '[[bridge.publish.buckets]]\nbucket = "own"\n'
-    '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "own"': "need another local bucket",
+    '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "own"': "needs another local bucket",
     '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "aaa"\nlocal-bucket = "ccc"\n'
     '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "bbb"\nlocal-bucket = "ccc"\nprefix = "x/"': "two subscriptions",
     '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "aaa"\n'

@@ -38,10 +38,10 @@ async def streams(nats, *names):
     for name in names:
         await make_stream(nats, name, f"{name.lower()}.>", storage="memory")
     client = await nats.client()
-    before = len(client._subs), len(client._takers)
+    before = len(client._subs), len(client._handlers)
     yield
     await until(lambda: len(client._subs) == before[0], 10)  # no NATS subscription is left behind
-    await until(lambda: len(client._takers) == before[1], 10)
+    await until(lambda: len(client._handlers) == before[1], 10)
     for name in names:
         await nats.api(f"STREAM.DELETE.{name}")
 

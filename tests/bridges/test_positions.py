@@ -16,6 +16,6 @@ async def test_a_data_directory_that_cannot_be_created(tmp_path):
 @pytest.mark.parametrize("content", ["{", "[]", '{"status": 1}'])
 async def test_a_file_with_other_content(tmp_path, content):
     (tmp_path / FILE).write_text(content)
-    with pytest.raises(OtherError, match="holds no positions"):
+    with pytest.raises(OtherError, match="positions file"):
         async with open_positions(None, tmp_path):
             pass

@@ -118,10 +118,10 @@ async def test_rhios_own_configuration(clusters):
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("relay: [7]", "relay (line 1): expected texts"),
+        ("relay: [7]", "relay (line 1): expected strings"),
         ("relay: ws://localhost:1", "cannot read the private key private.key"),
         ("nodes: []", "cannot read the private key private.key"),
-        ("a: [", "no YAML"),
+        ("a: [", "not valid YAML"),
     ],
 )
 async def test_what_rhio_says_of_files_that_cannot_be_used(tmp_path, text, words):

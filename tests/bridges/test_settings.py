@@ -77,7 +77,7 @@ def test_every_key_of_rhio(tmp_path, encoding, line_end):
 @pytest.mark.parametrize(
     ("old", "new", "words"),
     [
-        ("relay: wss://relay.example.org", "relay: 7", "relay.*: expected texts"),
+        ("relay: wss://relay.example.org", "relay: 7", "relay.*: expected strings"),
         (
             "relay: wss://relay.example.org",
             "iroh_relay: x",
@@ -90,8 +90,8 @@ def test_every_key_of_rhio(tmp_path, encoding, line_end):
         (f'public_key: "{KEY}"}}', 'public_key: "5ee7"}', r"public_key \(line 22\): a public key has 64 hex digits"),
         (f'public_key: "{KEY}"}}', f'public_key: "{"ff" * 32}"}}', "is a digit wrong"),
         ('password: "secret"', 'password: "secret", token: "t"', "one way to log in"),
-        ("http_bind_port: 3001", "http_bind_port: many", r"http_bind_port \(line 2\): expected a whole number"),
-        ("bind_port: 9102\n", "bind_port: [\n", "is no YAML"),
+        ("http_bind_port: 3001", "http_bind_port: many", r"http_bind_port \(line 2\): expected an integer"),
+        ("bind_port: 9102\n", "bind_port: [\n", "not valid YAML"),
     ],
 )
 def test_what_is_wrong_is_named_with_key_and_line(tmp_path, old, new, words):
@@ -116,7 +116,7 @@ def test_small_files_of_rhio(tmp_path):
     readers = f'iroh_relay: https://i\npublish: {{nats_subjects: [{{subject: a, stream: S, readers: "{KEY}"}}]}}'
     settings, notes = read_rhio(tmp_path, readers)
     assert (settings.publish[0].readers, notes) == (frozenset({peer_of_key(bytes.fromhex(KEY))}), [])
-    assert "reaches only those who dial it" in read_rhio(tmp_path, "")[1][0]
+    assert "reaches only peers that connect" in read_rhio(tmp_path, "")[1][0]
 
 
 def test_direct_links_are_asked_for(tmp_path):
@@ -193,10 +193,10 @@ def test_our_own_form():
     ("values", "words"),
     [
         (toml([{"subject": "a", "stream": "S", "reader": 7}]), r"subjects\[0\].reader: no such setting; did you mean"),
-        (toml([{"subject": "a", "stream": "a.b"}]), "is no name of a stream"),
+        (toml([{"subject": "a", "stream": "a.b"}]), "not a stream name"),
         (toml([{"subject": "a", "stream": "S", "readers": ["seven"]}]), "expected numbers of twins"),
         (toml((), [{"subject": "a", "stream": "S"}]), "name the author"),
-        (toml((), [{"subject": "a", "stream": "S", "twin": "x"}]), "twin: expected a whole number"),
+        (toml((), [{"subject": "a", "stream": "S", "twin": "x"}]), "twin: expected an integer"),
         (toml(servers="x"), "bridge.nats.servers: no such setting; did you mean server?"),
         (toml(user="x"), "needs user and password"),
         ({"bridge": 7}, "bridge: expected a table"),
@@ -216,7 +216,7 @@ AUTHOR = bytes.fromhex(KEY)
         ([Publication("a", "S"), Publication("a", "T")], [], "the subject a is published 2 times"),
         ([Publication("a", "S"), Publication("a", "S")], [], "the subject a is published 2 times"),
         ([], [Wanted("a", "S", AUTHOR), Wanted("a", "T", AUTHOR)], "is subscribed 2 times"),
-        ([], [Wanted("a", "S", bytes(32))], "is our own key"),
+        ([], [Wanted("a", "S", bytes(32))], "own key"),
     ],
 )
 def test_what_does_not_go_together(publish, subscribe, words):

@@ -24,7 +24,7 @@ class Reader:
         """Read exactly `count` bytes."""
         part = self._data[self.position : self.position + count]
         if len(part) != count:
-            raise BadRecord("a record ends too early")
+            raise BadRecord("the record is truncated")
         self.position += count
         return part
 
@@ -36,11 +36,11 @@ class Reader:
             value |= (byte & 0x7F) << (7 * place)
             if byte < 0x80:
                 if byte == 0 and place:
-                    raise BadRecord("a length in more bytes than it needs")
+                    raise BadRecord("a length field is not in its shortest form")
                 if value > len(self._data):
-                    raise BadRecord("a record ends too early")
+                    raise BadRecord("the record is truncated")
                 return value
-        raise BadRecord("a length without end")
+        raise BadRecord("a length field is too long")
 
     def field(self) -> bytes:
         """Read one length-prefixed field and return its bytes."""

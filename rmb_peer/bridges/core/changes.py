@@ -80,7 +80,7 @@ def decode(data: bytes) -> Change:
         BadRecord: the data is not a canonically encoded change.
     """
     if not data.startswith(MARK):
-        raise BadRecord("no change of a bucket of version 1")
+        raise BadRecord("expected a bucket change of version 1")
     reader = Reader(data, len(MARK))
     author = reader.take(AUTHOR_BYTES)
     incarnation_ns, number, modified_ns, size = _NUMBERS.unpack(reader.take(_NUMBERS.size))
@@ -89,7 +89,7 @@ def decode(data: bytes) -> Change:
         network, bucket, key = (reader.field().decode() for _ in range(3))
         headers = tuple((reader.field().decode(), reader.field().decode()) for _ in range(reader.number()))
     except UnicodeDecodeError as error:
-        raise BadRecord(f"a change with an unusable name: {error}") from None
+        raise BadRecord(f"a change contains invalid UTF-8: {error}") from None
     if not key or len(key.encode()) > KEY_BYTES_MAX or reader.position != len(data):
-        raise BadRecord("a change with an impossible key")
+        raise BadRecord("a change has an invalid key or trailing bytes")
     return Change(network, author, bucket, incarnation_ns, number, modified_ns, size, root, key, headers)

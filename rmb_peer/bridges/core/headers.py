@@ -70,7 +70,7 @@ def serialize(headers: Headers) -> bytes:
     block = LINE_END.join([HEAD, *[name + b": " + value for name, value in headers], b"", b""])
     ends = len(headers) + 2
     if block.count(b"\n") != ends or block.count(b"\r") != ends or any(not name or b":" in name for name, _ in headers):
-        raise BadHeaders("a header without a name, or one that would end its line")
+        raise BadHeaders("a header has an invalid name or contains a line break")
     return block
 
 

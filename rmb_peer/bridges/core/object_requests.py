@@ -154,24 +154,24 @@ class ObjectsQuestion:
             BadRecord: the request is malformed.
         """
         try:
-            asked = pb.ObjectsQuestion.FromString(data)
+            request = pb.ObjectsQuestion.FromString(data)
         except DecodeError:
-            raise BadRecord("the question cannot be read") from None
-        if len(asked.author) != AUTHOR_BYTES or not asked.bucket:
-            raise BadRecord("a question names an author and a bucket")
+            raise BadRecord("the request is malformed") from None
+        if len(request.author) != AUTHOR_BYTES or not request.bucket:
+            raise BadRecord("a request must name an author and a bucket")
         return cls(
-            asked.network,
-            asked.author,
-            asked.bucket,
-            asked.incarnation_ns,
-            asked.after,
-            max(1, min(asked.bytes_max or ANSWER_BYTES, ANSWER_BYTES)),
-            min(asked.wait_ms / 1000, WAIT_S_MAX),
-            asked.until_whole,
-            asked.began_at,
-            asked.listed_within_ms / 1000,
-            asked.seen_revision,
-            min(asked.run, NUMBER_MAX),
+            request.network,
+            request.author,
+            request.bucket,
+            request.incarnation_ns,
+            request.after,
+            max(1, min(request.bytes_max or ANSWER_BYTES, ANSWER_BYTES)),
+            min(request.wait_ms / 1000, WAIT_S_MAX),
+            request.until_whole,
+            request.began_at,
+            request.listed_within_ms / 1000,
+            request.seen_revision,
+            min(request.run, NUMBER_MAX),
         )
 
 
@@ -213,16 +213,25 @@ class ObjectsReply:
         if len(data) > CHANGES_BYTES_MAX:
             raise BadRecord(f"expected a response of at most {CHANGES_BYTES_MAX} bytes, not {len(data)}")
         try:
-            said = pb.ObjectsAnswer.FromString(data)
+            response = pb.ObjectsAnswer.FromString(data)
         except DecodeError:
-            raise BadRecord("the answer cannot be read") from None
-        if len(said.changes) > CHANGES_MAX:
-            raise BadRecord(f"expected at most {CHANGES_MAX} changes in a response, not {len(said.changes)}")
-        if (largest := max(said.incarnation_ns, said.through, said.last, said.run)) > NUMBER_MAX:
+            raise BadRecord("the response is malformed") from None
+        if len(response.changes) > CHANGES_MAX:
+            raise BadRecord(f"expected at most {CHANGES_MAX} changes in a response, not {len(response.changes)}")
+        if (largest := max(response.incarnation_ns, response.through, response.last, response.run)) > NUMBER_MAX:
             raise BadRecord(f"expected numbers of at most {NUMBER_MAX} in a response, not {largest}")
-        changes = [(one.record, one.signature) for one in said.changes]
-        listing = Listing.from_message(said.listing) if said.HasField("listing") else None
-        return cls(said.incarnation_ns, said.after, changes, said.through, said.last, said.whole, listing, said.run)
+        changes = [(one.record, one.signature) for one in response.changes]
+        listing = Listing.from_message(response.listing) if response.HasField("listing") else None
+        return cls(
+            response.incarnation_ns,
+            response.after,
+            changes,
+            response.through,
+            response.last,
+            response.whole,
+            listing,
+            response.run,
+        )
 
     def verified(self, question: ObjectsQuestion) -> list[tuple[Change, bytes]]:
         """Decode and verify the changes, and return each with its signature.
@@ -270,10 +279,10 @@ class BytesQuestion:
 
     def to_bytes(self) -> bytes:
         """Serialize the request as protobuf."""
-        asked = pb.BytesQuestion(network=self.network, author=self.author, bucket=self.bucket)
+        request = pb.BytesQuestion(network=self.network, author=self.author, bucket=self.bucket)
         for one in self.pieces:
-            asked.pieces.add(root=one.root, start=one.start, length=one.length, outboard=one.is_outboard)
-        return asked.SerializeToString()
+            request.pieces.add(root=one.root, start=one.start, length=one.length, outboard=one.is_outboard)
+        return request.SerializeToString()
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "BytesQuestion":
@@ -283,15 +292,15 @@ class BytesQuestion:
             BadRecord: the request is malformed or exceeds a limit.
         """
         try:
-            asked = pb.BytesQuestion.FromString(data)
+            request = pb.BytesQuestion.FromString(data)
         except DecodeError:
-            raise BadRecord("the question cannot be read") from None
-        pieces = [Piece(one.root, one.start, one.length, one.outboard) for one in asked.pieces]
-        if len(asked.author) != AUTHOR_BYTES or not asked.bucket or not 0 < len(pieces) <= PIECES_MAX:
-            raise BadRecord(f"a question names an author, a bucket, and 1 to {PIECES_MAX} pieces")
+            raise BadRecord("the request is malformed") from None
+        pieces = [Piece(one.root, one.start, one.length, one.outboard) for one in request.pieces]
+        if len(request.author) != AUTHOR_BYTES or not request.bucket or not 0 < len(pieces) <= PIECES_MAX:
+            raise BadRecord(f"a request must name an author, a bucket, and 1 to {PIECES_MAX} pieces")
         if any(len(one.root) != ROOT_BYTES or not 0 < one.length <= PIECE_BYTES_MAX for one in pieces):
-            raise BadRecord(f"a piece has a root hash and 1 to {PIECE_BYTES_MAX} bytes")
-        return cls(asked.network, asked.author, asked.bucket, pieces)
+            raise BadRecord(f"a piece must have a root hash and 1 to {PIECE_BYTES_MAX} bytes")
+        return cls(request.network, request.author, request.bucket, pieces)
 
 
 def bytes_answer(pieces: Sequence[bytes | str]) -> bytes:
@@ -330,4 +339,4 @@ def read_bytes_answer(data: bytes, expected_bytes: int = 0) -> list[bytes | memo
     try:
         return [one.missing or one.data for one in pb.BytesAnswer.FromString(data).pieces]
     except DecodeError:
-        raise BadRecord("the answer cannot be read") from None
+        raise BadRecord("the response is malformed") from None

@@ -43,7 +43,7 @@ class Position:
         """
         incarnation_ns, sequence = (int(part) for part in text.split(" "))
         if incarnation_ns < 0 or sequence < 0:
-            raise ValueError(f"no position: {text!r}")
+            raise ValueError(f"invalid position: {text!r}")
         return cls(incarnation_ns, sequence)
 
     def stored(self, record: Record) -> "Position":

@@ -96,14 +96,14 @@ def decode(data: bytes) -> Record:
         BadRecord: the data is not a canonically encoded record.
     """
     if not data.startswith(MARK):
-        raise BadRecord("no record of version 1")
+        raise BadRecord("expected a record of version 1")
     reader = Reader(data, len(MARK))
     author = reader.take(AUTHOR_BYTES)
     incarnation_ns, sequence, timestamp_ns = _NUMBERS.unpack(reader.take(_NUMBERS.size))
     try:
         network, stream, subject = (reader.field().decode() for _ in range(3))
     except UnicodeDecodeError as error:
-        raise BadRecord(f"a record with an unusable name: {error}") from None
+        raise BadRecord(f"a record contains invalid UTF-8: {error}") from None
     count = reader.number()
     if count > _HEADERS_MAX:
         raise BadRecord(f"a record has {count} headers; a NATS message has at most {_HEADERS_MAX}")

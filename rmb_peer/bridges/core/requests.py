@@ -72,30 +72,30 @@ class Question:
             BadRecord: the request is malformed.
         """
         try:
-            asked = MessagesQuestion.FromString(data)
-            filters = tuple(check_filter(one) for one in asked.filters[:FILTERS_MAX])
+            request = MessagesQuestion.FromString(data)
+            filters = tuple(check_filter(one) for one in request.filters[:FILTERS_MAX])
         except DecodeError:
-            raise BadRecord("the question cannot be read") from None
+            raise BadRecord("the request is malformed") from None
         except BadSubject as error:
-            raise BadRecord(f"the question cannot be answered: {error}") from None
-        if len(asked.author) != AUTHOR_BYTES or not filters or len(asked.filters) > FILTERS_MAX:
-            raise BadRecord(f"a question names an author and 1 to {FILTERS_MAX} filters")
-        if asked.after > NUMBER_MAX:
-            raise BadRecord(f"expected a sequence of at most {NUMBER_MAX}, not {asked.after}")
+            raise BadRecord(f"the request has an invalid filter: {error}") from None
+        if len(request.author) != AUTHOR_BYTES or not filters or len(request.filters) > FILTERS_MAX:
+            raise BadRecord(f"a request must name an author and 1 to {FILTERS_MAX} filters")
+        if request.after > NUMBER_MAX:
+            raise BadRecord(f"expected a sequence of at most {NUMBER_MAX}, not {request.after}")
         return cls(
-            asked.network,
-            asked.author,
+            request.network,
+            request.author,
             filters,
-            asked.stream,
-            asked.incarnation_ns,
-            asked.after,
-            max(1, min(asked.bytes_max or ANSWER_BYTES, ANSWER_BYTES)),
-            min(asked.wait_ms / 1000, WAIT_S_MAX),
-            asked.flow[:32],
-            asked.after_time_ns if asked.HasField("after_time_ns") else None,
-            asked.start_sequence,
-            asked.start_time_ns,
-            min(asked.confirmed, asked.after),
+            request.stream,
+            request.incarnation_ns,
+            request.after,
+            max(1, min(request.bytes_max or ANSWER_BYTES, ANSWER_BYTES)),
+            min(request.wait_ms / 1000, WAIT_S_MAX),
+            request.flow[:32],
+            request.after_time_ns if request.HasField("after_time_ns") else None,
+            request.start_sequence,
+            request.start_time_ns,
+            min(request.confirmed, request.after),
         )
 
 
@@ -141,21 +141,21 @@ class Reply:
             BadRecord: the response is malformed.
         """
         try:
-            said = MessagesAnswer.FromString(data)
+            response = MessagesAnswer.FromString(data)
         except DecodeError:
-            raise BadRecord("the answer cannot be read") from None
+            raise BadRecord("the response is malformed") from None
         return cls(
-            said.stream,
-            said.incarnation_ns,
-            said.after,
-            [(one.record, one.signature) for one in said.records],
-            said.through,
-            said.first,
-            said.pending,
-            list(said.streams),
-            said.through_time_ns,
-            said.moved,
-            said.removed,
+            response.stream,
+            response.incarnation_ns,
+            response.after,
+            [(one.record, one.signature) for one in response.records],
+            response.through,
+            response.first,
+            response.pending,
+            list(response.streams),
+            response.through_time_ns,
+            response.moved,
+            response.removed,
         )
 
     def verified(self, question: Question) -> tuple[Answer, dict[int, bytes]]:

@@ -8,10 +8,10 @@ from urllib.parse import unquote_plus
 def changed_objects(event: bytes) -> Iterator[tuple[str, str]]:
     """Yield the bucket and key of each object in an S3 event notification. Ignore malformed input."""
     try:
-        said = json.loads(event)
+        document = json.loads(event)
     except ValueError:
         return
-    records = said.get("Records") if isinstance(said, dict) else None
+    records = document.get("Records") if isinstance(document, dict) else None
     for record in records if isinstance(records, list) else ():
         try:
             s3 = record["s3"]

@@ -25,21 +25,21 @@ SEGMENT_BYTES_MAX = 255
 
 def outboard_key(key: str) -> str:
     """Return the key of the sidecar that holds an object's outboard (hash tree)."""
-    return _beside(key, OUTBOARD)
+    return _sidecar_key(key, OUTBOARD)
 
 
 def meta_key(key: str) -> str:
     """Return the key of the JSON sidecar that holds an object's root hash."""
-    return _beside(key, META)
+    return _sidecar_key(key, META)
 
 
 def former_key(key: str, ending: str) -> str | None:
     """Return the sidecar key that older releases used for a key with a long last segment; `None` if it is the same."""
     name = f"{PREFIX}{key}{ending}"
-    return name if len(name.encode()) <= KEY_BYTES_MAX and name != _beside(key, ending) else None
+    return name if len(name.encode()) <= KEY_BYTES_MAX and name != _sidecar_key(key, ending) else None
 
 
-def _beside(key: str, ending: str) -> str:
+def _sidecar_key(key: str, ending: str) -> str:
     name = f"{PREFIX}{key}{ending}"
     if len(name.encode()) <= KEY_BYTES_MAX and len(name.rpartition("/")[2].encode()) <= SEGMENT_BYTES_MAX:
         return name
@@ -70,7 +70,7 @@ class Meta:
 
     def to_json(self) -> bytes:
         """Serialize the sidecar as JSON, with rhio's fields first and in rhio's order."""
-        said: dict[str, Any] = {
+        document: dict[str, Any] = {
             "hash": base64.b32encode(self.root).decode().rstrip("=").lower(),
             "size": self.size,
             "complete": self.is_complete,
@@ -78,23 +78,27 @@ class Meta:
             "remote_bucket_name": self.bucket,
         }
         if self.author is not None and self.signature is not None:
-            said |= {"public_key": self.author.hex(), "signature": self.signature.hex()}
+            document |= {"public_key": self.author.hex(), "signature": self.signature.hex()}
         if self.etag is not None:
-            said["etag"] = self.etag
-        return json.dumps(said, indent=2, ensure_ascii=False).encode()
+            document["etag"] = self.etag
+        return json.dumps(document, indent=2, ensure_ascii=False).encode()
 
     @classmethod
     def from_json(cls, data: bytes) -> "Meta | None":
         """Parse a JSON sidecar; return `None` if it is malformed."""
         try:
-            said = json.loads(data)
-            root = base64.b32decode(said["hash"].upper() + "=" * (-len(said["hash"]) % 8))
+            document = json.loads(data)
+            root = base64.b32decode(document["hash"].upper() + "=" * (-len(document["hash"]) % 8))
             meta = cls(
-                root, int(said["size"]), str(said["key"]), str(said["remote_bucket_name"]), bool(said["complete"])
+                root,
+                int(document["size"]),
+                str(document["key"]),
+                str(document["remote_bucket_name"]),
+                bool(document["complete"]),
             )
-            if "public_key" in said:
-                author, signature = bytes.fromhex(said["public_key"]), bytes.fromhex(said["signature"])
+            if "public_key" in document:
+                author, signature = bytes.fromhex(document["public_key"]), bytes.fromhex(document["signature"])
                 meta = replace(meta, author=author, signature=signature)
-            return replace(meta, etag=said.get("etag")) if len(root) == 32 else None
+            return replace(meta, etag=document.get("etag")) if len(root) == 32 else None
         except (ValueError, KeyError, TypeError, AttributeError):
             return None

@@ -79,10 +79,10 @@ class Verifier:
         """
         path = signature[SIGNATURE_BYTES:]
         if len(signature) < SIGNATURE_BYTES or len(path) % HASH_BYTES or len(path) > PATH_BYTES_MAX:
-            raise BadRecord("a signature of an impossible length")
+            raise BadRecord("the signature has an invalid length")
         if not path:
             if data.startswith(ROOT):
-                raise BadRecord("the root of a tree is no record")
+                raise BadRecord("expected a record, not a signed Merkle root")
             self._check(data, signature)
             return
         root = sha256(_LEAF + data).digest()

@@ -31,7 +31,7 @@ def check_subject(text: str) -> str:
     """
     for token in _tokens(text):
         if token in (ONE, REST):
-            raise BadSubject(f"{text!r} holds the wildcard {token!r}, and a message has one subject")
+            raise BadSubject(f"{text!r} contains the wildcard {token!r}; expected a literal subject")
     return text
 
 
@@ -53,10 +53,10 @@ def _tokens(text: str) -> list[str]:
     if len(text.encode(errors="surrogatepass")) > SUBJECT_BYTES_MAX:
         raise BadSubject(f"the subject {text[:40]!r}… is longer than {SUBJECT_BYTES_MAX} bytes")
     if any(sign.isspace() or not sign.isprintable() for sign in text):
-        raise BadSubject(f"{text!r} holds a blank or a control character")
+        raise BadSubject(f"{text!r} contains whitespace or a control character")
     tokens = text.split(".")
     if "" in tokens:
-        raise BadSubject(f"{text!r} has an empty token: dots stand between tokens")
+        raise BadSubject(f"{text!r} has an empty token: check for leading, trailing or double dots")
     return tokens
 
 

@@ -100,21 +100,21 @@ class Client(TlsEnforcingClient):
     def __init__(self) -> None:
         super().__init__()
         self._ps = _Parser(self)
-        self._takers: dict[int, Callable[[Raw], None]] = {}
+        self._handlers: dict[int, Callable[[Raw], None]] = {}
         self._releasing: set[asyncio.Task[None]] = set()
         self.on_denied: set[Callable[[Denial], None]] = set()
 
     async def take(self, subject: str, taker: Callable[[Raw], None]) -> Subscription:
         """Subscribe to `subject` and call `taker` with each raw message. `taker` must be quick and not raise."""
-        subscription = await self.subscribe(subject, cb=_nothing)
+        subscription = await self.subscribe(subject, cb=_ignore)
         if subscription._id in self._subs:  # the library swallows cancellations, so it may be released by now
-            self._takers[subscription._id] = taker
+            self._handlers[subscription._id] = taker
         return subscription
 
     def release(self, subject: str, taker: Callable[[Raw], None] | None = None) -> None:
         """Unsubscribe a `take` subscription, even a cancelled one. This does not wait, so it cannot be interrupted."""
         for subscription in self._subs.values():
-            if subscription.subject == subject and taker in (None, self._takers.get(subscription._id, taker)):
+            if subscription.subject == subject and taker in (None, self._handlers.get(subscription._id, taker)):
                 task = asyncio.create_task(self._unsubscribe(subscription))
                 self._releasing.add(task)
                 task.add_done_callback(self._releasing.discard)
@@ -122,10 +122,10 @@ class Client(TlsEnforcingClient):
     async def _unsubscribe(self, subscription: Subscription) -> None:
         with suppress(nats.errors.Error, OSError):  # the connection has ended, and the subscription with it
             await subscription.unsubscribe()
-        self._takers.pop(subscription._id, None)
+        self._handlers.pop(subscription._id, None)
 
     async def _process_msg(self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
-        taker = self._takers.get(sid)
+        taker = self._handlers.get(sid)
         if taker is None:
             await super()._process_msg(sid, subject, reply, data, headers)
         else:
@@ -152,5 +152,5 @@ class Client(TlsEnforcingClient):
             self._resp_sub_prefix = None
 
 
-async def _nothing(message: Msg) -> None:
+async def _ignore(message: Msg) -> None:
     """Do nothing: a placeholder for the callback that nats-py requires and `take` bypasses."""

@@ -101,7 +101,7 @@ class NatsConnection:
 
     async def run(self) -> None:
         """Connect, and reconnect after each failure, until cancelled."""
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             client = Client()
             self._lost.clear()
@@ -109,11 +109,11 @@ class NatsConnection:
             try:
                 await self._connect(client)
             except (nats.errors.Error, OSError, TimeoutError, ValueError, EOFError) as error:
-                self._down(f"{self._servers}: {_said(error)}")
-                await _closed(client)
-                await asyncio.sleep(pauses.next_s())
+                self._down(f"{self._servers}: {_describe(error)}")
+                await _close(client)
+                await asyncio.sleep(backoff.next_s())
                 continue
-            pauses.reset()
+            backoff.reset()
             if client.is_closed:
                 self._lost.set()
             try:
@@ -125,7 +125,7 @@ class NatsConnection:
             finally:
                 self.up.clear()
                 self._client = None
-                await asyncio.shield(_closed(client))
+                await asyncio.shield(_close(client))
 
     @property
     def _servers(self) -> str:
@@ -133,7 +133,7 @@ class NatsConnection:
 
     def _down(self, why: str) -> None:
         if why != self.last_error:
-            event(_LOG, logging.WARNING, "NATS is away", reason=why)
+            event(_LOG, logging.WARNING, "NATS is unavailable", reason=why)
         self.last_error = why
 
     async def _connect(self, client: Client) -> None:
@@ -143,14 +143,14 @@ class NatsConnection:
 
         async def on_error(error: Exception) -> None:
             if client is self._client:
-                reasons.append(_said(error))
+                reasons.append(_describe(error))
             if not client.is_connected and not refused.done():
                 refused.set_exception(error)
 
         async def on_closed() -> None:
             if client is self._client:
                 if client.last_error is not None:
-                    reasons.append(_said(client.last_error))
+                    reasons.append(_describe(client.last_error))
                 self._down(reasons[0] if reasons else "the connection was lost")
                 self._lost.set()
 
@@ -265,7 +265,7 @@ class NatsConnection:
         client = self._client
         if client is None:
             raise NatsUnavailable(self.last_error)
-        doing = asyncio.ensure_future(call(client))
+        call_task = asyncio.ensure_future(call(client))
         lost = asyncio.ensure_future(self._lost.wait())
         denials: list[Denial] = []
 
@@ -276,28 +276,28 @@ class NatsConnection:
 
         client.on_denied.add(on_denied)
         try:
-            await asyncio.wait({doing, lost}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({call_task, lost}, return_when=asyncio.FIRST_COMPLETED)
             if denials:
                 raise NatsDenied(str(denials[0]))
-            if not doing.done():
+            if not call_task.done():
                 raise NatsUnavailable(self.last_error or "the connection was lost")
-            return doing.result()
+            return call_task.result()
         except nats.errors.NoRespondersError:
             raise NatsUnavailable(
-                f"JetStream does not answer on {self.api_prefix}: is it enabled on this server? "
+                f"JetStream does not respond on {self.api_prefix}: is it enabled on this server? "
                 "If it runs elsewhere, set `domain` or `api-prefix`"
             ) from None
         except (nats.errors.Error, OSError, TimeoutError) as error:
-            raise NatsUnavailable(_said(error)) from None
+            raise NatsUnavailable(_describe(error)) from None
         finally:
             client.on_denied.discard(on_denied)
             lost.cancel()
-            if not doing.done():
-                doing.cancel()
-                doing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+            if not call_task.done():
+                call_task.cancel()
+                call_task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
 
 
-async def _closed(client: Client) -> None:
+async def _close(client: Client) -> None:
     try:
         async with asyncio.timeout(CONNECT_S_MAX):
             await client.close()
@@ -305,6 +305,6 @@ async def _closed(client: Client) -> None:
         return  # the connection is already closed
 
 
-def _said(error: Exception) -> str:
+def _describe(error: Exception) -> str:
     """Return a readable description of a nats-py error."""
     return str(error).removeprefix("nats: ").strip("'\" ") or type(error).__name__

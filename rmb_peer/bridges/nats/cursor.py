@@ -72,7 +72,7 @@ def place_of(reply: str) -> AckMetadata:
     """
     tokens = reply.split(".")
     if tokens[:2] != ["$JS", "ACK"] or len(tokens) < 9:
-        raise ValueError(f"no place in a stream: {reply!r}")
+        raise ValueError(f"not a JetStream acknowledgement subject: {reply!r}")
     numbers = tokens[5:9] if len(tokens) == 9 else tokens[7:11]
     return AckMetadata(*(int(number) for number in numbers))
 
@@ -99,7 +99,7 @@ class Cursor:
         self.position = after
         self._undelivered = 0
         self._consumer = ""
-        self._pulls = Pulls(connection, stream, self._take)
+        self._pulls = Pulls(connection, stream, self._on_message)
         self._ready: deque[Stored] = deque()
         self._ready_bytes = 0
         self._deliveries = 0
@@ -189,7 +189,7 @@ class Cursor:
                 elif self._undelivered or pulls.has_more or left_s <= 0:
                     await self._fetch(bytes_max)
                     if self._ready or (clock() >= until and not self._undelivered):
-                        return self._hand_out(bytes_max)
+                        return self._pop_ready(bytes_max)
                     budget.release()
                 else:
                     await pulls.request(BATCH_MESSAGES, WAITING_BYTES, left_s)
@@ -198,7 +198,7 @@ class Cursor:
                     break
             if not pulls.is_open and self._undelivered and self._ready_bytes < bytes_max:
                 await self._fetch(bytes_max)
-            return self._hand_out(bytes_max)
+            return self._pop_ready(bytes_max)
         except BaseException:
             budget.release()
             raise
@@ -215,7 +215,7 @@ class Cursor:
         if not count and not pulls.has_more:
             self._undelivered = 0
 
-    def _hand_out(self, bytes_max: int) -> list[Stored]:
+    def _pop_ready(self, bytes_max: int) -> list[Stored]:
         self._connection.budget.keep(self._ready_bytes)
         messages: list[Stored] = []
         if self._ready_bytes <= bytes_max:
@@ -230,18 +230,20 @@ class Cursor:
             self.position = messages[-1].sequence
         return messages
 
-    def _take(self, message: Raw) -> None:
-        place = place_of(message.reply)
+    def _on_message(self, message: Raw) -> None:
+        metadata = place_of(message.reply)
         self._deliveries += 1
-        if place.delivery != self._deliveries:
-            raise StreamGone("messages were dropped on the way, because they came faster than they were read")
-        self._undelivered = place.pending
+        if metadata.delivery != self._deliveries:
+            raise StreamGone("messages were dropped because they arrived faster than they were read")
+        self._undelivered = metadata.pending
         if self._filters_here and not any(matches(one, message.subject) for one in self._filters):
             if not self._ready:
-                self.position = place.sequence
+                self.position = metadata.sequence
             return
         headers = parse_stored(message.headers) if message.headers else ()
-        stored = Stored(place.sequence, place.timestamp_ns, message.subject, headers, message.payload, place.pending)
+        stored = Stored(
+            metadata.sequence, metadata.timestamp_ns, message.subject, headers, message.payload, metadata.pending
+        )
         self._ready.append(stored)
         self._ready_bytes += stored.size_bytes
 

@@ -58,7 +58,7 @@ class Durable:
         self._confirmations = Confirmations(readers)
         self._held: dict[int, tuple[str, str, AckMetadata]] = {}
         self._undelivered = 0
-        self._has_news = False
+        self._has_changed = False
 
     @property
     def waiting(self) -> int:
@@ -72,11 +72,11 @@ class Durable:
             self._confirmations.add(
                 twin, filters, Confirmation(min(sequence, cursor.position), cursor.newest_ns, now_s)
             )
-            self._has_news = True
+            self._has_changed = True
 
     async def run(self) -> None:
         """Create the consumer and acknowledge confirmed messages until cancelled. The consumer is never deleted."""
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             pulls = Pulls(self._connection, self._stream, self._hold)
             try:
@@ -89,7 +89,7 @@ class Durable:
                 self._report(unexpected(error))
             finally:
                 pulls.close()
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
     async def _create(self, pulls: Pulls) -> None:
         if (await stream_facts(self._connection, self._stream)).retention == "limits":
@@ -119,13 +119,13 @@ class Durable:
 
         client.on_denied.add(on_denied)
         try:
-            self._has_news, ack_error = True, ""
+            self._has_changed, ack_error = True, ""
             while True:
                 if not pulls.is_open:
                     await pulls.request(_PULL_MESSAGES, _PULL_BYTES, _PULL_S)
                 await pulls.wait(ACK_EVERY_S)
-                if self._has_news:
-                    self._has_news = False
+                if self._has_changed:
+                    self._has_changed = False
                     if acks := self._take_confirmed():
                         denials.clear()
                         await self._connection.calling(lambda _: client.write(acks))
@@ -136,17 +136,17 @@ class Durable:
             client.on_denied.discard(on_denied)
 
     def _hold(self, message: Raw) -> None:
-        place = place_of(message.reply)
-        self._held[place.sequence] = (message.subject, message.reply, place)
-        self._undelivered, self._has_news = place.pending, True
+        metadata = place_of(message.reply)
+        self._held[metadata.sequence] = (message.subject, message.reply, metadata)
+        self._undelivered, self._has_changed = metadata.pending, True
 
     def _take_confirmed(self) -> bytes:
         """Remove the confirmed messages and return their ack commands. A lost ack is resent after the redelivery."""
         self._confirmations.expire(asyncio.get_running_loop().time())
         confirmed = [
             sequence
-            for sequence, (subject, _, place) in self._held.items()
-            if self._confirmations.is_stored(subject, sequence, place.timestamp_ns)
+            for sequence, (subject, _, metadata) in self._held.items()
+            if self._confirmations.is_stored(subject, sequence, metadata.timestamp_ns)
         ]
         return b"".join(pub_cmd(self._held.pop(sequence)[1], "", b"") for sequence in confirmed)
 

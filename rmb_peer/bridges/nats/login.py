@@ -179,4 +179,4 @@ def _check_server(server: str) -> None:
     except ValueError:
         usable = False
     if not usable:
-        raise BadLogin(f"{public(server)!r} is no NATS server: write nats://host:port or tls://host:port")
+        raise BadLogin(f"{public(server)!r} is not a NATS server address: write nats://host:port or tls://host:port")

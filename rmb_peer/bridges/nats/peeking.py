@@ -148,14 +148,14 @@ class Peeker:
             at = present
 
     async def _next(self, subject: str, after: int) -> Stored | None:
-        question = {"seq": after + 1, "next_by_subj": subject}
+        request = {"seq": after + 1, "next_by_subj": subject}
         try:
-            answer: dict[str, Any] = await self._connection.api(f"STREAM.MSG.GET.{self._stream}", question)
+            response: dict[str, Any] = await self._connection.api(f"STREAM.MSG.GET.{self._stream}", request)
         except JetStreamRefused as error:
             if error.code == NO_MESSAGE:
                 return None
             raise StreamGone(f"stream {self._stream}: {error.text}") from None
-        message = answer["message"]
+        message = response["message"]
         return Stored(
             message["seq"],
             nanoseconds(message["time"]),

@@ -45,7 +45,7 @@ class Pulls:
         self._changed = asyncio.Event()
         self._denial: Denial | None = None
         self._number = self._received = self._messages_left = self._bytes_left = 0
-        self._heard_s = 0.0
+        self._last_received_s = 0.0
         self.has_more = False
 
     @property
@@ -112,7 +112,7 @@ class Pulls:
         self._reply = f"{self._inbox}.{self._number}"  # distinguishes this pull's status from an earlier one's
         self._messages_left, self._bytes_left = pull["batch"], pull.get("max_bytes", 0)
         self._received, self.has_more = 0, False
-        self._heard_s = asyncio.get_running_loop().time()
+        self._last_received_s = asyncio.get_running_loop().time()
         command = pub_cmd(self._subject, self._reply, json.dumps(pull).encode())
         await self._connection.calling(lambda _: client.write(command))
 
@@ -133,10 +133,10 @@ class Pulls:
             self._live_client()
             self._changed.clear()
             try:
-                async with asyncio.timeout(min(timeout_s, self._heard_s + SILENCE_S_MAX - clock())):
+                async with asyncio.timeout(min(timeout_s, self._last_received_s + SILENCE_S_MAX - clock())):
                     await self._connection.calling(lambda _: self._changed.wait())
             except TimeoutError:
-                if not self._arrived and clock() >= self._heard_s + SILENCE_S_MAX:
+                if not self._arrived and clock() >= self._last_received_s + SILENCE_S_MAX:
                     raise StreamGone(f"stream {self._stream}: the consumer does not respond") from None
         has_arrived = bool(self._arrived)
         self.collect()
@@ -146,7 +146,7 @@ class Pulls:
         """Process the buffered deliveries and status messages without waiting."""
         self._live_client()
         if self._arrived:
-            self._heard_s = asyncio.get_running_loop().time()
+            self._last_received_s = asyncio.get_running_loop().time()
         while self._arrived:
             message = self._arrived.popleft()
             if not message.reply:

@@ -43,7 +43,7 @@ async def free_replaced(
     if old is None or stored is None or (old.nuid == new.nuid and not new.is_deleted):
         return
     previous = stored[0]
-    if previous.author != record.author or _is_repeat(record, previous):
+    if previous.author != record.author or _is_duplicate(record, previous):
         return
     prefix = bucket_prefix(subject)
     chunks = f"{prefix}.C.{old.nuid}"
@@ -51,7 +51,7 @@ async def free_replaced(
         await connection.api(f"STREAM.PURGE.{stream}", {"filter": chunks})
 
 
-def _is_repeat(record: Record, previous: Record) -> bool:
+def _is_duplicate(record: Record, previous: Record) -> bool:
     return record.timestamp_ns <= previous.timestamp_ns and record.sequence <= previous.sequence
 
 

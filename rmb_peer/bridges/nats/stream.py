@@ -35,12 +35,14 @@ async def stream_facts(connection: NatsConnection, name: str) -> StreamFacts:
         StreamGone: the stream does not exist.
     """
     try:
-        answer = await connection.api(f"STREAM.INFO.{name}")
+        response = await connection.api(f"STREAM.INFO.{name}")
     except JetStreamRefused as error:
         raise StreamGone(f"stream {name}: {error.text}") from None
-    state = answer["state"]
+    state = response["state"]
     first = state["first_seq"] if state["messages"] else 0
-    return StreamFacts(name, nanoseconds(answer["created"]), first, state["last_seq"], answer["config"]["retention"])
+    return StreamFacts(
+        name, nanoseconds(response["created"]), first, state["last_seq"], response["config"]["retention"]
+    )
 
 
 async def streams_with(connection: NatsConnection, filters: Sequence[str]) -> list[str]:
@@ -51,8 +53,8 @@ async def streams_with(connection: NatsConnection, filters: Sequence[str]) -> li
     """
     names: set[str] = set()
     for one in filters:
-        answer = await connection.api("STREAM.NAMES", {"subject": one})
-        names.update(answer.get("streams") or ())
+        response = await connection.api("STREAM.NAMES", {"subject": one})
+        names.update(response.get("streams") or ())
     return sorted(names)
 
 
@@ -64,6 +66,6 @@ def nanoseconds(text: str) -> int:
     """
     found = _TIME.fullmatch(text)
     if found is None:
-        raise ValueError(f"no time: {text!r}")
+        raise ValueError(f"invalid timestamp: {text!r}")
     seconds = int(datetime.fromisoformat(found[1] + found[3]).timestamp())
     return seconds * 1_000_000_000 + int((found[2] or "").ljust(9, "0"))

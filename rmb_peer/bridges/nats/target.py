@@ -235,14 +235,14 @@ class Target:
             may_fail = is_new or len(block) > BLOCK_BYTES_MAX
             may_fail = may_fail or stream.limits.may_reject(size_bytes, len(batch.messages) + 1, batch_bytes)
             message = _Message(record, subject, block, stream.name, may_fail)
-            if failure := self._foreseen(message, size_bytes, stream.limits):
+            if failure := self._certain_rejection(message, size_bytes, stream.limits):
                 return failure
             if batch.messages and is_object_info(subject):  # `free_replaced` needs all earlier records
                 batch.messages[-1] = batch.messages[-1]._replace(may_fail=True)
             batch.messages.append(message)
         return None
 
-    def _foreseen(self, message: _Message, size_bytes: int, limits: Limits) -> NotStored | None:
+    def _certain_rejection(self, message: _Message, size_bytes: int, limits: Limits) -> NotStored | None:
         """Return an error if the target is certain to reject the message, else `None`.
 
         Publishing it anyway would show the message to plain subscribers at every retry.
@@ -259,7 +259,7 @@ class Target:
 
     async def _expire_routes(self, records: int) -> None:
         """Clear the stream cache if it has expired, a stream may have filled up, or the connection has changed."""
-        client = await self.connection.calling(self._listening) if self._client is None else self._client
+        client = await self.connection.calling(self._ensure_subscribed) if self._client is None else self._client
         now_s = asyncio.get_running_loop().time()
         if (
             now_s - self._routes_read_s >= (ROUTES_TTL_S if records == 1 else BATCH_ROUTES_TTL_S)
@@ -286,7 +286,7 @@ class Target:
 
     async def _publish(self, batch: _Batch, indexes: range) -> None:
         """Publish the selected messages in one write, to avoid a packet per message."""
-        client = await self.connection.calling(self._listening)
+        client = await self.connection.calling(self._ensure_subscribed)
         commands, batch.sent = [], indexes.stop
         for index in indexes:
             record, subject, block, _, _ = batch.messages[index]
@@ -294,14 +294,14 @@ class Target:
             commands.append(hpub_cmd(subject, f"{self._inbox}.{batch.number}-{index}", block, record.payload))
         await self.connection.calling(lambda _: client.write(b"".join(commands)))
 
-    async def _listening(self, client: Any) -> Any:
+    async def _ensure_subscribed(self, client: Any) -> Any:
         """Subscribe `client` to acknowledgements and stream advisories if it is new, and return it."""
         async with self._subscribing:
             if client is not self._client:
                 self._client, self._inbox = client, client.new_inbox()
-                client.on_denied.add(self._denied)
+                client.on_denied.add(self._on_denied)
                 try:
-                    await client.take(f"{self._inbox}.*", self._heard)
+                    await client.take(f"{self._inbox}.*", self._on_ack)
                     await client.take(_ADVISORIES, self._stream_changed)
                 except BaseException:
                     self.close()
@@ -312,7 +312,7 @@ class Target:
         """Unsubscribe from acknowledgements and advisories; a later `store` subscribes again."""
         client, self._client = self._client, None
         if client is not None:
-            client.on_denied.discard(self._denied)
+            client.on_denied.discard(self._on_denied)
             client.release(f"{self._inbox}.*")
             client.release(_ADVISORIES, self._stream_changed)
 
@@ -325,7 +325,7 @@ class Target:
             if any(stream.name == name for stream in batch.streams.values()):
                 batch.changed_stream = name
 
-    def _denied(self, denial: Denial) -> None:
+    def _on_denied(self, denial: Denial) -> None:
         """Fail the first unconfirmed message on a subject that the NATS user may not publish to."""
         subject = denial.subject.removeprefix(f"{self.connection.api_prefix}.")
         for batch in self._batches.values():
@@ -336,7 +336,7 @@ class Target:
                         batch.changed.set()
                         break
 
-    def _heard(self, message: Raw) -> None:
+    def _on_ack(self, message: Raw) -> None:
         number, _, digits = message.subject.rpartition(".")[2].partition("-")
         batch = self._batches.get(number)
         if batch is None or not digits.isdecimal() or (index := int(digits)) >= len(batch.messages):

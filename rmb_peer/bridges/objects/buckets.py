@@ -67,8 +67,8 @@ class Buckets:
         self._pace = Pace(settings.hash_bytes_per_s, self._common_pace)
         self._publishers: dict[Publication, Publisher] = {}
         self._followers: dict[WantedBucket, BucketFollower] = {}
-        self._coming: set[bytes] = set()
-        self._troubles: dict[Publication | WantedBucket, str] = {}
+        self._fetching_roots: set[bytes] = set()
+        self._errors: dict[Publication | WantedBucket, str] = {}
         self._tasks: dict[Publication | WantedBucket, asyncio.Task[None]] = {}
 
     async def apply(self, settings: BucketSettings, tasks: asyncio.TaskGroup) -> None:
@@ -80,7 +80,7 @@ class Buckets:
         await end_tasks([self._tasks.pop(one) for one in gone])
         for one in gone:
             self._withdraw(one)
-            self._troubles.pop(one, None)
+            self._errors.pop(one, None)
         for publication in settings.publish:
             if publication not in self._tasks:
                 work = keep_running(partial(self._publish, publication), partial(self._stopped, publication))
@@ -100,7 +100,7 @@ class Buckets:
             publication,
             self._folder / "trees",
         )
-        publisher.last_error = self._troubles.pop(publication, "")  # until a listing succeeds
+        publisher.last_error = self._errors.pop(publication, "")  # until a listing succeeds
         self._publishers[publication] = publisher
         self._offer()
         await publisher.run()
@@ -113,16 +113,16 @@ class Buckets:
         store = self._store.writing(wanted.write)
         follower = (BucketFollower if self._scratch is None else DryRun)(
             self._network, author, (*peers, *wanted.also), wanted, store, self._subscribed,
-            self._folder / "fetching", self._ask, self._is_direct, self._locate, self._coming, self._common_pace,
-            self.settings.single_run,
+            self._folder / "fetching", self._ask, self._is_direct, self._locate, self._fetching_roots,
+            self._common_pace, self.settings.single_run,
         )  # fmt: skip
-        follower.failures.feed = self._troubles.pop(wanted, follower.failures.feed)  # until the author responds
+        follower.failures.feed = self._errors.pop(wanted, follower.failures.feed)  # until the author responds
         self._followers[wanted] = follower
         self._offer()
         await follower.run()
 
     def _stopped(self, one: Publication | WantedBucket, why: str) -> None:
-        self._troubles[one] = why
+        self._errors[one] = why
         self._withdraw(one)
 
     def _withdraw(self, one: Publication | WantedBucket) -> None:
@@ -181,13 +181,13 @@ class Buckets:
             "published": [
                 of_publisher(self._publishers[one], one.readers)
                 if one in self._publishers
-                else of_stopped(one, self._troubles.get(one, "not asked yet"))
+                else of_stopped(one, self._errors.get(one, "not asked yet"))
                 for one in self.settings.publish
             ],
             "subscribed": [
                 of_follower(one.source, self._followers[one])
                 if one in self._followers
-                else of_unknown(one, self._troubles.get(one, "not asked yet"))
+                else of_unknown(one, self._errors.get(one, "not asked yet"))
                 for one in self.settings.subscribe
             ],
         }

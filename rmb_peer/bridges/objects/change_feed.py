@@ -52,7 +52,7 @@ class ChangeFeed:
         self._needs_review = True
         self.has_caught_up = self.has_all_so_far = False
         self._began_at = 0
-        self._handed_on: dict[int, int] = {}  # the last change number received from each mirror
+        self._mirror_positions: dict[int, int] = {}  # the last change number received from each mirror
 
     @property
     def listed_s_ago(self) -> float | None:
@@ -69,17 +69,17 @@ class ChangeFeed:
         """
         notes = self._notes
         question = replace(
-            self._question(notes.number), wait_s=WAIT_S if wait else 0.0, until_whole=not self.has_caught_up,
+            self._make_request(notes.number), wait_s=WAIT_S if wait else 0.0, until_whole=not self.has_caught_up,
             began_at=self._began_at, seen_revision=0 if self.listing is None else self.listing.revision,
             listed_within_s=0.0 if self._fresh_since_s is None else max(0.001, time.monotonic() - self._fresh_since_s),
             run=notes.run,
         )  # fmt: skip
         clock = asyncio.get_running_loop().time
         began_s = clock()
-        reply, changes = await self._ask(self._sources.twins[0], question)
+        reply, changes = await self._request_changes(self._sources.twins[0], question)
         if reply.incarnation_ns != notes.incarnation_ns or reply.after != notes.number:
             if reply.after != 0:
-                raise BadRecord("an answer about other changes than those that were asked for")
+                raise BadRecord("the response does not start at the requested change")
             self.has_caught_up = False
             await asyncio.to_thread(notes.begin_anew, reply.incarnation_ns)
         if reply.after == 0:
@@ -92,12 +92,12 @@ class ChangeFeed:
         self._needs_review |= bool(changes) or not self.has_caught_up
         if reply.through >= reply.last:
             await self._review()
-        await self._note_listing(reply.listing)
+        await self._record_listing(reply.listing)
         listing = reply.listing or Listing()
         is_current = reply.through >= reply.last and self._fresh_since_s is None
         self.has_caught_up = is_current and (reply.is_whole or listing.is_complete)
         self.has_all_so_far = (is_current and not listing.hashing) or (bool(listing.error) and not changes)
-        self._handed_on.clear()
+        self._mirror_positions.clear()
         self._news()
         if wait and not changes:
             await asyncio.sleep(began_s + EMPTY_EVERY_S - clock())
@@ -107,7 +107,7 @@ class ChangeFeed:
             await asyncio.to_thread(self._deletions.review, time.time())
         self._needs_review = False
 
-    async def _note_listing(self, listing: Listing | None) -> None:
+    async def _record_listing(self, listing: Listing | None) -> None:
         before, self.listing, self._responded_s = self.listing, listing, time.monotonic()
         if listing is None or listing.is_fresh:
             self._fresh_since_s = None
@@ -120,27 +120,29 @@ class ChangeFeed:
         """Record the changes that the mirrors have. Their errors are ignored: the author's outage is reported."""
         with suppress(TimeoutError):
             async with asyncio.timeout(HOLDERS_S_MAX):
-                await asyncio.gather(*map(self._ask_holder, self._sources.twins[1:]))
-        if self._handed_on:
+                await asyncio.gather(*map(self._read_mirror, self._sources.twins[1:]))
+        if self._mirror_positions:
             await self._review()
             self._news()
 
-    async def _ask_holder(self, twin: int) -> None:
+    async def _read_mirror(self, twin: int) -> None:
         with suppress(RmbError, TimeoutError):
             while True:
-                question = self._question(self._handed_on.get(twin, self._notes.number))
-                reply, changes = await self._ask(twin, question)
+                question = self._make_request(self._mirror_positions.get(twin, self._notes.number))
+                reply, changes = await self._request_changes(twin, question)
                 if not changes or reply.after != question.after:
                     return
                 await asyncio.to_thread(self._notes.note_handed_on, changes)
-                self._handed_on[twin], self._needs_review = changes[-1][0].number, True
+                self._mirror_positions[twin], self._needs_review = changes[-1][0].number, True
                 self._news()
 
-    def _question(self, after: int) -> ObjectsQuestion:
+    def _make_request(self, after: int) -> ObjectsQuestion:
         sources = self._sources
         return ObjectsQuestion(sources.network, sources.author, sources.bucket, self._notes.incarnation_ns, after)
 
-    async def _ask(self, twin: int, question: ObjectsQuestion) -> tuple[ObjectsReply, list[tuple[Change, bytes]]]:
+    async def _request_changes(
+        self, twin: int, question: ObjectsQuestion
+    ) -> tuple[ObjectsReply, list[tuple[Change, bytes]]]:
         answer = await self._sources.answer_of(twin, OBJECTS, question.to_bytes(), TIMEOUT_S)
         reply = ObjectsReply.from_bytes(answer)
         return reply, await asyncio.to_thread(reply.verified, question)

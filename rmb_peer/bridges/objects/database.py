@@ -37,7 +37,7 @@ class Database:
             for version, script in enumerate(migrations[found:], found + 1):
                 self._connection.executescript(f"BEGIN; {script} PRAGMA user_version = {version}; COMMIT;")
         except sqlite3.Error as error:
-            raise OtherError(f"{path} cannot be used ({error}): move it away to begin anew") from None
+            raise OtherError(f"{path} cannot be used ({error}): move it away to start from scratch") from None
 
     @contextmanager
     def change(self) -> Iterator[sqlite3.Connection]:

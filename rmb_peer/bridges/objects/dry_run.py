@@ -62,7 +62,7 @@ class DryRun(BucketFollower):
     async def _decide(self, one: Wanted) -> tuple[str, str]:
         if one.root == GONE:
             return ("delete" if await self._may_delete(one) else ""), ""
-        if why := await self._why_left_out(one):
+        if why := await self._why_skipped(one):
             return "leave out", why
         there = await self.local.head(one.key) if self._may_exist(one) else None
         if there is None:

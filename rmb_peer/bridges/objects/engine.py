@@ -5,7 +5,7 @@ from functools import cache
 
 from rmb_peer.bao.core.engines import Engine, EngineUnavailable, best_engine, engine_named
 
-_MAKING = threading.Lock()
+_LOCK = threading.Lock()
 
 
 def small_engine() -> Engine:
@@ -13,12 +13,12 @@ def small_engine() -> Engine:
 
     The LLVM engine is twice as fast but needs 70 MB, and S3 is slower than both.
     """
-    with _MAKING:
-        return _made()
+    with _LOCK:
+        return _load_engine()
 
 
 @cache
-def _made() -> Engine:
+def _load_engine() -> Engine:
     try:
         return engine_named("wasmtime")
     except EngineUnavailable:

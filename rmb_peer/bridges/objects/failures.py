@@ -45,21 +45,21 @@ class Failures:
     def failed(self, why: str, *objects: Wanted) -> None:
         """Record that these objects could not be fetched or deleted."""
         why = short(why)
-        is_news = len(self.stuck) < STUCK_MAX and all(one.reason != why for one in self.stuck.values())
+        is_new = len(self.stuck) < STUCK_MAX and all(one.reason != why for one in self.stuck.values())
         for one in objects:
             if one.id in self.stuck or len(self.stuck) < STUCK_MAX:
                 self.stuck[one.id] = Failure(one.key, why, time.monotonic())
-        self._count(why, is_news=is_news)
+        self._count(why, is_new=is_new)
 
     def feed_failed(self, why: str) -> None:
         """Record that changes could not be read."""
         before, self.feed = self.feed, short(why)
-        self._count(self.feed, is_news=self.feed != before)
+        self._count(self.feed, is_new=self.feed != before)
 
     def sidecar_failed(self, why: str) -> None:
         """Record that a sidecar could not be written."""
         before, self.sidecar = self.sidecar, short(why)
-        self._count(self.sidecar, is_news=self.sidecar != before)
+        self._count(self.sidecar, is_new=self.sidecar != before)
 
     def unsafe(self, one: Wanted, why: str) -> None:
         """Count and log an object that is skipped as unsafe. Only the first per reason is logged as a warning.
@@ -69,7 +69,7 @@ class Failures:
         name = f"left out: {why}"
         self._counts[name] += 1
         level = logging.WARNING if self._counts[name] == 1 else logging.DEBUG
-        event(_LOG, level, "an object is left out", bucket=self._bucket, key=short(one.key), reason=why)
+        event(_LOG, level, "skipped an unsafe object", bucket=self._bucket, key=short(one.key), reason=why)
 
     def forget(self, rows: Iterable[int]) -> None:
         """Record that these objects are no longer stuck."""
@@ -82,7 +82,7 @@ class Failures:
             self._progress, self._moved_s = progress, time.monotonic()
         return time.monotonic() - self._moved_s
 
-    def _count(self, why: str, *, is_news: bool) -> None:
+    def _count(self, why: str, *, is_new: bool) -> None:
         self._counts["failed"] += 1
-        if is_news:
-            event(_LOG, logging.WARNING, "objects do not come", bucket=self._bucket, reason=why)
+        if is_new:
+            event(_LOG, logging.WARNING, "cannot replicate objects", bucket=self._bucket, reason=why)

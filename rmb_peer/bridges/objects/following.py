@@ -96,7 +96,7 @@ class BucketFollower:
         All subscriptions of a bridge share `pace`, and `coming`: the root hashes that are being downloaded.
         """
         self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
-        self._locate, self._coming, self._single_run = locate, coming, single_run
+        self._locate, self._fetching_roots, self._single_run = locate, coming, single_run
         self.notes = notes = SubscribedBucket(database, author, wanted)
         self.sources = Sources(network, author, wanted.remote, twins, ask, is_direct)
         self.counts: Counter[str] = Counter()
@@ -104,7 +104,7 @@ class BucketFollower:
         self.sidecars = Sidecars(store, wanted.local, self.failures.sidecar_failed)
         self._lost_count = 0
         self.rate = Rate()
-        self._line = TransferContext(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
+        self._transfer = TransferContext(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
         self.deletions = Deletions(database, notes.id, wanted)
         self.feed = ChangeFeed(
             self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None
@@ -220,7 +220,7 @@ class BucketFollower:
             await self._changes()
 
     async def _changes(self) -> None:
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         has_looked = self.notes.number > 0
         while True:
             try:
@@ -233,14 +233,14 @@ class BucketFollower:
                         self.sources.abandon(self.sources.twins[0], STALL_S)
                         self._wake()
                     self._has_author, self.failures.feed = True, ""
-                    pauses.reset()
+                    backoff.reset()
             except StoreError as error:
                 self.failures.feed_failed(str(error))
             except (RmbError, TimeoutError) as error:
                 self._has_author = False
                 self.failures.feed_failed(str(error) or "the publisher does not respond")
                 await self.feed.ask_holders()
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
     def refresh(self) -> None:
         """Trigger an audit and wake the workers after an operator command has changed the database."""
@@ -278,10 +278,10 @@ class BucketFollower:
         """
         if not one.size:
             return True
-        if one.root in self._coming:
+        if one.root in self._fetching_roots:
             return False
-        self._coming.add(one.root)
-        claims.callback(self._coming.discard, one.root)
+        self._fetching_roots.add(one.root)
+        claims.callback(self._fetching_roots.discard, one.root)
         return True
 
     # --- small objects ------------------------------------------------------------------------------------------------
@@ -297,7 +297,7 @@ class BucketFollower:
                     is_ours = self._claim(one, claims)
                     if one.root == GONE:
                         await self._remove(one)
-                    elif not await self._settled_here(one) and is_ours:
+                    elif not await self._complete_locally(one) and is_ours:
                         to_ask.append(one)
             await self._fetch_small(to_ask)
 
@@ -331,11 +331,11 @@ class BucketFollower:
             stored = await asyncio.gather(
                 *(self._store_small(*one, *tree, twin) for one, tree in zip(got, trees, strict=True))
             )
-            await self._held([made for made in stored if made is not None], "fetched")
+            await self._mark_stored([made for made in stored if made is not None], "fetched")
             to_ask = to_ask[len(got) :]
 
     async def _pieces(self, pieces: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
-        await self._line.pace.take(sum(piece.length for piece in pieces))
+        await self._transfer.pace.take(sum(piece.length for piece in pieces))
         return await self.sources.pieces(pieces)
 
     async def _store_small(
@@ -343,7 +343,7 @@ class BucketFollower:
     ) -> tuple[Wanted, str] | None:
         if root != one.root:
             self.sources.sent_wrong(twin)
-            self.failures.failed(f"twin {twin} sent something else as the content of {one.key}", one)
+            self.failures.failed(f"twin {twin} sent content with the wrong hash for {one.key}", one)
             return None
         key = self.subscription.prefix + one.key
         try:
@@ -358,9 +358,9 @@ class BucketFollower:
 
     # --- objects of any size ------------------------------------------------------------------------------------------
 
-    async def _settled_here(self, one: Wanted, fetch: LargeFetch | None = None) -> bool:
+    async def _complete_locally(self, one: Wanted, fetch: LargeFetch | None = None) -> bool:
         """Try to finish an object without a download, by skipping, adopting or copying it; return whether it worked."""
-        if why := await self._why_left_out(one):
+        if why := await self._why_skipped(one):
             await self._leave_out(one, why)
             return True
         key = self.subscription.prefix + one.key
@@ -377,15 +377,15 @@ class BucketFollower:
             etag = await self._copy(one, there[:2], there[2], fetch)
         except (ObjectChanged, ObjectGone):
             return False
-        await self._held([(one, etag)], "copied")
+        await self._mark_stored([(one, etag)], "copied")
         return True
 
-    async def _why_left_out(self, one: Wanted) -> str:
+    async def _why_skipped(self, one: Wanted) -> str:
         policy = self.subscription
         if unsafe := unsafe_key(policy.prefix, one.key) or unsafe_headers(one.headers):
             self.failures.unsafe(one, unsafe)
             return unsafe
-        return policy.refusal(one.key, one.size) or ("" if policy.overwrite else await self._other_there(one))
+        return policy.refusal(one.key, one.size) or ("" if policy.overwrite else await self._overwrite_conflict(one))
 
     async def _leave_out(self, one: Wanted, why: str) -> None:
         self.counts["left out"] += 1
@@ -409,7 +409,7 @@ class BucketFollower:
                 etag = await self._copy(one, (policy.local, policy.prefix + one.key), etag, fetch)
         except StoreError:  # fetching replaces it, or reports what is wrong with the bucket
             return False
-        await self._held([(one, etag)], "adopted")
+        await self._mark_stored([(one, etag)], "adopted")
         return True
 
     async def _copy(self, one: Wanted, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
@@ -427,13 +427,13 @@ class BucketFollower:
                 await self._store.copy(bucket, outboard_key(key), outboard, version.etag, ())
         return made
 
-    async def _other_there(self, one: Wanted) -> str:
+    async def _overwrite_conflict(self, one: Wanted) -> str:
         there = await self.local.head(one.key)
         is_ours = there is None or there[0].etag == one.held_etag
         return "" if is_ours else "another object has its key here, and is not overwritten"
 
     async def _may_delete(self, one: Wanted) -> bool:
-        return self.subscription.deletes and one.held_etag is not None and not await self._other_there(one)
+        return self.subscription.deletes and one.held_etag is not None and not await self._overwrite_conflict(one)
 
     async def _remove(self, one: Wanted) -> None:
         """Apply the author's deletion of an object, unless another writer has replaced the local copy."""
@@ -450,7 +450,7 @@ class BucketFollower:
 
     def _fetch_of(self, one: Wanted) -> LargeFetch:
         target = self.subscription.local, self.subscription.prefix + one.key
-        return LargeFetch(self._store, target, one, self.notes, self._line, self._folder)
+        return LargeFetch(self._store, target, one, self.notes, self._transfer, self._folder)
 
     async def _large(self, batch: Sequence[Wanted]) -> None:
         (one,) = batch
@@ -459,7 +459,7 @@ class BucketFollower:
             fetch = self._fetches[one] = self._fetch_of(one)
             claims.callback(self._fetches.pop, one)
             is_ours = self._claim(one, claims)
-            if await self._settled_here(one, fetch):
+            if await self._complete_locally(one, fetch):
                 await fetch.clear_away()
             elif is_ours:
                 try:
@@ -472,9 +472,9 @@ class BucketFollower:
                     await self._store.put(self.subscription.local, key, file)
                 fetch.outboard.unlink()
                 await fetch.clear_away()
-                await self._held([(one, etag)], "fetched")
+                await self._mark_stored([(one, etag)], "fetched")
 
-    async def _held(self, objects: Sequence[tuple[Wanted, str]], how: str) -> None:
+    async def _mark_stored(self, objects: Sequence[tuple[Wanted, str]], how: str) -> None:
         self.counts[how] += len(objects)
         await asyncio.to_thread(self.notes.held, objects)
         self.sidecars.wake()

@@ -112,19 +112,19 @@ class Hashing:
             return list(encoder.update(data)), encoder.finish(end == version.size)
 
         tasks = (asyncio.create_task(levels(*batch)) for batch in batches)
-        coming = deque(islice(tasks, UNDER_WAY))
+        in_flight = deque(islice(tasks, UNDER_WAY))
         try:
-            while coming:
-                for block in encoder.add_batch(await coming.popleft()):
+            while in_flight:
+                for block in encoder.add_batch(await in_flight.popleft()):
                     sink.put(block)
-                coming += islice(tasks, 1)
+                in_flight += islice(tasks, 1)
                 self.done_bytes += encoder.batch_bytes
             blocks, encoded = await asyncio.to_thread(finish, await read(*last))
         finally:
-            for task in coming:
+            for task in in_flight:
                 task.cancel()
             ahead.close()
-            await asyncio.gather(*coming, return_exceptions=True)
+            await asyncio.gather(*in_flight, return_exceptions=True)
         for block in (*blocks, *encoded.blocks):
             sink.put(block)
         self.done_bytes = end

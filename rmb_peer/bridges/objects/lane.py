@@ -32,15 +32,15 @@ class Lane:
 
     async def run(self) -> None:
         """Process pending objects until cancelled, retrying failed ones after a backoff or when `news` is set."""
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self.news.clear()
                 has_found = await self._round(tasks)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(pauses.next_s() if has_found else None):
+                    async with asyncio.timeout(backoff.next_s() if has_found else None):
                         await self.news.wait()
-                    pauses.reset()
+                    backoff.reset()
 
     async def _round(self, tasks: asyncio.TaskGroup) -> bool:
         """Start work on every pending object of this size class; return whether there were any."""

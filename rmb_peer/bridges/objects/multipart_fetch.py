@@ -95,11 +95,11 @@ class LargeFetch:
     ) -> None:
         """Prepare to fetch `wanted` into `target` (bucket and key), with temporary files in `folder`."""
         self._store, self._target, self._wanted, self._notes = store, target, wanted, notes
-        self._line, self._folder = line, folder
+        self._transfer, self._folder = line, folder
         self.outboard = folder / f"{wanted.id}-{wanted.root.hex()}.pairs"
         self._outboard_from: set[int] = set()
         self._writing = threading.Lock()
-        self._asking = asyncio.Lock()
+        self._downloading = asyncio.Lock()
         root, _, upload = (wanted.upload or "").partition(" ")
         self._upload, self._is_upload_ours = upload, root == wanted.root.hex()
         self.done_bytes = 0
@@ -122,8 +122,8 @@ class LargeFetch:
             except BaseException:
                 self.outboard.unlink(missing_ok=True)  # no database row refers to it
                 raise
-        done = await self._begun()
-        if done is None and (etag := await self._finished_before()) is not None:
+        done = await self._resume_upload()
+        if done is None and (etag := await self._recover_completed()) is not None:
             return etag
         await self._fetch_outboard()
         with ExitStack() as stack:
@@ -145,7 +145,7 @@ class LargeFetch:
             self.done_bytes += part.size
             return part
 
-        return await self._in_parts(await self._begun(), copied_part)
+        return await self._in_parts(await self._resume_upload(), copied_part)
 
     async def clear_away(self) -> None:
         """Abort this key's unfinished multipart upload, of any version, and delete its temporary files."""
@@ -174,21 +174,21 @@ class LargeFetch:
                 start, size = cut[number]
                 have[number] = await make(number, range(start, start + size))
 
-        await _side_by_side(work, PARTS_UNDER_WAY)
+        await _run_concurrently(work, PARTS_UNDER_WAY)
         etag = await self._store.complete(*self._target, self._upload, list(have.values()))
         self._upload = ""
         return etag
 
     # --- recovery after a restart -------------------------------------------------------------------------------------
 
-    async def _begun(self) -> list[Part] | None:
+    async def _resume_upload(self) -> list[Part] | None:
         """Return the uploaded parts of this version's unfinished upload, or `None`. Abort another version's upload."""
         if self._is_upload_ours:
             return await self._store.resumable_parts(*self._target, self._upload)
         await self.clear_away()
         return None
 
-    async def _finished_before(self) -> str | None:
+    async def _recover_completed(self) -> str | None:
         """Return the object's ETag if its upload completed just before a crash and was not recorded, else `None`."""
         if not self._is_upload_ours:
             return None
@@ -216,8 +216,8 @@ class LargeFetch:
         coming = self.outboard.with_suffix(".coming")
         try:
             with coming.open("wb") as file:
-                for start, length in pieces(0, size, self._line.piece_bytes(self._wanted, 0)):
-                    data, twin = await self._line.ask(Piece(self._wanted.root, start, length, is_outboard=True))
+                for start, length in pieces(0, size, self._transfer.piece_bytes(self._wanted, 0)):
+                    data, twin = await self._transfer.ask(Piece(self._wanted.root, start, length, is_outboard=True))
                     self._outboard_from.add(twin)
                     file.write(data)
             coming.replace(self.outboard)
@@ -238,11 +238,11 @@ class LargeFetch:
 
     async def _fill(self, file: BinaryIO, span: range) -> None:
         """Download `span` into `file`. Parts download one at a time, so one uploads while the next downloads."""
-        slots, start = self._line.slots, span.start
+        slots, start = self._transfer.slots, span.start
         try:
-            async with asyncio.TaskGroup() as tasks, self._asking:
+            async with asyncio.TaskGroup() as tasks, self._downloading:
                 while start < span.stop:
-                    length = min(self._line.piece_bytes(self._wanted, start), span.stop - start)
+                    length = min(self._transfer.piece_bytes(self._wanted, start), span.stop - start)
                     await slots.acquire()
                     piece = tasks.create_task(self._piece(start, length, file, start - span.start))
                     piece.add_done_callback(lambda _: slots.release())
@@ -261,18 +261,18 @@ class LargeFetch:
             return damage
 
         for _ in range(WRONG_MAX):
-            data, twin = await self._line.ask(Piece(self._wanted.root, start, length))
+            data, twin = await self._transfer.ask(Piece(self._wanted.root, start, length))
             damage = await asyncio.to_thread(check_and_keep, data)
             if damage is None:
                 self.done_bytes += length
-                self._line.rate.add(time.monotonic(), length)
+                self._transfer.rate.add(time.monotonic(), length)
                 return
             if damage.item == "parent":  # the hash tree itself is corrupt
                 self.outboard.unlink(missing_ok=True)
                 for sender in self._outboard_from:
-                    self._line.sources.sent_wrong(sender)
-                raise NotFetched(f"the tree of hashes of {self._wanted.key} is wrong")
-            self._line.sources.sent_wrong(twin)
+                    self._transfer.sources.sent_wrong(sender)
+                raise NotFetched(f"the hash tree of {self._wanted.key} is corrupt")
+            self._transfer.sources.sent_wrong(twin)
         raise NotFetched(f"the content of {self._wanted.key} does not have the hash that its author has signed")
 
     def _damage(self, start: int, data: Bytes) -> Damage | None:
@@ -285,7 +285,7 @@ class LargeFetch:
             return next(iter(damages(Check(store, self._wanted.root, small_engine()), groups)), None)
 
 
-async def _side_by_side(work: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
+async def _run_concurrently(work: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
     """Run `count` copies of `work` concurrently; the first error cancels the rest and is raised unwrapped."""
     tasks = [asyncio.create_task(work()) for _ in range(count)]
     try:

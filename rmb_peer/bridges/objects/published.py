@@ -141,10 +141,10 @@ class PublishedBucket:
         for number in seen:
             if number <= through:
                 bits[number // 8] |= 1 << number % 8
-        steps = self._living_through(through)
+        steps = self._live_keys_through(through)
         return [key for rows in steps for number, key in rows if not bits[number // 8] >> number % 8 & 1]
 
-    def _living_through(self, through: int) -> Iterator[list[tuple[int, str]]]:
+    def _live_keys_through(self, through: int) -> Iterator[list[tuple[int, str]]]:
         after = 0
         while True:
             with self._database.look() as rows:  # in batches, so that other threads can use the database
@@ -192,7 +192,7 @@ class PublishedBucket:
     def withdraw(self, is_published: Callable[[str], bool]) -> int:
         """Announce the objects that are no longer published as deleted, and return their number."""
         count = 0
-        for rows in self._living_through(self.last):
+        for rows in self._live_keys_through(self.last):
             if keys := [key for _, key in rows if not is_published(key)]:
                 self.note_gone(keys)
                 count += len(keys)

@@ -77,15 +77,15 @@ class Publisher:
         self.trees = LocalTrees((trees or folder / "trees") / bucket.name)
         self.selected = asyncio.Event()
         self._problems = Problems()
-        self._excluded = self._pruned_at = self._told_revision = 0
+        self._excluded = self._pruned_at = self._notified_revision = 0
         self._has_progress = asyncio.Event()
         self.news = asyncio.Event()
         """Event that is set, and then replaced, when there are new changes or the listing state has changed."""
         self._small: asyncio.Queue[tuple[str, Version]] = asyncio.Queue(4 * WORKERS)
         self._large: asyncio.Queue[tuple[str, Version]] = asyncio.Queue()
-        self._looked_at: set[str] = set()
-        self._looking: set[str] = set()
-        self._look = asyncio.Event()
+        self._to_check: set[str] = set()
+        self._checking: set[str] = set()
+        self._check_due = asyncio.Event()
         self._storing: set[bytes] = set()  # roots of local trees that are not announced yet
         self._vanished: dict[str, Version] = {}
         self._again: set[str] = set()
@@ -109,14 +109,20 @@ class Publisher:
             for _ in range(WORKERS):
                 tasks.create_task(self._work(self._small))
             sidecars = self._sidecars.run(self.bucket, "", lambda: bool(self.hashing))
-            for work in (self._work(self._large), self._number(), sidecars, self._look_at_named(), self._settle()):
+            for work in (
+                self._work(self._large),
+                self._record_changes(),
+                sidecars,
+                self._check_queued_keys(),
+                self._track_listings(),
+            ):
                 tasks.create_task(work)
             await self._watch()
 
     def look(self, keys: Iterable[str]) -> None:
         """Queue these keys to be checked for changes, without waiting for the next listing."""
-        self._looked_at.update(key for key in keys if not key.startswith(PREFIX) and self._publication.publishes(key))
-        self._look.set()
+        self._to_check.update(key for key in keys if not key.startswith(PREFIX) and self._publication.publishes(key))
+        self._check_due.set()
 
     def cached(self, root: bytes) -> bytes | None:
         """Return the content of a recently hashed small object by its root hash, or `None` if it is not cached."""
@@ -175,15 +181,15 @@ class Publisher:
     # --- change detection ---------------------------------------------------------------------------------------------
 
     async def _watch(self) -> None:
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
                 await self._list()
             except StoreError as error:
                 self.listings.fail(str(error))
-                await asyncio.sleep(min(pauses.next_s(), self._poll_s))
+                await asyncio.sleep(min(backoff.next_s(), self._poll_s))
                 continue
-            pauses.reset()
+            backoff.reset()
             await self._prune()
             await self.listings.pause()
 
@@ -213,11 +219,11 @@ class Publisher:
                 await self._hash(key, page[key])
         missing = await asyncio.to_thread(bucket.unseen, seen, through)
         for start in range(0, len(missing), WORKERS):
-            await asyncio.gather(*map(self._look_at, missing[start : start + WORKERS]))
+            await asyncio.gather(*map(self._check_key, missing[start : start + WORKERS]))
         await asyncio.to_thread(bucket.forget_gone)
         self._excluded = excluded
         self._problems.expire(listings.began_s)
-        listings.end({*self.hashing, *self._looked_at, *self._looking})
+        listings.end({*self.hashing, *self._to_check, *self._checking})
         self._has_progress.set()
 
     async def _prune(self) -> None:
@@ -230,17 +236,17 @@ class Publisher:
             self._pruned_at = self.bucket.last
             await asyncio.to_thread(self.trees.prune, is_needed)
 
-    async def _look_at_named(self) -> None:
+    async def _check_queued_keys(self) -> None:
         while True:
-            await self._look.wait()
-            self._look.clear()
-            self._looking, self._looked_at = self._looked_at, set()
-            for key in list(self._looking):
-                await self._look_at(key)
-                self._looking.discard(key)
+            await self._check_due.wait()
+            self._check_due.clear()
+            self._checking, self._to_check = self._to_check, set()
+            for key in list(self._checking):
+                await self._check_key(key)
+                self._checking.discard(key)
                 self._check_done(key)
 
-    async def _look_at(self, key: str) -> None:
+    async def _check_key(self, key: str) -> None:
         """Check one key with a HEAD request, then record its deletion or queue it for hashing if it has changed."""
         try:
             version, _ = await self._store.head(self.bucket.name, key)
@@ -275,7 +281,7 @@ class Publisher:
         while True:
             key, version = await queue.get()
             try:
-                noted = await self._noted(key, version)
+                noted = await self._hash_object(key, version)
             except (ObjectChanged, ObjectGone) as error:
                 if self._vanished.get(key) == version:  # the server contradicts itself: do not retry in a tight loop
                     self._unreadable(key, version, error)
@@ -301,19 +307,19 @@ class Publisher:
         self._check_done(key)
 
     def _check_done(self, key: str) -> None:
-        if key not in self.hashing and key not in self._looked_at and key not in self._looking:
+        if key not in self.hashing and key not in self._to_check and key not in self._checking:
             self._vanished.pop(key, None)
             self.listings.done(key)
             self._has_progress.set()
 
-    async def _noted(self, key: str, version: Version) -> Noted:
+    async def _hash_object(self, key: str, version: Version) -> Noted:
         known = await self._sidecars.taken_over(key, version)
         if known is not None:
             self.counts["taken over"] += 1
             _, headers = await self._store.head(self.bucket.name, key, tags=True)
             return Noted(key, version, known[0].root, headers)
         if version.size > SMALL_BYTES:
-            return await self._large_noted(key, version)
+            return await self._hash_large_object(key, version)
         await self._pace.take(version.size)
         with self._reading(key):
             read, headers, content = await self._store.read_whole(self.bucket.name, key, SMALL_BYTES, tags=True)
@@ -324,10 +330,10 @@ class Publisher:
         root, outboard = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
         if outboard:
             await self._sidecars.put_tree(key, outboard)  # not needed here: a small tree is computed on request
-        self._keep(root, content)
+        self._add_to_cache(root, content)
         return Noted(key, read, root, headers)
 
-    async def _large_noted(self, key: str, version: Version) -> Noted:
+    async def _hash_large_object(self, key: str, version: Version) -> Noted:
         with self._reading(key):
             _, headers = await self._store.head(self.bucket.name, key, tags=True)
         hashing = Hashing(self._store, self._folder, self._pace, watch=partial(self._reading, key))
@@ -342,7 +348,7 @@ class Publisher:
             outboard.unlink(missing_ok=True)
         return Noted(key, version, root, headers)
 
-    def _keep(self, root: bytes, content: bytes) -> None:
+    def _add_to_cache(self, root: bytes, content: bytes) -> None:
         if root in self._cache or not content:
             return
         self._cache[root] = content
@@ -352,7 +358,7 @@ class Publisher:
 
     # --- announcing ---------------------------------------------------------------------------------------------------
 
-    async def _number(self) -> None:
+    async def _record_changes(self) -> None:
         """Record hashed objects as changes in a loop, batching those that finish during a write (group commit)."""
         while True:
             await self._is_ready.wait()
@@ -365,22 +371,22 @@ class Publisher:
                 self._finished(one.key)
             self._sidecars.wake()
 
-    async def _settle(self) -> None:
+    async def _track_listings(self) -> None:
         """Wake long-poll requests when the listing state changes or a requested listing is done."""
         listings = self.listings
         while True:
             await self._has_progress.wait()
             self._has_progress.clear()
-            is_news = False
+            has_changed = False
             if (settled_s := listings.take_settled()) is not None:
-                is_news = listings.requested_s > listings.settled_s
+                has_changed = listings.requested_s > listings.settled_s
                 if not self.bucket.is_whole and self._problems.are_all_announced():
                     await asyncio.to_thread(self.bucket.note_whole)
-                    is_news = True
+                    has_changed = True
                 listings.settled_s = settled_s
             revision = self.listing().revision
-            if is_news or revision != self._told_revision:
-                self._told_revision = revision
+            if has_changed or revision != self._notified_revision:
+                self._notified_revision = revision
                 self._tell()
 
     def _tell(self) -> None:
@@ -420,4 +426,6 @@ class Publisher:
     def _failed(self, why: str) -> None:
         self.counts["failed"] += 1
         if why not in (self.listings.error, self._sidecars.last_error):
-            event(_LOG, logging.WARNING, "a published bucket is in trouble", bucket=self.bucket.name, reason=why)
+            event(
+                _LOG, logging.WARNING, "cannot list or update a published bucket", bucket=self.bucket.name, reason=why
+            )

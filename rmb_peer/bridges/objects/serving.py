@@ -130,7 +130,7 @@ class ObjectServer:
         question = ObjectsQuestion.from_bytes(data)
         count = max(1, min(CHANGES, question.bytes_max // _CHANGE_BYTES))
         if question.author != self.author:
-            return await self._handed_on(self._holder(twin, question).notes, question, count)
+            return await self._mirrored_changes(self._holder(twin, question).notes, question, count)
         publisher = await self._offered(twin, question.network, question.bucket)
         bucket = publisher.bucket
         since_s = time.monotonic() - question.listed_within_s if question.listed_within_s else None
@@ -160,9 +160,11 @@ class ObjectServer:
             bucket.incarnation_ns, after, changes, through, last, is_whole, listing, bucket.run
         ).to_bytes()
 
-    async def _handed_on(self, notes: SubscribedBucket, question: ObjectsQuestion, count: int) -> bytes:
+    async def _mirrored_changes(self, notes: SubscribedBucket, question: ObjectsQuestion, count: int) -> bytes:
         if question.incarnation_ns not in (0, notes.incarnation_ns):
-            raise OriginAway("the author has counted its changes anew since one of us has heard from it")
+            raise OriginAway(
+                "the publisher has restarted its change numbering, and this mirror has a different numbering"
+            )
         found = await asyncio.to_thread(notes.signed_changes, min(question.after, 2**63 - 1), count)
         through = found[-1][0] if found else question.after
         self.counts["changes handed on"] += len(found)
@@ -171,12 +173,14 @@ class ObjectServer:
 
     async def _offered(self, twin: int, network: str, name: str) -> Publisher:
         if network != self._network:
-            raise self._refused(NotPublished(f"this bridge belongs to the network {self._network!r}"))
+            raise self._count_rejection(NotPublished(f"this bridge belongs to the network {self._network!r}"))
         offer = self.offers.get(name)
         if offer is None:
-            raise self._refused(NotPublished(f"no bucket {name!r} is published here"))
+            raise self._count_rejection(NotPublished(f"no bucket {name!r} is published here"))
         if offer.readers is not None and twin not in offer.readers:
-            raise self._refused(NotReadable(f"twin {twin} may not read the bucket {name}: ask the publisher to add it"))
+            raise self._count_rejection(
+                NotReadable(f"twin {twin} may not read the bucket {name}: ask the publisher to add it")
+            )
         if not offer.publisher.selected.is_set():
             try:
                 await asyncio.wait_for(offer.publisher.selected.wait(), STARTING_S)
@@ -184,7 +188,7 @@ class ObjectServer:
                 raise OriginAway("the publisher is still applying its prefix and exclude settings") from None
         return offer.publisher
 
-    def _refused(self, error: PeerError) -> PeerError:
+    def _count_rejection(self, error: PeerError) -> PeerError:
         self.counts[f"refused: {type(error).__name__}"] += 1
         return error
 
@@ -205,9 +209,9 @@ class ObjectServer:
                 break
             pieces.append(piece)
         if question.author == self.author:
-            read = partial(self._own, await self._offered(twin, question.network, question.bucket))
+            read = partial(self._published_piece, await self._offered(twin, question.network, question.bucket))
         else:
-            read = partial(self._held, self._holder(twin, question))
+            read = partial(self._mirrored_piece, self._holder(twin, question))
         # One twin queues at most `READING` requests ahead of the others.
         turn = self._turns.setdefault(twin, asyncio.Semaphore(READING))
         async with turn, self._reading:  # a request that is cancelled while it waits holds no slot
@@ -216,7 +220,7 @@ class ObjectServer:
         self.counts["bytes sent"] += sum(len(one) for one in found if isinstance(one, bytes))
         return bytes_answer(found)
 
-    async def _own(self, publisher: Publisher, piece: Piece) -> bytes | str:
+    async def _published_piece(self, publisher: Publisher, piece: Piece) -> bytes | str:
         kept = publisher.cached(piece.root)
         if kept is not None:
             return await _piece_of(kept, piece)
@@ -225,7 +229,7 @@ class ObjectServer:
         if place is None:
             return _CHANGED
         try:
-            found = await self._read_own(publisher, place, piece)
+            found = await self._read_published(publisher, place, piece)
         except (StoreError, OSError) as error:
             if isinstance(error, _NoTree):
                 await asyncio.to_thread(publisher.bucket.doubt, place.key)
@@ -238,7 +242,7 @@ class ObjectServer:
             publisher.served(place.key, None)
         return found
 
-    async def _read_own(self, publisher: Publisher, place: ObjectRef, piece: Piece) -> bytes:
+    async def _read_published(self, publisher: Publisher, place: ObjectRef, piece: Piece) -> bytes:
         bucket = publisher.bucket.name
         if piece.is_outboard:
             if place.size <= SMALL_BYTES:
@@ -251,12 +255,16 @@ class ObjectServer:
     def _holder(self, twin: int, question: BytesQuestion | ObjectsQuestion) -> Holder:
         named = [one for one in self.holders if (one.author, one.remote_bucket) == (question.author, question.bucket)]
         if question.network != self._network or not named:
-            raise self._refused(NotPublished(f"no bucket {question.bucket!r} of this author is to be had here"))
+            raise self._count_rejection(
+                NotPublished(f"this bridge offers no bucket {question.bucket!r} from that publisher")
+            )
         if named[0].readers is not None and twin not in named[0].readers:
-            raise self._refused(NotReadable(f"twin {twin} may not read what is held here of {question.bucket}"))
+            raise self._count_rejection(
+                NotReadable(f"twin {twin} may not read this bridge's copy of {question.bucket}")
+            )
         return named[0]
 
-    async def _held(self, holder: Holder, piece: Piece) -> bytes | str:
+    async def _mirrored_piece(self, holder: Holder, piece: Piece) -> bytes | str:
         async with self._finding:
             place = await asyncio.to_thread(holder.place, piece.root)
         if place is None:
@@ -288,7 +296,7 @@ async def _piece_of(content: bytes, piece: Piece) -> bytes:
 
 def _why_missing(error: Exception) -> str:
     if isinstance(error, _NoTree):
-        return "its tree of hashes is missing"
+        return "its hash tree is missing"
     if isinstance(error, ObjectArchived):
         return ARCHIVED
     return _CHANGED if isinstance(error, ObjectChanged | ObjectGone) else f"the object cannot be read now: {error}"

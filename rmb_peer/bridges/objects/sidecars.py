@@ -79,33 +79,33 @@ class Sidecars:
         """Write the missing sidecars of `objects` until cancelled; `prefix` is prepended to each object key."""
         while not self.is_read_only:
             self._is_due.clear()
-            after, refused = 0, list[str]()
+            after, errors = 0, list[str]()
             while batch := await asyncio.to_thread(objects.without_sidecar, after, BATCH):
                 after, written = batch[-1][0], list[tuple[int, Meta]]()
                 self._waiting = {prefix + meta.key: (number, meta) for number, meta in batch}
-                await asyncio.gather(*(self._write(written, refused) for _ in range(1 if is_busy() else WRITERS)))
+                await asyncio.gather(*(self._write(written, errors) for _ in range(1 if is_busy() else WRITERS)))
                 await asyncio.to_thread(objects.note_sidecars, written)
                 self.written += len(written)
-                if len(refused) >= BATCH or self.is_read_only:
+                if len(errors) >= BATCH or self.is_read_only:
                     break
             self.is_idle = not self._is_due.is_set()
-            if refused:
-                self._failed(refused[0])
-                self.last_error = refused[0]
+            if errors:
+                self._failed(errors[0])
+                self.last_error = errors[0]
                 await asyncio.sleep(RETRY_S)
             else:
                 self.last_error = ""
                 await self._is_due.wait()
         self.last_error = ""
 
-    async def _write(self, written: list[tuple[int, Meta]], refused: list[str]) -> None:
+    async def _write(self, written: list[tuple[int, Meta]], errors: list[str]) -> None:
         while self._waiting:
             key, (number, meta) = self._waiting.popitem()
             try:
                 if await self._put(meta_key(key), meta.to_json(), META_TYPE):
                     written.append((number, meta))
             except StoreError as error:
-                refused.append(str(error))
+                errors.append(str(error))
 
     async def put_tree(self, key: str, tree: bytes | BinaryIO) -> bool:
         """Store the hash tree of an object; return False if the bucket is read-only."""

@@ -61,7 +61,7 @@ class Sources:
     ask: Ask
     is_direct: Callable[[int], bool]
     wrong: Counter[int] = field(default_factory=Counter)
-    _rests_until_s: dict[int, float] = field(default_factory=dict)
+    _deprioritised_until_s: dict[int, float] = field(default_factory=dict)
     _turn: int = 0
     _open: dict[asyncio.Timeout, tuple[int, float]] = field(default_factory=dict)  # twin and start, oldest first
 
@@ -89,7 +89,7 @@ class Sources:
             NotFetched: no source responds.
         """
         question = BytesQuestion(self.network, self.author, self.bucket, wanted).to_bytes()
-        said: list[str] = []
+        errors: list[str] = []
         error_type = NotFetched
         for twin in self._order():
             try:
@@ -100,19 +100,19 @@ class Sources:
                 if not found:
                     raise BadRecord("the response contains no piece")
             except (RmbError, TimeoutError) as error:
-                said.append(f"twin {twin}: {str(error) or 'no answer'}")
+                errors.append(f"twin {twin}: {str(error) or 'no response'}")
                 continue
             whole = []
             for data, piece in zip(found, wanted, strict=False):
                 if isinstance(data, str) or len(data) != piece.length:
                     is_archived = error_type is Archived or (twin == self.twins[0] and data == ARCHIVED)
                     error_type = Archived if is_archived else NotThere
-                    said.append(f"twin {twin}: {data if isinstance(data, str) else 'a piece of another length'}")
+                    errors.append(f"twin {twin}: {data if isinstance(data, str) else 'a piece of another length'}")
                     break
                 whole.append(data)
             if whole:
                 return whole, twin
-        raise error_type("; ".join(dict.fromkeys(said)))
+        raise error_type("; ".join(dict.fromkeys(errors)))
 
     async def answer_of(self, twin: int, command: str, question: bytes, timeout_s: float) -> bytes:
         """Send a request to a twin and return the response. If it fails, deprioritise the twin for a while."""
@@ -131,7 +131,7 @@ class Sources:
 
     def rest(self, twin: int, for_s: float = REST_S) -> None:
         """Deprioritise a twin for `for_s` seconds, so that other sources are tried first."""
-        self._rests_until_s[twin] = asyncio.get_running_loop().time() + for_s
+        self._deprioritised_until_s[twin] = asyncio.get_running_loop().time() + for_s
 
     def sent_wrong(self, twin: int) -> None:
         """Count a twin's data as having failed hash verification, and deprioritise the twin."""
@@ -144,4 +144,6 @@ class Sources:
         self._turn += 1
         turn = self._turn % len(self.twins)
         turned = [*self.twins[turn:], *self.twins[:turn]]
-        return sorted(turned, key=lambda twin: (self._rests_until_s.get(twin, 0) > now_s, not self.is_direct(twin)))
+        return sorted(
+            turned, key=lambda twin: (self._deprioritised_until_s.get(twin, 0) > now_s, not self.is_direct(twin))
+        )

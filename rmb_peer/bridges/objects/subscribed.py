@@ -175,9 +175,9 @@ class SubscribedBucket:
     def begin_anew(self, incarnation_ns: int) -> None:
         """Start a full resync from change 0; objects that the author does not announce again count as deleted."""
         with self._database.change() as rows:
-            self._begin_anew(rows, incarnation_ns)
+            self._start_resync(rows, incarnation_ns)
 
-    def _begin_anew(self, rows: sqlite3.Connection, incarnation_ns: int) -> None:
+    def _start_resync(self, rows: sqlite3.Connection, incarnation_ns: int) -> None:
         self.incarnation_ns, self._round, self._compares = incarnation_ns, self._round + 1, 1
         rows.execute("DELETE FROM changes WHERE subscription = ?", (self.id,))
         self._move(rows, 0)
@@ -200,7 +200,7 @@ class SubscribedBucket:
         """
         with self._database.change() as rows:
             for change, signature in changes:
-                self._note(rows, change, signature, self._round)
+                self._record_change(rows, change, signature, self._round)
             if is_all and self._compares:
                 rows.execute(
                     "UPDATE objects SET root = ?, size = 0, state = ?, reason = ''"
@@ -229,15 +229,15 @@ class SubscribedBucket:
                 return
             for change, signature in changes:
                 if self._round == 0:
-                    self._begin_anew(rows, change.incarnation_ns)
+                    self._start_resync(rows, change.incarnation_ns)
                 (known,) = rows.execute(
                     "SELECT coalesce(max(number), 0) FROM changes WHERE subscription = ? AND key = ?",
                     (self.id, change.key),
                 ).fetchone()
                 if change.incarnation_ns == self.incarnation_ns and change.number > max(known, self.number):
-                    self._note(rows, change, signature, _UNCONFIRMED)
+                    self._record_change(rows, change, signature, _UNCONFIRMED)
 
-    def _note(self, rows: sqlite3.Connection, change: Change, signature: bytes, round_: int) -> None:
+    def _record_change(self, rows: sqlite3.Connection, change: Change, signature: bytes, round_: int) -> None:
         rows.execute(
             "INSERT INTO objects (subscription, key, number, round, size, root, headers, signature, state)"
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"

@@ -56,7 +56,9 @@ class S3Login:
             except ValueError:
                 usable = False
             if not usable:
-                raise BadS3Login(f"{self.endpoint.rpartition('@')[2]!r} is no S3 server: write http://host:port")
+                raise BadS3Login(
+                    f"{self.endpoint.rpartition('@')[2]!r} is not an S3 server URL: write http://host:port"
+                )
         if (self.access_key is None) != (self.secret_key is None):
             raise BadS3Login("an S3 login needs access key and secret key")
         if self.session_token is not None and self.access_key is None:

@@ -135,11 +135,11 @@ class S3Store:
         except StoreError:
             raise
         except ClientError as error:
-            failure = _in_our_words(error.response, bucket, key)
+            failure = _to_store_error(error.response, bucket, key)
         except NoCredentialsError:
             failure = LoginRejected("found no credentials for S3: set an access key and a secret key, or a profile")
         except (HTTPClientError, EndpointConnectionError) as error:
-            failure = StoreError(f"S3 at {self.login.endpoint or 'AWS'} does not answer: {_short(error)}")
+            failure = StoreError(f"S3 at {self.login.endpoint or 'AWS'} does not respond: {_short(error)}")
         except KeyError as error:
             failure = StoreError(f"the response of the S3 server about {bucket} lacks {error}")
         except Exception as error:  # noqa: BLE001 - botocore passes on errors of urllib3, ssl and its parsers
@@ -206,8 +206,8 @@ class S3Store:
         """
 
         def head(s3: Any) -> tuple[Version, Headers]:
-            said = s3.head_object(Bucket=bucket, Key=key)
-            return _version(said), headers_of(said) + (_tags(s3, bucket, key, said) if tags else ())
+            response = s3.head_object(Bucket=bucket, Key=key)
+            return _version(response), headers_of(response) + (_tags(s3, bucket, key, response) if tags else ())
 
         return await self._call(head, bucket, key)
 
@@ -233,17 +233,17 @@ class S3Store:
         """
 
         def get(s3: Any) -> tuple[Version, Headers, bytes]:
-            said = s3.get_object(Bucket=bucket, Key=key)
-            body = said["Body"]
-            if "ContentLength" in said:
-                content = bytes(body.read()) if said["ContentLength"] <= bytes_max else None
+            response = s3.get_object(Bucket=bucket, Key=key)
+            body = response["Body"]
+            if "ContentLength" in response:
+                content = bytes(body.read()) if response["ContentLength"] <= bytes_max else None
             else:
                 content = bytes(body.read(bytes_max + 1))
             if content is None or len(content) > bytes_max:
                 body.close()
                 raise ObjectChanged(f"{bucket}/{key} has grown")
-            headers = headers_of(said) + (_tags(s3, bucket, key, said) if tags else ())
-            return _version({**said, "Size": len(content)}), headers, content
+            headers = headers_of(response) + (_tags(s3, bucket, key, response) if tags else ())
+            return _version({**response, "Size": len(content)}), headers, content
 
         return await self._call(get, bucket, key)
 
@@ -256,10 +256,10 @@ class S3Store:
     async def put(self, bucket: str, key: str, data: bytes | BinaryIO, headers: Headers = ()) -> str:
         """Upload an object from bytes or an open file in one request, and return its ETag."""
         kept = self._options.arguments(key, headers)
-        said = await self._call(
+        response = await self._call(
             lambda s3: self._upload(s3.put_object, data, Bucket=bucket, Key=key, **kept), bucket, key
         )
-        return _etag(said)
+        return _etag(response)
 
     async def copy(self, bucket: str, key: str, source: tuple[str, str], etag: str, headers: Headers) -> str:
         """Copy the version `etag` of `source` (up to 5 GiB) on the server side, and return the copy's ETag."""
@@ -268,7 +268,7 @@ class S3Store:
             kept["TaggingDirective"] = "REPLACE"
 
         def copy(s3: Any) -> str:
-            said = s3.copy_object(
+            response = s3.copy_object(
                 Bucket=bucket,
                 Key=key,
                 CopySource={"Bucket": source[0], "Key": source[1]},
@@ -276,7 +276,7 @@ class S3Store:
                 MetadataDirective="REPLACE",
                 **kept,
             )
-            return _etag(said["CopyObjectResult"])
+            return _etag(response["CopyObjectResult"])
 
         return await self._copied(copy, bucket, key)
 
@@ -306,8 +306,8 @@ class S3Store:
         def put(s3: Any) -> Part:
             if not isinstance(data, bytes | bytearray | memoryview):
                 data.seek(0)
-            said = self._upload(s3.upload_part, data, Bucket=bucket, Key=key, UploadId=upload, PartNumber=number)
-            return Part(number, str(said["ETag"]), size)
+            response = self._upload(s3.upload_part, data, Bucket=bucket, Key=key, UploadId=upload, PartNumber=number)
+            return Part(number, str(response["ETag"]), size)
 
         return await self._call(put, bucket, key)
 
@@ -321,7 +321,7 @@ class S3Store:
         """
 
         def copy(s3: Any) -> Part:
-            said = s3.upload_part_copy(
+            response = s3.upload_part_copy(
                 Bucket=bucket,
                 Key=key,
                 UploadId=upload,
@@ -330,7 +330,7 @@ class S3Store:
                 CopySourceIfMatch=_quoted(etag),
                 CopySourceRange=f"bytes={span[0]}-{span[-1]}",
             )
-            return Part(number, str(said["CopyPartResult"]["ETag"]), len(span))
+            return Part(number, str(response["CopyPartResult"]["ETag"]), len(span))
 
         return await self._copied(copy, bucket, key)
 
@@ -353,8 +353,8 @@ class S3Store:
         """Return the ids of an object's unfinished multipart uploads."""
 
         def find(s3: Any) -> list[str]:
-            said = s3.list_multipart_uploads(Bucket=bucket, Prefix=key)
-            return [str(one["UploadId"]) for one in said.get("Uploads", ()) if one["Key"] == key]
+            response = s3.list_multipart_uploads(Bucket=bucket, Prefix=key)
+            return [str(one["UploadId"]) for one in response.get("Uploads", ()) if one["Key"] == key]
 
         return await self._call(find, bucket, key)
 
@@ -441,7 +441,7 @@ class Download:
             if len(data := bytes(self._body.read(length))) == length:
                 self._next = start + length
                 return data
-        raise StoreError("the answer of the S3 server has broken off")
+        raise StoreError("the response of the S3 server was cut off")
 
 
 def _read(bucket: str, key: str, etag: str | None, span: range, s3: Any) -> bytes:
@@ -450,15 +450,15 @@ def _read(bucket: str, key: str, etag: str | None, span: range, s3: Any) -> byte
 
 def _body(s3: Any, bucket: str, key: str, etag: str | None, span: range) -> Any:
     condition = {} if etag is None else {"IfMatch": _quoted(etag)}
-    said = s3.get_object(Bucket=bucket, Key=key, Range=f"bytes={span[0]}-{span[-1]}", **condition)
-    if etag not in (None, _etag(said)):
-        said["Body"].close()
+    response = s3.get_object(Bucket=bucket, Key=key, Range=f"bytes={span[0]}-{span[-1]}", **condition)
+    if etag not in (None, _etag(response)):
+        response["Body"].close()
         raise ObjectChanged(f"{bucket}/{key} has changed")
-    is_span = said.get("ContentRange", "").startswith(f"bytes {span[0]}-{span[-1]}/")
-    if (length := said.get("ContentLength", len(span) if is_span else "all")) != len(span):
-        said["Body"].close()
+    is_span = response.get("ContentRange", "").startswith(f"bytes {span[0]}-{span[-1]}/")
+    if (length := response.get("ContentLength", len(span) if is_span else "all")) != len(span):
+        response["Body"].close()
         raise StoreError(f"the S3 server ignores ranges: it sends {length} bytes, not {len(span)}")
-    return said["Body"]
+    return response["Body"]
 
 
 def _list(arguments: Mapping[str, str], s3: Any) -> tuple[dict[str, Version], bool, str]:
@@ -467,11 +467,11 @@ def _list(arguments: Mapping[str, str], s3: Any) -> tuple[dict[str, Version], bo
     return listed, bool(page.get("IsTruncated")), page.get("NextContinuationToken", "")
 
 
-def _tags(s3: Any, bucket: str, key: str, said: Mapping[str, Any]) -> Headers:
+def _tags(s3: Any, bucket: str, key: str, response: Mapping[str, Any]) -> Headers:
     """Fetch an object's tags as a header, if it has any. Return none if the credentials may not read tags."""
     from botocore.exceptions import ClientError
 
-    if said["ResponseMetadata"]["HTTPHeaders"].get("x-amz-tagging-count", "0") == "0":
+    if response["ResponseMetadata"]["HTTPHeaders"].get("x-amz-tagging-count", "0") == "0":
         return ()
     try:
         return tags_header(s3.get_object_tagging(Bucket=bucket, Key=key)["TagSet"])
@@ -485,20 +485,22 @@ def _quoted(etag: str) -> str:
     return f'{etag}"' if etag.startswith('W/"') else f'"{etag}"'
 
 
-def _etag(said: Mapping[str, Any]) -> str:
-    return str(said.get("ETag", "")).strip('"')
+def _etag(response: Mapping[str, Any]) -> str:
+    return str(response.get("ETag", "")).strip('"')
 
 
-def _version(said: Mapping[str, Any]) -> Version:
-    modified: datetime = said["LastModified"]
+def _version(response: Mapping[str, Any]) -> Version:
+    modified: datetime = response["LastModified"]
     seconds = int(modified.timestamp())
-    return Version(_etag(said), int(said.get("Size", said.get("ContentLength", 0))), seconds * 1_000_000_000)
+    return Version(
+        _etag(response), int(response.get("Size", response.get("ContentLength", 0))), seconds * 1_000_000_000
+    )
 
 
-def _in_our_words(response: Mapping[str, Any], bucket: str, key: str) -> StoreError:
-    said = response.get("Error", {})
+def _to_store_error(response: Mapping[str, Any], bucket: str, key: str) -> StoreError:
+    details = response.get("Error", {})
     status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
-    code, text = str(said.get("Code", status)), str(said.get("Message", ""))[:200]
+    code, text = str(details.get("Code", status)), str(details.get("Message", ""))[:200]
     place = f"{bucket}/{key}"[:_PLACE_MAX] if key else bucket
     if code == "NoSuchBucket" or (status == 404 and not key):
         return BucketMissing(f"there is no bucket {bucket}")
@@ -510,8 +512,8 @@ def _in_our_words(response: Mapping[str, Any], bucket: str, key: str) -> StoreEr
         return ObjectChanged(f"{place} has changed")
     if status in (401, 403) or code in _BAD_LOGIN:
         kind = LoginRejected if status == 401 or code in _BAD_LOGIN else AccessDenied
-        return kind(f"S3 refuses {place} to this login ({code}): {text or 'look at its keys and policies'}")
-    return (_Unsupported if status in (400, 405, 501) else StoreError)(f"S3 says of {place}: {code} {text}".strip())
+        return kind(f"S3 denied access to {place} ({code}): {text or 'check the credentials and policies'}")
+    return (_Unsupported if status in (400, 405, 501) else StoreError)(f"S3 error for {place}: {code} {text}".strip())
 
 
 def _short(error: Exception) -> str:

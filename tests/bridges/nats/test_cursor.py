@@ -153,5 +153,5 @@ def test_times_of_the_server(text, expected):
 def test_places_in_both_forms():
     assert place_of("$JS.ACK.S.C.1.7.3.99.4") == (7, 3, 99, 4)
     assert place_of("$JS.ACK._.hash.S.C.1.7.3.99.4.random") == (7, 3, 99, 4)
-    with pytest.raises(ValueError, match="no place"):
+    with pytest.raises(ValueError, match="acknowledgement subject"):
         place_of("_INBOX.x")

@@ -83,8 +83,8 @@ async def test_another_server_when_one_is_away(tmp_path):
     [
         (NatsLogin(user="a", password="b", token="c"), "one way to log in to NATS, not user and password and token"),
         (NatsLogin(user="a"), "needs user and password"),
-        (NatsLogin(("http://a:1",)), "'http://a:1' is no NATS server"),
-        (NatsLogin(("nats://me:pa@host:port",)), "'nats://host:port' is no NATS server"),
+        (NatsLogin(("http://a:1",)), "'http://a:1' is not a NATS server"),
+        (NatsLogin(("nats://me:pa@host:port",)), "'nats://host:port' is not a NATS server"),
         (NatsLogin(()), "at least one"),
     ],
 )

@@ -338,7 +338,7 @@ async def test_an_object_in_trouble_holds_up_no_other(pair, monkeypatch):
     author, reader, out, into = pair
     for key in ("a", "b", "c", "refused", "unread", "z"):
         await author.store.put(out, key, key.encode())
-    put, own = reader.store.put, author.server._own
+    put, own = reader.store.put, author.server._published_piece
 
     async def refusing(bucket, key, data, headers=()):
         if (bucket, key) == (into, "refused"):
@@ -349,7 +349,7 @@ async def test_an_object_in_trouble_holds_up_no_other(pair, monkeypatch):
         return "the object has changed" if piece.length == len("unread") else await own(publisher, piece)
 
     monkeypatch.setattr(reader.store, "put", refusing)
-    monkeypatch.setattr(author.server, "_own", unreadable)
+    monkeypatch.setattr(author.server, "_published_piece", unreadable)
     async with author.publishing(out), reader.following(author, out, into) as follower:
         await until(lambda: follower.notes.totals().held == 4)
         assert set(await contents(reader.store, into)) == {"a", "b", "c", "z"}

@@ -169,12 +169,12 @@ async def test_a_lost_request_is_an_error_and_is_repeated_when_the_publisher_is_
 
 async def test_an_object_archived_after_its_announcement_is_left_out(pair):
     a, b = pair
-    own = a.server._own
+    own = a.server._published_piece
 
     async def archived(publisher, piece):
         return ARCHIVED if piece.length == 2 else await own(publisher, piece)
 
-    a.server._own = archived
+    a.server._published_piece = archived
     async with a.publishing("out"), b.following(a, "out", "into") as follower:
         await until(lambda: follower.is_complete)
         assert problems(follower) == {"b": "left out"}

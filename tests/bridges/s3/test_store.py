@@ -105,11 +105,11 @@ async def test_errors_say_what_is_wrong(server):
             await store.parts("somewhere", "k", "no-upload")
         await store.abort("somewhere", "k", "no-upload")
     stranger = S3Store(S3Login(server.url, access_key="stranger", secret_key="x"))
-    with pytest.raises(StoreError, match="refuses"):
+    with pytest.raises(StoreError, match="InvalidAccessKeyId"):
         [page async for page in stranger.pages("nowhere")]
     await stranger.close()
     nobody = S3Store(S3Login("http://127.0.0.1:1", access_key="a", secret_key="b"))
-    with pytest.raises(StoreError, match=r"127\.0\.0\.1:1 does not answer"):
+    with pytest.raises(StoreError, match=r"127\.0\.0\.1:1 does not respond"):
         await nobody.head("a", "b")
     await nobody.close()
 
