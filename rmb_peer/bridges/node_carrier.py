@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 
-from rmb_peer.bridges.transport import PREFIX
+from rmb_peer.bridges.transport_common import PREFIX
 from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.core.peers import key_of_peer, peer_of_key
 from rmb_peer.direct.links import Links

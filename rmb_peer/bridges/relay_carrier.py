@@ -10,7 +10,7 @@ from rmb_peer.bridges import author_search
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.nats.budget import UNSENT_BYTES
 from rmb_peer.bridges.settings import BridgeSettings
-from rmb_peer.bridges.transport import PREFIX, UnknownAccount
+from rmb_peer.bridges.transport_common import PREFIX, UnknownAccount
 from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.links import Links

@@ -13,22 +13,16 @@ from typing import Protocol
 
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.bridges.transport_common import PREFIX as PREFIX
+from rmb_peer.bridges.transport_common import UnknownAccount as UnknownAccount
 from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.errors import CannotListen
 from rmb_peer.direct.links import Links
-from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.logs import event, get_logger
 
-PREFIX = "bridge."
-"""Common prefix of all bridge commands."""
-
 _LOG = get_logger("bridge")
-
-
-class UnknownAccount(OtherError):
-    """The registry has no twin with this key as its account."""
 
 
 class Carrier(Protocol):
