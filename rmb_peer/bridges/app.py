@@ -1,7 +1,4 @@
-"""A running bridge: a way to others, one NATS server, publications and subscriptions that come and go.
-
-The only file here that knows all parts.
-"""
+"""The bridge process, which wires together the transport, the NATS connection, publications and subscriptions."""
 
 import asyncio
 import json
@@ -40,7 +37,7 @@ from rmb_peer.store.library import AWAY
 
 STATUS_EVERY_S = 2.0
 STATUS = "status"
-"""Where the status is kept among the positions, for `rmb-peer bridge status`."""
+"""Key under which the status is saved in the position store, for `rmb-peer bridge status`."""
 
 _LOG = get_logger("bridge")
 
@@ -51,18 +48,18 @@ def _events_denied(reason: str) -> None:
 
 
 class Bridge:
-    """Runs until it is stopped.
+    """A bridge that serves publications and replicates subscriptions until it is stopped.
 
     Attributes:
-        settings: those that hold now.
-        author: our key, under which others subscribe to us.
+        settings: the current settings.
+        author: this bridge's public key, which subscribers name in their subscriptions.
     """
 
     def __init__(self, settings: BridgeSettings, identity: Identity, *, health_is_liveness: bool = False) -> None:
-        """Prepare to run. With `health_is_liveness`, `/health` fails only for a lost connection, as in rhio.
+        """Validate the settings. With `health_is_liveness`, `/health` fails only for a lost connection, as in rhio.
 
         Raises:
-            BadSetting: a subscription names our own key.
+            BadSetting: a subscription names this bridge's own key.
         """
         self.settings = settings
         self._identity = identity
@@ -81,18 +78,20 @@ class Bridge:
 
     @property
     def twin(self) -> Twin | None:
-        """Ours, once it is known; none without relays."""
+        """This bridge's twin; `None` until it is known, and if no relays are used."""
         return None if self._carrier is None else self._carrier.twin
 
     def stop(self) -> None:
-        """Ask it to stop in order."""
+        """Request a graceful shutdown."""
         self._stop.set()
 
     def reload(self, settings: BridgeSettings) -> None:
-        """Take other publications, subscriptions and rules; what stays goes on undisturbed. The rest needs a restart.
+        """Apply new publications, subscriptions, rules and logins without interrupting unchanged entries.
+
+        Other settings need a restart.
 
         Raises:
-            BadSetting: a subscription names our own key.
+            BadSetting: a subscription names this bridge's own key.
         """
         check_settings(settings, self.author)
         if settings.without_entries() != self.settings.without_entries():
@@ -101,24 +100,28 @@ class Bridge:
         self._changed.set()
 
     async def run(self) -> None:
-        """Run until `stop`.
+        """Run the bridge until `stop` is called.
 
         Raises:
-            LocalError: the registry refuses us, positions cannot be kept, or the HTTP port is taken.
+            LocalError: the registry rejects the bridge, positions cannot be stored, or the HTTP port is in use.
         """
         try:
             await self._run()
         except ExceptionGroup as group:
-            ours: BaseException | None = group.subgroup(LocalError)
-            while isinstance(ours, ExceptionGroup):
-                ours = ours.exceptions[0]
-            raise (ours or group) from None
+            local_error: BaseException | None = group.subgroup(LocalError)
+            while isinstance(local_error, ExceptionGroup):
+                local_error = local_error.exceptions[0]
+            raise (local_error or group) from None
 
     async def _run(self) -> None:
         async with AsyncExitStack() as stack:
             positions = await stack.enter_async_context(open_positions(self.settings.redis, self.settings.data))
             opening = open_carrier(
-                self.settings, self._identity, self._asked, lambda twin: self.settings.may_know(twin), self._admission
+                self.settings,
+                self._identity,
+                self._handle_request,
+                lambda twin: self.settings.may_know(twin),
+                self._admission,
             )
             self._carrier = carrier = await stack.enter_async_context(opening)
             self._nats = NatsConnection(self.settings.nats)
@@ -127,11 +130,11 @@ class Bridge:
             async with until_stopped() as tasks:
                 stopping = tasks.create_task(self._stop.wait())
                 connecting = tasks.create_task(carrier.connect(tasks))
-                telling = tasks.create_task(self._keep_status(positions))
+                status_task = tasks.create_task(self._save_status_periodically(positions))
                 with waiting_for_registry():
                     await asyncio.wait({stopping, connecting}, return_when=asyncio.FIRST_COMPLETED)
                 if not connecting.done():
-                    await self._withdraw_status(positions, telling)
+                    await self._mark_stopped(positions, status_task)
                     raise Stopped
                 connecting.result()
                 authors = Authors(carrier, positions)
@@ -142,7 +145,7 @@ class Bridge:
                 event(_LOG, logging.INFO, "bridge runs", twin=twin, author=self.author.hex())
                 tasks.create_task(report_running(twin, lambda: carrier.has_relay))
                 await self._stop.wait()
-                await self._withdraw_status(positions, telling)
+                await self._mark_stopped(positions, status_task)
                 await self._streams.close()
                 if self._buckets is not None:
                     await self._buckets.close()
@@ -168,9 +171,9 @@ class Bridge:
         except (OSError, ValueError) as error:
             raise OtherError(f"cannot listen on {address}: {error}") from None
 
-    # --- questions of others ------------------------------------------------------------------------------------------
+    # --- requests from peers ------------------------------------------------------------------------------------------
 
-    async def _asked(self, peer: int, command: str, payload: bytes) -> bytes:
+    async def _handle_request(self, peer: int, command: str, payload: bytes) -> bytes:
         if command == AUTHOR:
             return announcement(self._key, None if self.twin is None else self.twin.id, payload)
         if self._buckets is not None and command in self._buckets.commands:
@@ -197,7 +200,7 @@ class Bridge:
     # --- publications and subscriptions -------------------------------------------------------------------------------
 
     async def _apply(self, authors: Authors, tasks: asyncio.TaskGroup) -> None:
-        """Bring what runs in line with the settings, now and whenever they change."""
+        """Start and stop publications and subscriptions to match the settings, at startup and after each reload."""
         assert self._streams is not None
         assert self._nats is not None
         has_nats = False
@@ -241,7 +244,7 @@ class Bridge:
 
     # --- status -------------------------------------------------------------------------------------------------------
 
-    async def _keep_status(self, positions: Positions) -> None:
+    async def _save_status_periodically(self, positions: Positions) -> None:
         while True:
             try:
                 await positions.save(STATUS, json.dumps(self.status() | {"positions_error": ""}))
@@ -252,14 +255,14 @@ class Bridge:
                 self._positions_error = f"cannot save positions: {error}"
             await asyncio.sleep(STATUS_EVERY_S)
 
-    async def _withdraw_status(self, positions: Positions, telling: asyncio.Task[None]) -> None:
-        """So that nobody takes us for running. If the store is away, the last status grows old by itself."""
-        await end_tasks([telling])
+    async def _mark_stopped(self, positions: Positions, status_task: asyncio.Task[None]) -> None:
+        """Mark the saved status as stopped. If the position store is unavailable, the last status becomes stale."""
+        await end_tasks([status_task])
         saving = asyncio.wait_for(positions.save(STATUS, json.dumps({"time_s": 0})), STATUS_EVERY_S)
         await asyncio.gather(saving, return_exceptions=True)
 
     def status(self, clock: Callable[[], float] = time.time) -> dict[str, Any]:
-        """Each publication and subscription: position, lag, last error."""
+        """Return the bridge's status, with position, lag and last error of each publication and subscription."""
         nats = self._nats
         streams = {"published": [], "subscribed": []} if self._streams is None else self._streams.status(clock())
         return {

@@ -1,4 +1,4 @@
-"""Confines an unexpected error to the subscription or publication in which it occurs."""
+"""Supervision that confines an unexpected error to the subscription or publication in which it occurs."""
 
 import asyncio
 import logging
@@ -17,20 +17,20 @@ _LOG = get_logger("bridge")
 
 
 def short(reason: str) -> str:
-    """Text that a peer may have written, as one bounded line for status and logs."""
+    """Return untrusted text as one printable line of bounded length, for the status and logs."""
     return printable(reason[:REASON_CHARACTERS_MAX])
 
 
 def unexpected(error: BaseException) -> str:
-    """Describe an error whose type no handler expects; of a group, the first one."""
+    """Return a one-line description of an unexpected error, or of the first error in an exception group."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return short(f"{type(error).__name__}: {error}")
 
 
 async def keep_running(work: Callable[[], Awaitable[None]], failed: Callable[[str], None]) -> None:
-    """Run `work` until cancelled. After an error, report it to `failed`, pause, and run `work` again."""
-    pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+    """Run `work` until cancelled. After an error, report it to `failed`, and restart `work` with backoff."""
+    backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
     clock = asyncio.get_running_loop().time
     while True:
         began_s = clock()
@@ -42,5 +42,5 @@ async def keep_running(work: Callable[[], Awaitable[None]], failed: Callable[[st
             event(_LOG, logging.ERROR, "restarting a subscription or publication", reason=reason)
             _LOG.debug("the error that caused the restart", exc_info=error)
         if clock() - began_s > RETRY_S_MAX:
-            pauses.reset()
-        await asyncio.sleep(pauses.next_s())
+            backoff.reset()
+        await asyncio.sleep(backoff.next_s())

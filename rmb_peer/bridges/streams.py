@@ -1,4 +1,4 @@
-"""The NATS side of a bridge: publications and subscriptions start and stop with the settings."""
+"""Lifecycle of a bridge's NATS publications and subscriptions, which start and stop with the settings."""
 
 import asyncio
 import time
@@ -30,21 +30,21 @@ if TYPE_CHECKING:
 
 
 class _Entry(NamedTuple):
-    """A subscription, and the filters of others to the same author that store what matches both."""
+    """A subscription, with the overlapping filters of other subscriptions to the same author that take precedence."""
 
     wanted: Wanted
     left_to_others: tuple[str, ...]
 
     @classmethod
     def of(cls, wanted: Wanted, all_wanted: Sequence[Wanted]) -> "_Entry":
-        """The first in alphabetical order takes what several want."""
+        """Build the entry for `wanted`. Where filters overlap, the alphabetically first one stores the message."""
         subjects = {one.subject for one in all_wanted if one.source == wanted.source and one.subject < wanted.subject}
         return cls(wanted, tuple(sorted(one for one in subjects if overlap(one, wanted.subject))))
 
 
 @dataclass
-class _Following:
-    """A subscription and what works for it."""
+class _RunningSubscription:
+    """A running subscription: its task, its follower and its last error."""
 
     entry: _Entry
     task: "asyncio.Task[None] | None" = None
@@ -53,7 +53,7 @@ class _Following:
 
 
 class Streams:
-    """All stream publications and subscriptions of a bridge."""
+    """Manager of all stream publications and subscriptions of a bridge."""
 
     commands = (MESSAGES,)
 
@@ -70,13 +70,13 @@ class Streams:
         self._nats, self._carrier, self._authors, self._positions = nats, carrier, authors, positions
         self._server = MessageServer(settings.network, key, nats, settings.publish)
         self._windows: dict[int, ReceiveWindow] = {}
-        self._following: dict[_Entry, _Following] = {}
+        self._running: dict[_Entry, _RunningSubscription] = {}
         self._checks = PublicationChecks(nats)
         self._publishing: list[asyncio.Task[None]] = []
 
     @property
     def counts(self) -> dict[str, int]:
-        """Messages sent and requests rejected."""
+        """The counters of messages sent and requests rejected."""
         return self._server.counts
 
     def carried(self) -> int:
@@ -87,13 +87,13 @@ class Streams:
         """Start and stop subscriptions and publications to match the settings."""
         self._settings = settings
         wanted = {_Entry.of(one, settings.subscribe) for one in settings.subscribe}
-        for gone in self._following.keys() - wanted:
-            following = self._following.pop(gone)
-            if following.task is not None:
-                await end_tasks([following.task])
-        for new in wanted - self._following.keys():
-            following = self._following[new] = _Following(new)
-            following.task = tasks.create_task(self._follow(following))
+        for gone in self._running.keys() - wanted:
+            running = self._running.pop(gone)
+            if running.task is not None:
+                await end_tasks([running.task])
+        for new in wanted - self._running.keys():
+            running = self._running[new] = _RunningSubscription(new)
+            running.task = tasks.create_task(self._follow(running))
         self._serve()
         await end_tasks(self._publishing)
         self._server.durables = {
@@ -105,11 +105,11 @@ class Streams:
         self._publishing = [tasks.create_task(one) for one in work]
 
     async def answer(self, peer: int, command: str, payload: bytes) -> bytes:
-        """Respond to a peer's request for one of `commands`."""
+        """Handle a peer's `bridge.messages` request and return the response."""
         return await self._server.answer(peer, payload)
 
     async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Execute an operator command; see `control.Handler`."""
+        """Execute the operator command `rewind` or `skip`, and return its result."""
         command = request["command"]
         if command not in ("rewind", "skip"):
             raise BadRequest(f"unknown command {command!r}")
@@ -130,7 +130,7 @@ class Streams:
         source = str(request.get("source") or "").lower().removeprefix("0x").removeprefix("twin ")
         found = [
             (one.entry.wanted, follower, stream)
-            for one in self._following.values()
+            for one in self._running.values()
             if (follower := one.follower) is not None
             and request.get("subject") in (None, follower.subscription.subject)
             and source in ("", str(follower.subscription.twins[0]), follower.subscription.author.hex())
@@ -148,26 +148,26 @@ class Streams:
 
     async def close(self) -> None:
         """Stop all subscriptions and release the consumers."""
-        await end_tasks(one.task for one in self._following.values() if one.task is not None)
+        await end_tasks(one.task for one in self._running.values() if one.task is not None)
         await end_tasks(self._publishing)
         await self._server.close()
 
     def _serve(self) -> None:
         self._server.publications = self._settings.publish
-        self._server.followers = tuple(one.follower for one in self._following.values() if one.follower is not None)
+        self._server.followers = tuple(one.follower for one in self._running.values() if one.follower is not None)
 
-    async def _follow(self, following: _Following) -> None:
-        wanted, left_to_others = following.entry
+    async def _follow(self, running: _RunningSubscription) -> None:
+        wanted, left_to_others = running.entry
 
         def waits(why: str) -> None:
-            following.follower, following.last_error = None, why
+            running.follower, running.last_error = None, why
             self._serve()
 
         async def run(author: bytes, peers: tuple[int, ...]) -> None:
             subscription = Subscription(
                 author, (*peers, *wanted.also), wanted.subject, wanted.readers, left_to_others, wanted.options
             )
-            following.follower = Follower(
+            running.follower = Follower(
                 self._settings.network,
                 subscription,
                 self._carrier.ask,
@@ -177,7 +177,7 @@ class Streams:
                 self._windows,
             )
             self._serve()
-            await following.follower.run()
+            await running.follower.run()
 
         await keep_running(lambda: self._authors.follow(wanted.author, wanted.twin, waits, run), waits)
 
@@ -185,7 +185,7 @@ class Streams:
         """Return each publication and subscription with its position, lag and last error."""
         return {
             "published": [self._status_of_publication(one) for one in self._settings.publish],
-            "subscribed": [self._status_of(one, now_s) for one in self._following.values()],
+            "subscribed": [self._status_of(one, now_s) for one in self._running.values()],
         }
 
     def _status_of_publication(self, one: Publication) -> dict[str, Any]:
@@ -200,8 +200,8 @@ class Streams:
             status["last_error"] = status["last_error"] or durable.last_error
         return status
 
-    def _status_of(self, following: _Following, now_s: float) -> dict[str, Any]:
-        follower, wanted = following.follower, following.entry.wanted
+    def _status_of(self, running: _RunningSubscription, now_s: float) -> dict[str, Any]:
+        follower, wanted = running.follower, running.entry.wanted
         last_s = 0.0 if follower is None else follower.last_message_s
         pending = 0 if follower is None else sum(follower.pending.values())
         return {
@@ -213,14 +213,14 @@ class Streams:
             "behind_messages": pending,
             "behind_s": round(now_s - follower.last_written_s, 1) if follower and pending and last_s else 0.0,
             "last_message_s_ago": round(now_s - last_s, 1) if last_s else None,
-            "last_error": following.last_error if follower is None else follower.last_error,
+            "last_error": running.last_error if follower is None else follower.last_error,
             "counts": {} if follower is None else dict(follower.counts),
             "skipped": {"total": 0, "latest": []} if follower is None else follower.skipped(),
             "blocked": [] if follower is None else follower.blocked(),
         }
 
     def _direct_link(self, follower: Follower | None) -> dict[str, Any] | None:
-        """Whether there is one to the author, and why not; nothing when none is wanted."""
+        """Return the state of the direct link to a subscription's author; `None` if direct links are not in use."""
         links = self._carrier.links
         if links is None or follower is None:
             return None

@@ -1,4 +1,4 @@
-"""One connection to NATS, kept up for as long as the bridge runs."""
+"""A bridge's NATS connection, with automatic reconnection."""
 
 import asyncio
 import json
@@ -24,13 +24,13 @@ CONNECT_S_MAX = 5
 """Longest wait for each step of connecting to one server."""
 
 ANSWER_S_MAX = 10.0
-"""Longest wait for an answer of JetStream's API. Estimate: a busy cluster needs seconds to place a consumer."""
+"""Timeout of a JetStream API request. This is an estimate: a busy cluster needs seconds to place a consumer."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.25, 3.0
-"""Pauses between attempts to connect."""
+"""First and maximum backoff between connection attempts."""
 
 PING_EVERY_S, PINGS_OUT_MAX = 5, 2
-"""A server that is silent for 15 s is given up."""
+"""Ping interval and maximum unanswered pings: the connection is dropped after 15 s of silence."""
 
 NO_MESSAGE = 10037
 """JetStream's error code for a message that does not exist."""
@@ -39,7 +39,7 @@ _LOG = get_logger("bridge")
 
 
 class NatsUnavailable(Exception):
-    """The server is away or did not answer; trying again may help."""
+    """The NATS server is unreachable or did not respond; a retry may succeed."""
 
 
 class NatsDenied(NatsUnavailable):
@@ -47,11 +47,11 @@ class NatsDenied(NatsUnavailable):
 
 
 class JetStreamRefused(Exception):
-    """JetStream's API answered with an error.
+    """An error response from the JetStream API.
 
     Attributes:
-        code: the `err_code` of the server.
-        text: its description.
+        code: the server's `err_code`.
+        text: the server's description of the error.
     """
 
     def __init__(self, code: int, text: str) -> None:
@@ -60,13 +60,13 @@ class JetStreamRefused(Exception):
 
 
 class NatsConnection:
-    """Dials until it is connected, and again when the connection is lost.
+    """A NATS connection that retries until it is connected and reconnects when it is lost.
 
     Attributes:
-        up: set while it is connected.
-        last_error: why it is not, in words; empty while it is.
-        max_payload: the largest message that the server takes, headers included.
-        budget: shared by all readers of streams.
+        up: set while connected.
+        last_error: the reason for being disconnected; empty while connected.
+        max_payload: the largest message that the server accepts, including headers.
+        budget: the memory budget shared by all stream readers.
     """
 
     def __init__(self, login: NatsLogin) -> None:
@@ -85,13 +85,13 @@ class NatsConnection:
         return self._login.jetstream_prefix
 
     def publish_subject(self, subject: str) -> str:
-        """Return where to publish a message for a stream. `$KV.` subjects do not cross into another domain."""
+        """Return the subject to publish to: `$KV.` subjects get the API prefix if a JetStream domain is set."""
         if subject.startswith("$KV.") and self._login.domain is not None:
             return f"{self.api_prefix}.{subject}"
         return subject
 
     def use_login(self, login: NatsLogin) -> None:
-        """Use these settings from now on. Reconnects if they, or the contents of their files, have changed."""
+        """Switch to this login, and reconnect if the login or the contents of its files have changed."""
         if login == self._login and login.files_digest() == self._files_digest:
             return
         self._login = login
@@ -100,8 +100,8 @@ class NatsConnection:
         self._lost.set()
 
     async def run(self) -> None:
-        """Keep the connection until cancelled."""
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        """Connect, and reconnect after each failure, until cancelled."""
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             client = Client()
             self._lost.clear()
@@ -109,11 +109,11 @@ class NatsConnection:
             try:
                 await self._connect(client)
             except (nats.errors.Error, OSError, TimeoutError, ValueError, EOFError) as error:
-                self._down(f"{self._servers}: {_said(error)}")
-                await _closed(client)
-                await asyncio.sleep(pauses.next_s())
+                self._down(f"{self._servers}: {_describe(error)}")
+                await _close(client)
+                await asyncio.sleep(backoff.next_s())
                 continue
-            pauses.reset()
+            backoff.reset()
             if client.is_closed:
                 self._lost.set()
             try:
@@ -125,7 +125,7 @@ class NatsConnection:
             finally:
                 self.up.clear()
                 self._client = None
-                await asyncio.shield(_closed(client))
+                await asyncio.shield(_close(client))
 
     @property
     def _servers(self) -> str:
@@ -133,7 +133,7 @@ class NatsConnection:
 
     def _down(self, why: str) -> None:
         if why != self.last_error:
-            event(_LOG, logging.WARNING, "NATS is away", reason=why)
+            event(_LOG, logging.WARNING, "NATS is unavailable", reason=why)
         self.last_error = why
 
     async def _connect(self, client: Client) -> None:
@@ -143,14 +143,14 @@ class NatsConnection:
 
         async def on_error(error: Exception) -> None:
             if client is self._client:
-                reasons.append(_said(error))
+                reasons.append(_describe(error))
             if not client.is_connected and not refused.done():
                 refused.set_exception(error)
 
         async def on_closed() -> None:
             if client is self._client:
                 if client.last_error is not None:
-                    reasons.append(_said(client.last_error))
+                    reasons.append(_describe(client.last_error))
                 self._down(reasons[0] if reasons else "the connection was lost")
                 self._lost.set()
 
@@ -177,7 +177,7 @@ class NatsConnection:
                 await asyncio.gather(connecting, return_exceptions=True)
 
     async def client(self) -> Client:
-        """The connection, when it is up."""
+        """Wait until the connection is up, and return its client."""
         while self._client is None:
             await self.up.wait()
         return self._client
@@ -189,9 +189,9 @@ class NatsConnection:
     async def listen(
         self, subject: str, taker: Callable[[Raw], None], on_error: Callable[[str], None] | None = None
     ) -> None:
-        """Call `taker` with each message on a subject, on every connection, until cancelled.
+        """Call `taker` with each message on a subject until cancelled, resubscribing after each reconnect.
 
-        A subscription that is denied is retried. `on_error` gets the reason, and an empty text once it works.
+        A denied subscription is retried. `on_error` gets the reason, and an empty string once the subscription works.
         """
         reported = ""
 
@@ -224,11 +224,11 @@ class NatsConnection:
                 await asyncio.sleep(RETRY_S_FIRST)
 
     async def api(self, name: str, question: dict[str, Any] | None = None) -> dict[str, Any]:
-        """Ask JetStream's API, `<api_prefix>.<name>`.
+        """Call the JetStream API at `<api_prefix>.<name>` and return the parsed response.
 
         Raises:
-            NatsUnavailable: no answer.
-            JetStreamRefused: the answer is an error.
+            NatsUnavailable: there was no response.
+            JetStreamRefused: the response is an error.
         """
         payload = b"" if question is None else json.dumps(question).encode()
         reply = await self.request(f"{self.api_prefix}.{name}", payload)
@@ -243,10 +243,10 @@ class NatsConnection:
         return answer
 
     async def request(self, subject: str, payload: bytes) -> Msg:
-        """Ask for one answer.
+        """Send a NATS request and return its response.
 
         Raises:
-            NatsUnavailable: none came.
+            NatsUnavailable: there was no response.
         """
         return await self.calling(
             lambda client: client.request(subject, payload, timeout=ANSWER_S_MAX),
@@ -256,16 +256,16 @@ class NatsConnection:
     async def calling(
         self, call: Callable[[Client], Awaitable[T]], concerns: Callable[[Client, Denial], bool] | None = None
     ) -> T:
-        """Call the library, for as long as the connection lives.
+        """Run `call` with the current client, and abort it if the connection is lost.
 
         Raises:
-            NatsUnavailable: there is no connection, it was lost meanwhile, or the server did not answer.
+            NatsUnavailable: there is no connection, it was lost during the call, or the server did not respond.
             NatsDenied: the server reported a permissions error that `concerns` this call.
         """
         client = self._client
         if client is None:
             raise NatsUnavailable(self.last_error)
-        doing = asyncio.ensure_future(call(client))
+        call_task = asyncio.ensure_future(call(client))
         lost = asyncio.ensure_future(self._lost.wait())
         denials: list[Denial] = []
 
@@ -276,35 +276,35 @@ class NatsConnection:
 
         client.on_denied.add(on_denied)
         try:
-            await asyncio.wait({doing, lost}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({call_task, lost}, return_when=asyncio.FIRST_COMPLETED)
             if denials:
                 raise NatsDenied(str(denials[0]))
-            if not doing.done():
+            if not call_task.done():
                 raise NatsUnavailable(self.last_error or "the connection was lost")
-            return doing.result()
+            return call_task.result()
         except nats.errors.NoRespondersError:
             raise NatsUnavailable(
-                f"JetStream does not answer on {self.api_prefix}: is it enabled on this server? "
+                f"JetStream does not respond on {self.api_prefix}: is it enabled on this server? "
                 "If it runs elsewhere, set `domain` or `api-prefix`"
             ) from None
         except (nats.errors.Error, OSError, TimeoutError) as error:
-            raise NatsUnavailable(_said(error)) from None
+            raise NatsUnavailable(_describe(error)) from None
         finally:
             client.on_denied.discard(on_denied)
             lost.cancel()
-            if not doing.done():
-                doing.cancel()
-                doing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+            if not call_task.done():
+                call_task.cancel()
+                call_task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
 
 
-async def _closed(client: Client) -> None:
+async def _close(client: Client) -> None:
     try:
         async with asyncio.timeout(CONNECT_S_MAX):
             await client.close()
     except (OSError, TimeoutError, nats.errors.Error):
-        return  # it is gone, which is what was wanted
+        return  # the connection is already closed
 
 
-def _said(error: Exception) -> str:
-    """What went wrong, in words."""
+def _describe(error: Exception) -> str:
+    """Return a readable description of a nats-py error."""
     return str(error).removeprefix("nats: ").strip("'\" ") or type(error).__name__

@@ -31,21 +31,21 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
 
 ACK_EVERY_S = 0.2
-"""Longest delay between a confirmation and its acknowledgement."""
+"""Maximum delay between the readers' confirmation of a message and its JetStream acknowledgement."""
 
 ACK_WAIT_S = 10
-"""After a restart of the bridge, unacknowledged messages are delivered again within this time."""
+"""The consumer's `ack_wait`: after a bridge restart, unacknowledged messages are redelivered within this time."""
 
 _PULL_MESSAGES, _PULL_BYTES, _PULL_S = 1000, 256 * 1024, 15.0
 _LOG = get_logger("bridge")
 
 
 class Durable:
-    """The durable consumer of one publication.
+    """The durable consumer that retains a publication's messages until all readers have stored them.
 
     Attributes:
-        name: of the consumer.
-        last_error: why messages are not held or not acknowledged; empty otherwise.
+        name: the consumer name.
+        last_error: why messages are not retained or not acknowledged; empty otherwise.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Durable:
         self._confirmations = Confirmations(readers)
         self._held: dict[int, tuple[str, str, AckMetadata]] = {}
         self._undelivered = 0
-        self._has_news = False
+        self._has_changed = False
 
     @property
     def waiting(self) -> int:
@@ -66,17 +66,17 @@ class Durable:
         return len(self._held) + self._undelivered
 
     def confirm(self, twin: int, filters: tuple[str, ...], sequence: int, cursor: Cursor | Peeker) -> None:
-        """Note that a twin has stored what matches `filters` through `sequence`; `cursor` is the one that serves it."""
+        """Record that a twin, served by `cursor`, has stored the messages matching `filters` up to `sequence`."""
         if isinstance(cursor, Peeker):
             now_s = asyncio.get_running_loop().time()
             self._confirmations.add(
                 twin, filters, Confirmation(min(sequence, cursor.position), cursor.newest_ns, now_s)
             )
-            self._has_news = True
+            self._has_changed = True
 
     async def run(self) -> None:
-        """Keep the consumer and acknowledge what is confirmed, until cancelled. The consumer stays on the server."""
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        """Create the consumer and acknowledge confirmed messages until cancelled. The consumer is never deleted."""
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             pulls = Pulls(self._connection, self._stream, self._hold)
             try:
@@ -89,7 +89,7 @@ class Durable:
                 self._report(unexpected(error))
             finally:
                 pulls.close()
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
     async def _create(self, pulls: Pulls) -> None:
         if (await stream_facts(self._connection, self._stream)).retention == "limits":
@@ -119,13 +119,13 @@ class Durable:
 
         client.on_denied.add(on_denied)
         try:
-            self._has_news, ack_error = True, ""
+            self._has_changed, ack_error = True, ""
             while True:
                 if not pulls.is_open:
                     await pulls.request(_PULL_MESSAGES, _PULL_BYTES, _PULL_S)
                 await pulls.wait(ACK_EVERY_S)
-                if self._has_news:
-                    self._has_news = False
+                if self._has_changed:
+                    self._has_changed = False
                     if acks := self._take_confirmed():
                         denials.clear()
                         await self._connection.calling(lambda _: client.write(acks))
@@ -136,17 +136,17 @@ class Durable:
             client.on_denied.discard(on_denied)
 
     def _hold(self, message: Raw) -> None:
-        place = place_of(message.reply)
-        self._held[place.sequence] = (message.subject, message.reply, place)
-        self._undelivered, self._has_news = place.pending, True
+        metadata = place_of(message.reply)
+        self._held[metadata.sequence] = (message.subject, message.reply, metadata)
+        self._undelivered, self._has_changed = metadata.pending, True
 
     def _take_confirmed(self) -> bytes:
-        """Return the commands that acknowledge the confirmed messages. A lost one is repeated after the redelivery."""
+        """Remove the confirmed messages and return their ack commands. A lost ack is resent after the redelivery."""
         self._confirmations.expire(asyncio.get_running_loop().time())
         confirmed = [
             sequence
-            for sequence, (subject, _, place) in self._held.items()
-            if self._confirmations.is_stored(subject, sequence, place.timestamp_ns)
+            for sequence, (subject, _, metadata) in self._held.items()
+            if self._confirmations.is_stored(subject, sequence, metadata.timestamp_ns)
         ]
         return b"".join(pub_cmd(self._held.pop(sequence)[1], "", b"") for sequence in confirmed)
 

@@ -1,4 +1,4 @@
-"""All buckets of a bridge: those that are published and those that are wanted come and go with the settings."""
+"""Lifecycle of a bridge's bucket publications and subscriptions, which start and stop with the settings."""
 
 import asyncio
 from collections.abc import Callable
@@ -34,11 +34,11 @@ if TYPE_CHECKING:
 
 
 class Buckets:
-    """The S3 side of a bridge, with one server.
+    """Manager of all bucket publications and subscriptions of a bridge, on one S3 server.
 
     Attributes:
-        server: answers the questions of others.
-        settings: those that hold now.
+        server: the handler of other bridges' bucket requests.
+        settings: the current settings.
     """
 
     commands = (OBJECTS, BYTES)
@@ -47,10 +47,10 @@ class Buckets:
         self, network: str, key: "SigningKey", settings: BucketSettings, data: Path, ask: Ask,
         is_direct: Callable[[int], bool], authors: Authors, messages: Callable[[], int] = int,
     ) -> None:  # fmt: skip
-        """Keep notes and unfinished work in `data`; `messages` counts those that the bridge has carried.
+        """Open the databases below `data`. `messages` returns the bridge's message count, for throttling.
 
         Raises:
-            OtherError: the notes cannot be used.
+            OtherError: a database cannot be opened.
         """
         self._network, self._ask, self._is_direct, self._authors = network, ask, is_direct, authors
         self._folder = data / "objects"
@@ -67,12 +67,12 @@ class Buckets:
         self._pace = Pace(settings.hash_bytes_per_s, self._common_pace)
         self._publishers: dict[Publication, Publisher] = {}
         self._followers: dict[WantedBucket, BucketFollower] = {}
-        self._coming: set[bytes] = set()
-        self._troubles: dict[Publication | WantedBucket, str] = {}
+        self._fetching_roots: set[bytes] = set()
+        self._errors: dict[Publication | WantedBucket, str] = {}
         self._tasks: dict[Publication | WantedBucket, asyncio.Task[None]] = {}
 
     async def apply(self, settings: BucketSettings, tasks: asyncio.TaskGroup) -> None:
-        """Bring what runs in line with these settings."""
+        """Start and stop bucket publications and subscriptions to match `settings`."""
         self.settings = settings
         self._store.use_login(settings.login)
         wanted = {*settings.publish, *settings.subscribe}
@@ -80,7 +80,7 @@ class Buckets:
         await end_tasks([self._tasks.pop(one) for one in gone])
         for one in gone:
             self._withdraw(one)
-            self._troubles.pop(one, None)
+            self._errors.pop(one, None)
         for publication in settings.publish:
             if publication not in self._tasks:
                 work = keep_running(partial(self._publish, publication), partial(self._stopped, publication))
@@ -100,7 +100,7 @@ class Buckets:
             publication,
             self._folder / "trees",
         )
-        publisher.last_error = self._troubles.pop(publication, "")  # until a listing succeeds
+        publisher.last_error = self._errors.pop(publication, "")  # until a listing succeeds
         self._publishers[publication] = publisher
         self._offer()
         await publisher.run()
@@ -113,16 +113,16 @@ class Buckets:
         store = self._store.writing(wanted.write)
         follower = (BucketFollower if self._scratch is None else DryRun)(
             self._network, author, (*peers, *wanted.also), wanted, store, self._subscribed,
-            self._folder / "fetching", self._ask, self._is_direct, self._locate, self._coming, self._common_pace,
-            self.settings.single_run,
+            self._folder / "fetching", self._ask, self._is_direct, self._locate, self._fetching_roots,
+            self._common_pace, self.settings.single_run,
         )  # fmt: skip
-        follower.failures.feed = self._troubles.pop(wanted, follower.failures.feed)  # until the author responds
+        follower.failures.feed = self._errors.pop(wanted, follower.failures.feed)  # until the author responds
         self._followers[wanted] = follower
         self._offer()
         await follower.run()
 
     def _stopped(self, one: Publication | WantedBucket, why: str) -> None:
-        self._troubles[one] = why
+        self._errors[one] = why
         self._withdraw(one)
 
     def _withdraw(self, one: Publication | WantedBucket) -> None:
@@ -137,7 +137,7 @@ class Buckets:
         self.server.holders = tuple(self._followers.values())
 
     async def _locate(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """Where this content is, in any bucket that we know."""
+        """Return bucket, key, ETag and size of a local object with this root hash, from any known bucket."""
 
         def look() -> tuple[str, str, str, int] | None:
             for follower in tuple(self._followers.values()):
@@ -153,15 +153,15 @@ class Buckets:
         return await asyncio.to_thread(look)
 
     async def answer(self, peer: int, command: str, payload: bytes) -> bytes:
-        """Answer one of `commands`.
+        """Handle a peer's `bridge.objects` or `bridge.bytes` request and return the response.
 
         Raises:
-            PeerError: why it is not answered; the asker is told.
+            PeerError: the request is rejected; the error is returned to the peer.
         """
         return await (self.server.changes if command == OBJECTS else self.server.contents)(peer, payload)
 
     async def execute(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Execute an operator command; see `control.Handler`."""
+        """Execute the operator command `check`, `check-progress` or `confirm`, and return its result."""
         if self._scratch is not None:
             raise BadRequest("a dry run is in progress: repeat the command when it has ended")
         return await self._operations.execute(
@@ -169,31 +169,31 @@ class Buckets:
         )
 
     def happened(self, event: bytes) -> None:
-        """Take a notification of the S3 server: it only says where to look."""
+        """Handle an S3 event notification by having the publishers recheck the objects that it names."""
         for bucket, key in changed_objects(event):
             for publisher in self._publishers.values():
                 if publisher.bucket.name == bucket:
                     publisher.look([key])
 
     def status(self) -> dict[str, list[dict[str, Any]]]:
-        """Each bucket: how much is here, what is on its way, the last error."""
+        """Return the object counts, transfer progress and last error of each published and subscribed bucket."""
         return {
             "published": [
                 of_publisher(self._publishers[one], one.readers)
                 if one in self._publishers
-                else of_stopped(one, self._troubles.get(one, "not asked yet"))
+                else of_stopped(one, self._errors.get(one, "not asked yet"))
                 for one in self.settings.publish
             ],
             "subscribed": [
                 of_follower(one.source, self._followers[one])
                 if one in self._followers
-                else of_unknown(one, self._troubles.get(one, "not asked yet"))
+                else of_unknown(one, self._errors.get(one, "not asked yet"))
                 for one in self.settings.subscribe
             ],
         }
 
     async def close(self) -> None:
-        """Stop all of it."""
+        """Stop all publications and subscriptions, and close the S3 client and the databases."""
         with suppress(asyncio.CancelledError):
             await end_tasks(self._tasks.values())
         self.server.close()

@@ -1,6 +1,6 @@
-"""Asks what has changed in a bucket, and notes it: its author, and others who hold it while the author is away.
+"""Polling of a remote bucket's changes into the local database, from the author or, while it is offline, from mirrors.
 
-Only the author moves the position. Of a holder's answer nothing is believed but the changes, which are signed.
+Only the author's responses advance the position. From a mirror's response, only the signed changes are trusted.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from rmb_peer.bridges.objects.subscribed import SubscribedBucket
 from rmb_peer.protocol.errors import RmbError
 
 WAIT_S, TIMEOUT_S = 8.0, 20.0
-"""How long the author may hold a request, and after how long without a response it counts as offline."""
+"""Long-poll duration of a request for changes, and the timeout after which the author counts as offline."""
 
 ARCHIVED_EVERY_S = 3600.0
 """How often archived objects are requested again, in case they have been restored."""
@@ -27,15 +27,15 @@ EMPTY_EVERY_S = 0.1
 """Shortest time between two requests when the author returns no changes instead of waiting for some."""
 
 HOLDERS_S_MAX = 60.0
-"""Longest time spent on holders before the author is tried again."""
+"""Maximum time spent querying mirrors before the author is tried again."""
 
 
 class ChangeFeed:
-    """That of one subscription.
+    """Reader of one subscription's bucket changes, which it records in the database.
 
     Attributes:
-        has_caught_up: whether the author's last answer left nothing to note.
-        has_all_so_far: whether all changes are noted that an author with an unreadable source can announce.
+        has_caught_up: whether the author's last response left no changes to record.
+        has_all_so_far: whether all changes are recorded that an author with an unreadable source can announce.
         listing: the state of the source in that response; `None` if the author's release does not report it.
     """
 
@@ -43,7 +43,7 @@ class ChangeFeed:
         self, sources: Sources, notes: SubscribedBucket, news: Callable[[], None], *,
         deletions: Deletions | None = None, needs_fresh: bool = False,
     ) -> None:  # fmt: skip
-        """Call `news` whenever something is noted. With `needs_fresh`, catch up with a listing that begins from now."""
+        """Call `news` after recording changes. With `needs_fresh`, require a source listing that starts after now."""
         self._sources, self._notes, self._news = sources, notes, news
         self._deletions = None if deletions is None or deletions.limit is None else deletions
         self.listing: Listing | None = None
@@ -52,7 +52,7 @@ class ChangeFeed:
         self._needs_review = True
         self.has_caught_up = self.has_all_so_far = False
         self._began_at = 0
-        self._handed_on: dict[int, int] = {}  # the last change that each holder has told
+        self._mirror_positions: dict[int, int] = {}  # the last change number received from each mirror
 
     @property
     def listed_s_ago(self) -> float | None:
@@ -62,24 +62,24 @@ class ChangeFeed:
         return self.listing.age_s + time.monotonic() - self._responded_s
 
     async def ask_author(self, *, wait: bool) -> None:
-        """Note its next changes; with `wait` it holds the question while there are none.
+        """Request the next changes from the author and record them. With `wait`, long-poll until there are some.
 
         Raises:
-            RmbError, TimeoutError: it does not answer, or not as it should.
+            RmbError, TimeoutError: the author does not respond, or its response is invalid.
         """
         notes = self._notes
         question = replace(
-            self._question(notes.number), wait_s=WAIT_S if wait else 0.0, until_whole=not self.has_caught_up,
+            self._make_request(notes.number), wait_s=WAIT_S if wait else 0.0, until_whole=not self.has_caught_up,
             began_at=self._began_at, seen_revision=0 if self.listing is None else self.listing.revision,
             listed_within_s=0.0 if self._fresh_since_s is None else max(0.001, time.monotonic() - self._fresh_since_s),
             run=notes.run,
         )  # fmt: skip
         clock = asyncio.get_running_loop().time
         began_s = clock()
-        reply, changes = await self._ask(self._sources.twins[0], question)
+        reply, changes = await self._request_changes(self._sources.twins[0], question)
         if reply.incarnation_ns != notes.incarnation_ns or reply.after != notes.number:
             if reply.after != 0:
-                raise BadRecord("an answer about other changes than those that were asked for")
+                raise BadRecord("the response does not start at the requested change")
             self.has_caught_up = False
             await asyncio.to_thread(notes.begin_anew, reply.incarnation_ns)
         if reply.after == 0:
@@ -92,12 +92,12 @@ class ChangeFeed:
         self._needs_review |= bool(changes) or not self.has_caught_up
         if reply.through >= reply.last:
             await self._review()
-        await self._note_listing(reply.listing)
+        await self._record_listing(reply.listing)
         listing = reply.listing or Listing()
         is_current = reply.through >= reply.last and self._fresh_since_s is None
         self.has_caught_up = is_current and (reply.is_whole or listing.is_complete)
         self.has_all_so_far = (is_current and not listing.hashing) or (bool(listing.error) and not changes)
-        self._handed_on.clear()
+        self._mirror_positions.clear()
         self._news()
         if wait and not changes:
             await asyncio.sleep(began_s + EMPTY_EVERY_S - clock())
@@ -107,7 +107,7 @@ class ChangeFeed:
             await asyncio.to_thread(self._deletions.review, time.time())
         self._needs_review = False
 
-    async def _note_listing(self, listing: Listing | None) -> None:
+    async def _record_listing(self, listing: Listing | None) -> None:
         before, self.listing, self._responded_s = self.listing, listing, time.monotonic()
         if listing is None or listing.is_fresh:
             self._fresh_since_s = None
@@ -117,30 +117,32 @@ class ChangeFeed:
             await asyncio.to_thread(self._notes.reconsider, ARCHIVED)
 
     async def ask_holders(self) -> None:
-        """Note what the others know. That the author is away is the trouble to tell of, not that they are."""
+        """Record the changes that the mirrors have. Their errors are ignored: the author's outage is reported."""
         with suppress(TimeoutError):
             async with asyncio.timeout(HOLDERS_S_MAX):
-                await asyncio.gather(*map(self._ask_holder, self._sources.twins[1:]))
-        if self._handed_on:
+                await asyncio.gather(*map(self._read_mirror, self._sources.twins[1:]))
+        if self._mirror_positions:
             await self._review()
             self._news()
 
-    async def _ask_holder(self, twin: int) -> None:
+    async def _read_mirror(self, twin: int) -> None:
         with suppress(RmbError, TimeoutError):
             while True:
-                question = self._question(self._handed_on.get(twin, self._notes.number))
-                reply, changes = await self._ask(twin, question)
+                question = self._make_request(self._mirror_positions.get(twin, self._notes.number))
+                reply, changes = await self._request_changes(twin, question)
                 if not changes or reply.after != question.after:
                     return
                 await asyncio.to_thread(self._notes.note_handed_on, changes)
-                self._handed_on[twin], self._needs_review = changes[-1][0].number, True
+                self._mirror_positions[twin], self._needs_review = changes[-1][0].number, True
                 self._news()
 
-    def _question(self, after: int) -> ObjectsQuestion:
+    def _make_request(self, after: int) -> ObjectsQuestion:
         sources = self._sources
         return ObjectsQuestion(sources.network, sources.author, sources.bucket, self._notes.incarnation_ns, after)
 
-    async def _ask(self, twin: int, question: ObjectsQuestion) -> tuple[ObjectsReply, list[tuple[Change, bytes]]]:
+    async def _request_changes(
+        self, twin: int, question: ObjectsQuestion
+    ) -> tuple[ObjectsReply, list[tuple[Change, bytes]]]:
         answer = await self._sources.answer_of(twin, OBJECTS, question.to_bytes(), TIMEOUT_S)
         reply = ObjectsReply.from_bytes(answer)
         return reply, await asyncio.to_thread(reply.verified, question)

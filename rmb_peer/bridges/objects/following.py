@@ -1,7 +1,7 @@
-"""Follows a bucket of another author: notes what changes there, and brings it here.
+"""The subscriber side of bucket replication: records a remote bucket's changes and applies them to the local bucket.
 
-Changes are noted first and fetched then, so that nothing is asked for twice, whatever is killed. Small objects travel
-several to a question; those of one part a few at a time, and larger ones one after the other, beside them.
+Changes are recorded before they are fetched, so a crash never causes a repeated request for them. Small objects are
+fetched in batches, single-part objects a few at a time, and multipart objects one at a time, all concurrently.
 """
 
 import asyncio
@@ -43,47 +43,47 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.printable import printable
 
 SMALL_BYTES = RELAYED_BYTES
-"""Up to this size an object is one piece."""
+"""Maximum size of a small object, which is fetched as one byte range."""
 
 BATCH = 64
-"""Small objects of one question."""
+"""Maximum number of small objects per request."""
 
 BATCHES_UNDER_WAY = 4
 BATCH_BYTES = 1024 * 1024
-"""Of one question for them, over a direct link."""
+"""Maximum bytes in one request for small objects over a direct link."""
 
 MEDIUM_UNDER_WAY = 4
-"""Objects of one part."""
+"""Number of single-part objects that are fetched concurrently."""
 
 COPY_BYTES_MAX = 256 * 1024**2
-"""Larger objects are copied in parts: S3 takes 5 GiB at most in one request, and may be silent while it works."""
+"""Size above which an object is copied in parts. S3 copies at most 5 GiB per request, and may be silent meanwhile."""
 
 RETRY_S_MAX = 5.0
-"""Longest pause between two requests to an author that fails."""
+"""Maximum backoff between failed requests to the author."""
 
 SIDECARS_MAX = 100_000
-"""Existing sidecars that a new subscription keeps in memory; other objects are adopted by hashing them."""
+"""Maximum number of existing sidecar keys that a new subscription loads; other objects are adopted by hashing them."""
 
 STALL_S = 20.0
-"""A backlog that does not move for this long is an error."""
+"""Time without progress after which a backlog is reported as an error."""
 
 Locate = Callable[[bytes], Awaitable[tuple[str, str, str, int] | None]]
-"""Bucket, key, ETag and size of an object here that has a content."""
+"""Callback that returns bucket, key, ETag and size of a local object with the given root hash, if there is one."""
 
 _LOG = get_logger("bridge")
 
 
 class BucketFollower:
-    """One subscription.
+    """Replicator of one remote bucket into a local bucket.
 
     Attributes:
-        author: whose bucket it is.
-        subscription: what is wanted of it.
-        notes: what is wanted and what is here.
+        author: the publisher's key.
+        subscription: the subscription's settings.
+        notes: the database of pending and stored objects.
         feed, local, comparison, audit, deletions, failures: see their classes.
-        counts: objects fetched, removed, copied, and what went wrong.
-        rate: at which contents come.
-        sidecars: of the local bucket.
+        counts: objects fetched, removed and copied, and failures.
+        rate: the measured download rate.
+        sidecars: the sidecars of the local bucket.
     """
 
     def __init__(
@@ -91,12 +91,12 @@ class BucketFollower:
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
         coming: set[bytes], pace: Pace | None = None, single_run: SingleRun | None = None,
     ) -> None:  # fmt: skip
-        """Bring the objects of `wanted` into `store`; `twins` are asked, the author's own first.
+        """Replicate `wanted` into `store` from `twins`, the first of which is the author's.
 
-        All subscriptions of a bridge share `pace`, and `coming`: the contents that are on their way.
+        All subscriptions of a bridge share `pace`, and `coming`: the root hashes that are being downloaded.
         """
         self.author, self.subscription, self._store, self._folder = author, wanted, store, folder
-        self._locate, self._coming, self._single_run = locate, coming, single_run
+        self._locate, self._fetching_roots, self._single_run = locate, coming, single_run
         self.notes = notes = SubscribedBucket(database, author, wanted)
         self.sources = Sources(network, author, wanted.remote, twins, ask, is_direct)
         self.counts: Counter[str] = Counter()
@@ -104,7 +104,7 @@ class BucketFollower:
         self.sidecars = Sidecars(store, wanted.local, self.failures.sidecar_failed)
         self._lost_count = 0
         self.rate = Rate()
-        self._line = TransferContext(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
+        self._transfer = TransferContext(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
         self.deletions = Deletions(database, notes.id, wanted)
         self.feed = ChangeFeed(
             self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None
@@ -124,7 +124,7 @@ class BucketFollower:
 
     @property
     def large(self) -> tuple[Wanted, LargeFetch] | None:
-        """The largest object that is on its way in pieces."""
+        """The largest object that is being fetched in byte ranges, with its transfer; `None` if there is none."""
         return max(self._fetches.items(), key=lambda item: item[0].size, default=None)
 
     @property
@@ -134,7 +134,7 @@ class BucketFollower:
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing is left to do, or the rest needs an operator."""
+        """Whether replication has finished, or the remaining work needs an operator."""
         if self.audit.is_bucket_missing:
             return True
         listing = self.feed.listing
@@ -144,7 +144,7 @@ class BucketFollower:
 
     @property
     def last_error(self) -> str:
-        """Why the local bucket is not known to follow the source; empty if it is."""
+        """The errors that keep the local bucket from being verifiably in sync with the source; empty if none."""
         listing, held, replaced = self.feed.listing, self.deletions.held, self.audit.latest.counts[REPLACED]
         if not self.notes.totals().wanted:
             self._lost_count = 0
@@ -190,28 +190,28 @@ class BucketFollower:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether all changes of the author are noted."""
+        """Whether all of the author's changes are recorded in the database."""
         return self.feed.has_caught_up
 
     @property
     def remote_bucket(self) -> str:
-        """See `Holder`."""
+        """The name of the bucket at the publisher."""
         return self.subscription.remote
 
     @property
     def readers(self) -> Readers:
-        """See `Holder`."""
+        """The twins that may fetch the replicated objects from this bridge."""
         return self.subscription.readers
 
     def place(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """See `Holder`."""
+        """Return bucket, key, ETag and size of a replicated object with this root hash, or `None`."""
         held = self.notes.find(root)
         if held is None:
             return None
         return self.subscription.local, self.subscription.prefix + held.key, held.etag, held.size
 
     async def run(self) -> None:
-        """Follow until cancelled."""
+        """Replicate the bucket until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.sidecars.run(self.notes, self.subscription.prefix, lambda: bool(self._busy)))
             tasks.create_task(self.audit.run())
@@ -220,7 +220,7 @@ class BucketFollower:
             await self._changes()
 
     async def _changes(self) -> None:
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         has_looked = self.notes.number > 0
         while True:
             try:
@@ -233,17 +233,17 @@ class BucketFollower:
                         self.sources.abandon(self.sources.twins[0], STALL_S)
                         self._wake()
                     self._has_author, self.failures.feed = True, ""
-                    pauses.reset()
+                    backoff.reset()
             except StoreError as error:
                 self.failures.feed_failed(str(error))
             except (RmbError, TimeoutError) as error:
                 self._has_author = False
                 self.failures.feed_failed(str(error) or "the publisher does not respond")
                 await self.feed.ask_holders()
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
     def refresh(self) -> None:
-        """Act on what an operator command has changed."""
+        """Trigger an audit and wake the workers after an operator command has changed the database."""
         self.audit.soon()
         self._wake()
 
@@ -260,7 +260,7 @@ class BucketFollower:
 
     @contextmanager
     def _reported(self, *objects: Wanted) -> Iterator[None]:
-        """An object that makes trouble stays wanted, and holds up no other."""
+        """Record an exception in the block as a failure of `objects`, which stay pending and block no others."""
         try:
             yield
         except (NotFetched, StoreError, OSError) as error:
@@ -272,13 +272,16 @@ class BucketFollower:
             self.failures.failed(unexpected(error), *objects)
 
     def _claim(self, one: Wanted, claims: ExitStack) -> bool:
-        """Whether it is for us to fetch this content; otherwise it is copied when it has come."""
+        """Claim the download of an object's content; return false if another task is already fetching that content.
+
+        The object is then copied locally once the other download has finished.
+        """
         if not one.size:
             return True
-        if one.root in self._coming:
+        if one.root in self._fetching_roots:
             return False
-        self._coming.add(one.root)
-        claims.callback(self._coming.discard, one.root)
+        self._fetching_roots.add(one.root)
+        claims.callback(self._fetching_roots.discard, one.root)
         return True
 
     # --- small objects ------------------------------------------------------------------------------------------------
@@ -294,7 +297,7 @@ class BucketFollower:
                     is_ours = self._claim(one, claims)
                     if one.root == GONE:
                         await self._remove(one)
-                    elif not await self._settled_here(one) and is_ours:
+                    elif not await self._complete_locally(one) and is_ours:
                         to_ask.append(one)
             await self._fetch_small(to_ask)
 
@@ -328,11 +331,11 @@ class BucketFollower:
             stored = await asyncio.gather(
                 *(self._store_small(*one, *tree, twin) for one, tree in zip(got, trees, strict=True))
             )
-            await self._held([made for made in stored if made is not None], "fetched")
+            await self._mark_stored([made for made in stored if made is not None], "fetched")
             to_ask = to_ask[len(got) :]
 
     async def _pieces(self, pieces: Sequence[Piece]) -> tuple[list[bytes | memoryview], int]:
-        await self._line.pace.take(sum(piece.length for piece in pieces))
+        await self._transfer.pace.take(sum(piece.length for piece in pieces))
         return await self.sources.pieces(pieces)
 
     async def _store_small(
@@ -340,7 +343,7 @@ class BucketFollower:
     ) -> tuple[Wanted, str] | None:
         if root != one.root:
             self.sources.sent_wrong(twin)
-            self.failures.failed(f"twin {twin} sent something else as the content of {one.key}", one)
+            self.failures.failed(f"twin {twin} sent content with the wrong hash for {one.key}", one)
             return None
         key = self.subscription.prefix + one.key
         try:
@@ -353,11 +356,11 @@ class BucketFollower:
         self.rate.add(time.monotonic(), len(content))
         return one, etag
 
-    # --- every object -------------------------------------------------------------------------------------------------
+    # --- objects of any size ------------------------------------------------------------------------------------------
 
-    async def _settled_here(self, one: Wanted, fetch: LargeFetch | None = None) -> bool:
-        """Whether nothing has to be fetched: it is not wanted, or its content is here already."""
-        if why := await self._why_left_out(one):
+    async def _complete_locally(self, one: Wanted, fetch: LargeFetch | None = None) -> bool:
+        """Try to finish an object without a download, by skipping, adopting or copying it; return whether it worked."""
+        if why := await self._why_skipped(one):
             await self._leave_out(one, why)
             return True
         key = self.subscription.prefix + one.key
@@ -374,26 +377,26 @@ class BucketFollower:
             etag = await self._copy(one, there[:2], there[2], fetch)
         except (ObjectChanged, ObjectGone):
             return False
-        await self._held([(one, etag)], "copied")
+        await self._mark_stored([(one, etag)], "copied")
         return True
 
-    async def _why_left_out(self, one: Wanted) -> str:
+    async def _why_skipped(self, one: Wanted) -> str:
         policy = self.subscription
         if unsafe := unsafe_key(policy.prefix, one.key) or unsafe_headers(one.headers):
             self.failures.unsafe(one, unsafe)
             return unsafe
-        return policy.refusal(one.key, one.size) or ("" if policy.overwrite else await self._other_there(one))
+        return policy.refusal(one.key, one.size) or ("" if policy.overwrite else await self._overwrite_conflict(one))
 
     async def _leave_out(self, one: Wanted, why: str) -> None:
         self.counts["left out"] += 1
         await asyncio.to_thread(self.notes.left, one, why)
 
     def _may_exist(self, one: Wanted) -> bool:
-        """False saves a request for each object that the latest listing did not show."""
+        """Return whether the object may exist locally, judging by the database and the last listing, without a HEAD."""
         return one.held_etag is not None or self.comparison.may_be_unknown(one.key)
 
     async def _adopt(self, one: Wanted, fetch: LargeFetch | None) -> bool:
-        """Keep an object that is already there with the right content, and correct its metadata."""
+        """Adopt an existing local object if it has the right content, fixing its metadata; return whether it did."""
         policy = self.subscription
         try:
             there = await self.local.head(one.key, tags=policy.write.tags)
@@ -406,12 +409,12 @@ class BucketFollower:
                 etag = await self._copy(one, (policy.local, policy.prefix + one.key), etag, fetch)
         except StoreError:  # fetching replaces it, or reports what is wrong with the bucket
             return False
-        await self._held([(one, etag)], "adopted")
+        await self._mark_stored([(one, etag)], "adopted")
         return True
 
     async def _copy(self, one: Wanted, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
         bucket, key = self.subscription.local, self.subscription.prefix + one.key
-        if (await self._store.head(*source))[0].etag != etag:  # not every server heeds the condition of a copy
+        if (await self._store.head(*source))[0].etag != etag:  # some servers ignore a copy's condition
             raise ObjectChanged(f"{'/'.join(source)} has changed")
         if fetch is not None and one.size > COPY_BYTES_MAX:
             made = await fetch.copy(source, etag)
@@ -419,21 +422,21 @@ class BucketFollower:
             made = await self._store.copy(bucket, key, source, etag, one.headers)
         if one.size > GROUP_BYTES and source != (bucket, key):
             outboard = source[0], outboard_key(source[1])
-            with suppress(ObjectGone):  # only those who ask us for the content need it
+            with suppress(ObjectGone):  # only needed to serve the object to other bridges
                 version, _ = await self._store.head(*outboard)
                 await self._store.copy(bucket, outboard_key(key), outboard, version.etag, ())
         return made
 
-    async def _other_there(self, one: Wanted) -> str:
+    async def _overwrite_conflict(self, one: Wanted) -> str:
         there = await self.local.head(one.key)
         is_ours = there is None or there[0].etag == one.held_etag
         return "" if is_ours else "another object has its key here, and is not overwritten"
 
     async def _may_delete(self, one: Wanted) -> bool:
-        return self.subscription.deletes and one.held_etag is not None and not await self._other_there(one)
+        return self.subscription.deletes and one.held_etag is not None and not await self._overwrite_conflict(one)
 
     async def _remove(self, one: Wanted) -> None:
-        """The author has deleted it. What somebody else has put there since stays."""
+        """Apply the author's deletion of an object, unless another writer has replaced the local copy."""
         policy = self.subscription
         key = policy.prefix + one.key
         if await self._may_delete(one):
@@ -447,7 +450,7 @@ class BucketFollower:
 
     def _fetch_of(self, one: Wanted) -> LargeFetch:
         target = self.subscription.local, self.subscription.prefix + one.key
-        return LargeFetch(self._store, target, one, self.notes, self._line, self._folder)
+        return LargeFetch(self._store, target, one, self.notes, self._transfer, self._folder)
 
     async def _large(self, batch: Sequence[Wanted]) -> None:
         (one,) = batch
@@ -456,7 +459,7 @@ class BucketFollower:
             fetch = self._fetches[one] = self._fetch_of(one)
             claims.callback(self._fetches.pop, one)
             is_ours = self._claim(one, claims)
-            if await self._settled_here(one, fetch):
+            if await self._complete_locally(one, fetch):
                 await fetch.clear_away()
             elif is_ours:
                 try:
@@ -469,9 +472,9 @@ class BucketFollower:
                     await self._store.put(self.subscription.local, key, file)
                 fetch.outboard.unlink()
                 await fetch.clear_away()
-                await self._held([(one, etag)], "fetched")
+                await self._mark_stored([(one, etag)], "fetched")
 
-    async def _held(self, objects: Sequence[tuple[Wanted, str]], how: str) -> None:
+    async def _mark_stored(self, objects: Sequence[tuple[Wanted, str]], how: str) -> None:
         self.counts[how] += len(objects)
         await asyncio.to_thread(self.notes.held, objects)
         self.sidecars.wake()
@@ -480,5 +483,5 @@ class BucketFollower:
 
 
 def _trees(contents: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
-    """Root and outboard of each; in one go, because messages need the same few threads."""
+    """Return the root hash and outboard of each content, in one thread call since messages share the thread pool."""
     return [encode_outboard(content, engine=small_engine()) for content in contents]

@@ -1,7 +1,6 @@
-"""Watches a bucket that is published: finds what changes, hashes it, and gives it a change number.
+"""The publisher side of bucket replication: detects changed objects, hashes them and assigns change numbers.
 
-A change is found by ETag, size and time together. The listing is what counts; events of the server only make it
-quicker.
+A change is detected by ETag, size and modification time. Listings are authoritative; S3 events only reduce the delay.
 """
 
 import asyncio
@@ -39,14 +38,14 @@ from rmb_peer.runtime.logs import event, get_logger
 keep_former_names(__name__)
 
 SMALL_BYTES = 1024 * 1024
-"""Objects up to this size are read at once, several at a time; larger ones one after the other."""
+"""Objects up to this size are read in one request, several at a time; larger ones are hashed one at a time."""
 
 WORKERS = 12
 CACHE_BYTES, CACHE_OBJECTS = 4 * 1024 * 1024, 4096
-"""Contents of small objects that are kept for those who will ask for them now."""
+"""Size limits of the cache of recently hashed small objects, which subscribers are about to request."""
 
 PUT_BYTES_MAX = 5 * 1024**3
-"""S3's limit for one upload. The tree of an object above 1.25 TiB is larger, and stays in the data directory."""
+"""S3's limit for one upload. The hash tree of an object above 1.25 TiB is larger, and stays in the data directory."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.5, 5.0
 
@@ -54,22 +53,22 @@ _LOG = get_logger("bridge")
 
 
 class Publisher:
-    """One bucket.
+    """Watcher of one published bucket that turns its changed objects into numbered changes.
 
     Attributes:
-        bucket: what is known of it.
-        counts: objects hashed, and what went wrong.
+        bucket: the bucket's change log.
+        counts: objects hashed, and failures.
         hashing: objects that wait to be hashed, with their sizes.
-        listings: when it was listed.
-        trees: the hash trees that are not in the bucket.
-        selected: set once `bucket` holds nothing that the publication leaves out.
+        listings: the schedule and state of the listings.
+        trees: the hash trees that are stored locally instead of in the bucket.
+        selected: set once `bucket` holds no object that the publication excludes.
     """
 
     def __init__(
         self, store: S3Store, bucket: PublishedBucket, folder: Path, poll_s: float, pace: Pace,
         publication: Publication | None = None, trees: Path | None = None,
     ) -> None:  # fmt: skip
-        """Watch it with a listing every `poll_s`; keep unfinished work in `folder`, and hash trees below `trees`."""
+        """List the bucket every `poll_s`; keep hashing checkpoints in `folder`, and hash trees below `trees`."""
         self._store, self.bucket, self._folder, self._poll_s, self._pace = store, bucket, folder, poll_s, pace
         self._publication = publication or Publication(bucket.name)
         self.counts: Counter[str] = Counter()
@@ -78,15 +77,15 @@ class Publisher:
         self.trees = LocalTrees((trees or folder / "trees") / bucket.name)
         self.selected = asyncio.Event()
         self._problems = Problems()
-        self._excluded = self._pruned_at = self._told_revision = 0
+        self._excluded = self._pruned_at = self._notified_revision = 0
         self._has_progress = asyncio.Event()
         self.news = asyncio.Event()
-        """Set, and replaced, when there are new changes or `listing` has changed."""
+        """Event that is set, and then replaced, when there are new changes or the listing state has changed."""
         self._small: asyncio.Queue[tuple[str, Version]] = asyncio.Queue(4 * WORKERS)
         self._large: asyncio.Queue[tuple[str, Version]] = asyncio.Queue()
-        self._looked_at: set[str] = set()
-        self._looking: set[str] = set()
-        self._look = asyncio.Event()
+        self._to_check: set[str] = set()
+        self._checking: set[str] = set()
+        self._check_due = asyncio.Event()
         self._storing: set[bytes] = set()  # roots of local trees that are not announced yet
         self._vanished: dict[str, Version] = {}
         self._again: set[str] = set()
@@ -98,7 +97,7 @@ class Publisher:
         self._sidecars.is_read_only = self._publication.read_only
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """List the bucket, hash changed objects and record their changes until cancelled."""
         if self._publication.prefix or self._publication.exclude:
             withdrawn = await asyncio.to_thread(self.bucket.withdraw, self._publication.publishes)
             if withdrawn:
@@ -110,24 +109,30 @@ class Publisher:
             for _ in range(WORKERS):
                 tasks.create_task(self._work(self._small))
             sidecars = self._sidecars.run(self.bucket, "", lambda: bool(self.hashing))
-            for work in (self._work(self._large), self._number(), sidecars, self._look_at_named(), self._settle()):
+            for work in (
+                self._work(self._large),
+                self._record_changes(),
+                sidecars,
+                self._check_queued_keys(),
+                self._track_listings(),
+            ):
                 tasks.create_task(work)
             await self._watch()
 
     def look(self, keys: Iterable[str]) -> None:
-        """Something has happened to these objects."""
-        self._looked_at.update(key for key in keys if not key.startswith(PREFIX) and self._publication.publishes(key))
-        self._look.set()
+        """Queue these keys to be checked for changes, without waiting for the next listing."""
+        self._to_check.update(key for key in keys if not key.startswith(PREFIX) and self._publication.publishes(key))
+        self._check_due.set()
 
     def cached(self, root: bytes) -> bytes | None:
-        """The content of a small object that was hashed a moment ago."""
+        """Return the content of a recently hashed small object by its root hash, or `None` if it is not cached."""
         return self._cache.get(root)
 
     # --- state --------------------------------------------------------------------------------------------------------
 
     @property
     def last_error(self) -> str:
-        """Why the bucket cannot be listed, an object cannot be read or a sidecar cannot be written."""
+        """The current error in listing the bucket, reading an object or writing a sidecar; empty if none."""
         return self.listings.error or self.listing().trouble or self._sidecars.last_error
 
     @last_error.setter
@@ -135,7 +140,7 @@ class Publisher:
         self.listings.error = why
 
     def listing(self, since_s: float | None = None) -> Listing:
-        """Return the state of the source for a subscriber, which may have requested a listing since `since_s`."""
+        """Return the listing state to send to a subscriber. It is fresh if a listing begun since `since_s` is done."""
         listings, problems = self.listings, self._problems
         is_complete = self.bucket.is_whole or (math.isfinite(listings.settled_s) and not problems.unreadable)
         state = is_complete, listings.error, problems.unreadable, problems.archived
@@ -152,7 +157,7 @@ class Publisher:
         )
 
     def details(self) -> dict[str, Any]:
-        """Return the part of the status that says what is not published, and why."""
+        """Return the status fields about the listing and about excluded, unreadable and archived objects."""
         listing = self.listing()
         return {
             "listed_s_ago": None if listing.age_s is None else round(listing.age_s, 1),
@@ -173,18 +178,18 @@ class Publisher:
         elif self._problems.discard(key):
             self._has_progress.set()
 
-    # --- finding changes ----------------------------------------------------------------------------------------------
+    # --- change detection ---------------------------------------------------------------------------------------------
 
     async def _watch(self) -> None:
-        pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
                 await self._list()
             except StoreError as error:
                 self.listings.fail(str(error))
-                await asyncio.sleep(min(pauses.next_s(), self._poll_s))
+                await asyncio.sleep(min(backoff.next_s(), self._poll_s))
                 continue
-            pauses.reset()
+            backoff.reset()
             await self._prune()
             await self.listings.pause()
 
@@ -202,7 +207,7 @@ class Publisher:
             if listed is None:
                 break
             self._has_progress.set()
-            if is_unknown:  # what rhio, or an earlier life of this bridge, has noted is taken over
+            if is_unknown:  # reuse the sidecars written by rhio or by an earlier run of this bridge
                 is_unknown = False
                 with stall_alarm(listings.fail):
                     await self._sidecars.find()
@@ -214,11 +219,11 @@ class Publisher:
                 await self._hash(key, page[key])
         missing = await asyncio.to_thread(bucket.unseen, seen, through)
         for start in range(0, len(missing), WORKERS):
-            await asyncio.gather(*map(self._look_at, missing[start : start + WORKERS]))
+            await asyncio.gather(*map(self._check_key, missing[start : start + WORKERS]))
         await asyncio.to_thread(bucket.forget_gone)
         self._excluded = excluded
         self._problems.expire(listings.began_s)
-        listings.end({*self.hashing, *self._looked_at, *self._looking})
+        listings.end({*self.hashing, *self._to_check, *self._checking})
         self._has_progress.set()
 
     async def _prune(self) -> None:
@@ -231,18 +236,18 @@ class Publisher:
             self._pruned_at = self.bucket.last
             await asyncio.to_thread(self.trees.prune, is_needed)
 
-    async def _look_at_named(self) -> None:
+    async def _check_queued_keys(self) -> None:
         while True:
-            await self._look.wait()
-            self._look.clear()
-            self._looking, self._looked_at = self._looked_at, set()
-            for key in list(self._looking):
-                await self._look_at(key)
-                self._looking.discard(key)
+            await self._check_due.wait()
+            self._check_due.clear()
+            self._checking, self._to_check = self._to_check, set()
+            for key in list(self._checking):
+                await self._check_key(key)
+                self._checking.discard(key)
                 self._check_done(key)
 
-    async def _look_at(self, key: str) -> None:
-        """See what is there now."""
+    async def _check_key(self, key: str) -> None:
+        """Check one key with a HEAD request, then record its deletion or queue it for hashing if it has changed."""
         try:
             version, _ = await self._store.head(self.bucket.name, key)
         except ObjectGone:
@@ -276,7 +281,7 @@ class Publisher:
         while True:
             key, version = await queue.get()
             try:
-                noted = await self._noted(key, version)
+                noted = await self._hash_object(key, version)
             except (ObjectChanged, ObjectGone) as error:
                 if self._vanished.get(key) == version:  # the server contradicts itself: do not retry in a tight loop
                     self._unreadable(key, version, error)
@@ -302,19 +307,19 @@ class Publisher:
         self._check_done(key)
 
     def _check_done(self, key: str) -> None:
-        if key not in self.hashing and key not in self._looked_at and key not in self._looking:
+        if key not in self.hashing and key not in self._to_check and key not in self._checking:
             self._vanished.pop(key, None)
             self.listings.done(key)
             self._has_progress.set()
 
-    async def _noted(self, key: str, version: Version) -> Noted:
+    async def _hash_object(self, key: str, version: Version) -> Noted:
         known = await self._sidecars.taken_over(key, version)
         if known is not None:
             self.counts["taken over"] += 1
             _, headers = await self._store.head(self.bucket.name, key, tags=True)
             return Noted(key, version, known[0].root, headers)
         if version.size > SMALL_BYTES:
-            return await self._large_noted(key, version)
+            return await self._hash_large_object(key, version)
         await self._pace.take(version.size)
         with self._reading(key):
             read, headers, content = await self._store.read_whole(self.bucket.name, key, SMALL_BYTES, tags=True)
@@ -325,10 +330,10 @@ class Publisher:
         root, outboard = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
         if outboard:
             await self._sidecars.put_tree(key, outboard)  # not needed here: a small tree is computed on request
-        self._keep(root, content)
+        self._add_to_cache(root, content)
         return Noted(key, read, root, headers)
 
-    async def _large_noted(self, key: str, version: Version) -> Noted:
+    async def _hash_large_object(self, key: str, version: Version) -> Noted:
         with self._reading(key):
             _, headers = await self._store.head(self.bucket.name, key, tags=True)
         hashing = Hashing(self._store, self._folder, self._pace, watch=partial(self._reading, key))
@@ -343,7 +348,7 @@ class Publisher:
             outboard.unlink(missing_ok=True)
         return Noted(key, version, root, headers)
 
-    def _keep(self, root: bytes, content: bytes) -> None:
+    def _add_to_cache(self, root: bytes, content: bytes) -> None:
         if root in self._cache or not content:
             return
         self._cache[root] = content
@@ -351,10 +356,10 @@ class Publisher:
         while self._cached_bytes > CACHE_BYTES or len(self._cache) > CACHE_OBJECTS:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1])
 
-    # --- telling ------------------------------------------------------------------------------------------------------
+    # --- announcing ---------------------------------------------------------------------------------------------------
 
-    async def _number(self) -> None:
-        """Give numbers to what is ready; while one write is under way the next ones gather."""
+    async def _record_changes(self) -> None:
+        """Record hashed objects as changes in a loop, batching those that finish during a write (group commit)."""
         while True:
             await self._is_ready.wait()
             self._is_ready.clear()
@@ -366,22 +371,22 @@ class Publisher:
                 self._finished(one.key)
             self._sidecars.wake()
 
-    async def _settle(self) -> None:
-        """Wake held requests when the state of the source changes, or a requested listing is done."""
+    async def _track_listings(self) -> None:
+        """Wake long-poll requests when the listing state changes or a requested listing is done."""
         listings = self.listings
         while True:
             await self._has_progress.wait()
             self._has_progress.clear()
-            is_news = False
+            has_changed = False
             if (settled_s := listings.take_settled()) is not None:
-                is_news = listings.requested_s > listings.settled_s
+                has_changed = listings.requested_s > listings.settled_s
                 if not self.bucket.is_whole and self._problems.are_all_announced():
                     await asyncio.to_thread(self.bucket.note_whole)
-                    is_news = True
+                    has_changed = True
                 listings.settled_s = settled_s
             revision = self.listing().revision
-            if is_news or revision != self._told_revision:
-                self._told_revision = revision
+            if has_changed or revision != self._notified_revision:
+                self._notified_revision = revision
                 self._tell()
 
     def _tell(self) -> None:
@@ -401,7 +406,7 @@ class Publisher:
 
     @contextmanager
     def _reading(self, key: str) -> Iterator[None]:
-        """Show an object as stuck while a request for it hangs."""
+        """Report an object as stuck while the S3 request in the block hangs."""
         stalled = False
 
         def report(why: str) -> None:
@@ -421,4 +426,6 @@ class Publisher:
     def _failed(self, why: str) -> None:
         self.counts["failed"] += 1
         if why not in (self.listings.error, self._sidecars.last_error):
-            event(_LOG, logging.WARNING, "a published bucket is in trouble", bucket=self.bucket.name, reason=why)
+            event(
+                _LOG, logging.WARNING, "cannot list or update a published bucket", bucket=self.bucket.name, reason=why
+            )

@@ -1,7 +1,7 @@
-"""Answers `bridge.objects` and `bridge.bytes`: what has changed in the buckets that are published here, and contents.
+"""Server of `bridge.objects` and `bridge.bytes`: the changes and the object data of published buckets.
 
-Contents are handed out as they are read: whoever asks checks them against the root hash. Changes and contents of
-other authors that are held here are handed on to the readers of the subscription.
+Object data is sent unverified, as it is read; the subscriber checks it against the root hash. Changes and objects
+replicated from other authors are served to the readers of that subscription.
 """
 
 import asyncio
@@ -41,16 +41,16 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 READING = 6
-"""Questions for contents that are answered at a time; more of them wait."""
+"""Maximum number of `bridge.bytes` requests that are handled concurrently; further ones wait."""
 
 CHANGES = 500
-"""Changes that are looked up at once."""
+"""Maximum number of changes that are read from the database for one response."""
 
 STARTING_S = 10.0
 """How long a request waits for a publication that is starting."""
 
 _CHANGED = "the object has changed"
-_CHANGE_BYTES = 300  # of an ordinary one, with its signature
+_CHANGE_BYTES = 300  # typical size of a change with its signature
 
 
 class _NoTree(StoreError):
@@ -59,51 +59,51 @@ class _NoTree(StoreError):
 
 @dataclass(frozen=True)
 class Offer:
-    """A published bucket, and who may read it."""
+    """A published bucket and the twins that may read it."""
 
     publisher: Publisher
     readers: Readers
 
 
 class Holder(Protocol):
-    """Has contents of another author."""
+    """The interface of a subscription that serves another author's objects as a mirror."""
 
     @property
     def author(self) -> bytes:
-        """Who has published them."""
+        """The key of the author that published the objects."""
         ...
 
     @property
     def remote_bucket(self) -> str:
-        """Their bucket there."""
+        """The name of the bucket at the author."""
         ...
 
     @property
     def readers(self) -> Readers:
-        """Who may have them."""
+        """The twins that may fetch the objects from this mirror."""
         ...
 
     @property
     def notes(self) -> SubscribedBucket:
-        """What their author has signed."""
+        """The subscription's database, which holds the author's signed changes."""
         ...
 
     def place(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """Bucket, key, ETag and size of an object with this content; nothing when it is not here."""
+        """Return bucket, key, ETag and size of a local object with this root hash, or `None`."""
         ...
 
 
 class ObjectServer:
-    """Answers questions about buckets.
+    """Handler of other bridges' requests for bucket changes and object data.
 
     Attributes:
-        offers: what is published, by the name of the bucket.
-        holders: subscriptions whose contents are handed on.
-        counts: bytes sent, and questions refused.
+        offers: the published buckets, by name.
+        holders: the subscriptions whose objects are served as a mirror.
+        counts: bytes sent and requests rejected.
     """
 
     def __init__(self, network: str, key: "SigningKey", store: S3Store, pace: Pace | None = None) -> None:
-        """Sign with this key; `offers` and `holders` are set afterwards."""
+        """Sign changes with `key`. The caller sets `offers` and `holders` afterwards."""
         self._network, self._key, self._store = network, key, store
         self._pace = pace or Pace()
         self.author = bytes(key.verify_key)
@@ -113,24 +113,24 @@ class ObjectServer:
         self._reading = asyncio.Semaphore(READING)
         self._turns: WeakValueDictionary[int, asyncio.Semaphore] = WeakValueDictionary()
         self._ahead = ReadAhead(store)
-        self._finding = asyncio.Lock()  # so that pieces are read in the order of the questions
+        self._finding = asyncio.Lock()  # keeps the reads in request order
 
     def close(self) -> None:
-        """Give up what was being read."""
+        """Close the open read-ahead downloads."""
         self._ahead.close()
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
     async def changes(self, twin: int, data: bytes) -> bytes:
-        """Answer `bridge.objects`.
+        """Handle a `bridge.objects` request and return the bucket's next signed changes.
 
         Raises:
-            PeerError: why it is not answered; the asker is told.
+            PeerError: the request is rejected; the error is returned to the twin.
         """
         question = ObjectsQuestion.from_bytes(data)
         count = max(1, min(CHANGES, question.bytes_max // _CHANGE_BYTES))
         if question.author != self.author:
-            return await self._handed_on(self._holder(twin, question).notes, question, count)
+            return await self._mirrored_changes(self._holder(twin, question).notes, question, count)
         publisher = await self._offered(twin, question.network, question.bucket)
         bucket = publisher.bucket
         since_s = time.monotonic() - question.listed_within_s if question.listed_within_s else None
@@ -160,9 +160,11 @@ class ObjectServer:
             bucket.incarnation_ns, after, changes, through, last, is_whole, listing, bucket.run
         ).to_bytes()
 
-    async def _handed_on(self, notes: SubscribedBucket, question: ObjectsQuestion, count: int) -> bytes:
+    async def _mirrored_changes(self, notes: SubscribedBucket, question: ObjectsQuestion, count: int) -> bytes:
         if question.incarnation_ns not in (0, notes.incarnation_ns):
-            raise OriginAway("the author has counted its changes anew since one of us has heard from it")
+            raise OriginAway(
+                "the publisher has restarted its change numbering, and this mirror has a different numbering"
+            )
         found = await asyncio.to_thread(notes.signed_changes, min(question.after, 2**63 - 1), count)
         through = found[-1][0] if found else question.after
         self.counts["changes handed on"] += len(found)
@@ -171,12 +173,14 @@ class ObjectServer:
 
     async def _offered(self, twin: int, network: str, name: str) -> Publisher:
         if network != self._network:
-            raise self._refused(NotPublished(f"this bridge belongs to the network {self._network!r}"))
+            raise self._count_rejection(NotPublished(f"this bridge belongs to the network {self._network!r}"))
         offer = self.offers.get(name)
         if offer is None:
-            raise self._refused(NotPublished(f"no bucket {name!r} is published here"))
+            raise self._count_rejection(NotPublished(f"no bucket {name!r} is published here"))
         if offer.readers is not None and twin not in offer.readers:
-            raise self._refused(NotReadable(f"twin {twin} may not read the bucket {name}: ask the publisher to add it"))
+            raise self._count_rejection(
+                NotReadable(f"twin {twin} may not read the bucket {name}: ask the publisher to add it")
+            )
         if not offer.publisher.selected.is_set():
             try:
                 await asyncio.wait_for(offer.publisher.selected.wait(), STARTING_S)
@@ -184,17 +188,17 @@ class ObjectServer:
                 raise OriginAway("the publisher is still applying its prefix and exclude settings") from None
         return offer.publisher
 
-    def _refused(self, error: PeerError) -> PeerError:
+    def _count_rejection(self, error: PeerError) -> PeerError:
         self.counts[f"refused: {type(error).__name__}"] += 1
         return error
 
-    # --- contents -----------------------------------------------------------------------------------------------------
+    # --- object data --------------------------------------------------------------------------------------------------
 
     async def contents(self, twin: int, data: bytes) -> bytes:
-        """Answer `bridge.bytes`.
+        """Handle a `bridge.bytes` request and return the requested byte ranges.
 
         Raises:
-            PeerError: why it is not answered; the asker is told.
+            PeerError: the request is rejected; the error is returned to the twin.
         """
         question = BytesQuestion.from_bytes(data)
         pieces: list[Piece] = []
@@ -205,9 +209,9 @@ class ObjectServer:
                 break
             pieces.append(piece)
         if question.author == self.author:
-            read = partial(self._own, await self._offered(twin, question.network, question.bucket))
+            read = partial(self._published_piece, await self._offered(twin, question.network, question.bucket))
         else:
-            read = partial(self._held, self._holder(twin, question))
+            read = partial(self._mirrored_piece, self._holder(twin, question))
         # One twin queues at most `READING` requests ahead of the others.
         turn = self._turns.setdefault(twin, asyncio.Semaphore(READING))
         async with turn, self._reading:  # a request that is cancelled while it waits holds no slot
@@ -216,7 +220,7 @@ class ObjectServer:
         self.counts["bytes sent"] += sum(len(one) for one in found if isinstance(one, bytes))
         return bytes_answer(found)
 
-    async def _own(self, publisher: Publisher, piece: Piece) -> bytes | str:
+    async def _published_piece(self, publisher: Publisher, piece: Piece) -> bytes | str:
         kept = publisher.cached(piece.root)
         if kept is not None:
             return await _piece_of(kept, piece)
@@ -225,7 +229,7 @@ class ObjectServer:
         if place is None:
             return _CHANGED
         try:
-            found = await self._read_own(publisher, place, piece)
+            found = await self._read_published(publisher, place, piece)
         except (StoreError, OSError) as error:
             if isinstance(error, _NoTree):
                 await asyncio.to_thread(publisher.bucket.doubt, place.key)
@@ -238,7 +242,7 @@ class ObjectServer:
             publisher.served(place.key, None)
         return found
 
-    async def _read_own(self, publisher: Publisher, place: ObjectRef, piece: Piece) -> bytes:
+    async def _read_published(self, publisher: Publisher, place: ObjectRef, piece: Piece) -> bytes:
         bucket = publisher.bucket.name
         if piece.is_outboard:
             if place.size <= SMALL_BYTES:
@@ -251,12 +255,16 @@ class ObjectServer:
     def _holder(self, twin: int, question: BytesQuestion | ObjectsQuestion) -> Holder:
         named = [one for one in self.holders if (one.author, one.remote_bucket) == (question.author, question.bucket)]
         if question.network != self._network or not named:
-            raise self._refused(NotPublished(f"no bucket {question.bucket!r} of this author is to be had here"))
+            raise self._count_rejection(
+                NotPublished(f"this bridge offers no bucket {question.bucket!r} from that publisher")
+            )
         if named[0].readers is not None and twin not in named[0].readers:
-            raise self._refused(NotReadable(f"twin {twin} may not read what is held here of {question.bucket}"))
+            raise self._count_rejection(
+                NotReadable(f"twin {twin} may not read this bridge's copy of {question.bucket}")
+            )
         return named[0]
 
-    async def _held(self, holder: Holder, piece: Piece) -> bytes | str:
+    async def _mirrored_piece(self, holder: Holder, piece: Piece) -> bytes | str:
         async with self._finding:
             place = await asyncio.to_thread(holder.place, piece.root)
         if place is None:
@@ -280,7 +288,7 @@ class ObjectServer:
 
 
 async def _piece_of(content: bytes, piece: Piece) -> bytes:
-    """Cut a piece from a small content, or from its hash tree."""
+    """Return the requested byte range of a small object, or of its hash tree, which is computed on demand."""
     if piece.is_outboard:
         _, content = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
     return content[piece.start : piece.start + piece.length]
@@ -288,7 +296,7 @@ async def _piece_of(content: bytes, piece: Piece) -> bytes:
 
 def _why_missing(error: Exception) -> str:
     if isinstance(error, _NoTree):
-        return "its tree of hashes is missing"
+        return "its hash tree is missing"
     if isinstance(error, ObjectArchived):
         return ARCHIVED
     return _CHANGED if isinstance(error, ObjectChanged | ObjectGone) else f"the object cannot be read now: {error}"
