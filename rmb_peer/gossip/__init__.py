@@ -1,1 +1,4 @@
-"""Gossip: one message to every member of a topic. `core` decides, without I/O."""
+"""Topics: publish/subscribe among gateways, by gossip. The protocol logic is in `core`, which does no I/O.
+
+The code calls a publisher `author`, and an incarnation of a publisher `life`.
+"""

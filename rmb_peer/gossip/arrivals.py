@@ -1,7 +1,7 @@
-"""Publications of others on their way to subscribers: each author's in order, although some have to wait.
+"""Reorder buffer that delivers received publications to subscribers, in order per publisher.
 
-One waits when its data is large and has to be fetched, or when its author was killed and what it said before is still
-being fetched from others.
+A publication is buffered while its large data is fetched, or while the publications from before a crash of its
+publisher are still being fetched from other peers.
 """
 
 import asyncio
@@ -18,27 +18,27 @@ from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import Position
 
 GAP_S = 60.0
-"""How long the first message after a restart waits for those before it, unless the core knows of them."""
+"""Seconds that a restarted publisher's first message waits for earlier ones; longer while the core fetches them."""
 
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Memory for the waiting publications of one author; see `Quota.has_capacity`. More are reported as missed."""
+"""Memory limit for one publisher's buffered publications (`Quota.has_capacity`). The excess is reported as missed."""
 
 AUTHORS_MAX = 16_384
-"""Authors in a topic of whom the last number is remembered: as many as the core remembers."""
+"""Maximum number of publishers per topic whose last sequence number is tracked; equal to the core's limit."""
 
 Lane = tuple[Topic, PeerId]
-"""A topic and an author."""
+"""A topic and a publisher: the unit within which publications are ordered."""
 
 
 class Arrival(NamedTuple):
-    """What came.
+    """A received publication with its delivery metadata.
 
     Attributes:
-        publication: what.
-        life: incarnation of its author.
-        via: who sent it.
-        replayed: see `Delivered`.
-        batch: see `Position`.
+        publication: the publication.
+        life: the publisher's incarnation.
+        via: the neighbor that forwarded the publication.
+        replayed: whether it was fetched, as repair or history.
+        batch: number of the last batch that is fully delivered once this publication is.
     """
 
     publication: Publication
@@ -49,15 +49,15 @@ class Arrival(NamedTuple):
 
 
 class Give(Protocol):
-    """Gives a publication to subscribers."""
+    """Callback that delivers a publication to the local subscribers of its topic."""
 
     def __call__(self, topic: Topic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
-        """See `Subscriptions.give`."""
+        """Deliver a publication to the topic's subscribers; `replayed` means that it was fetched or resent."""
         ...
 
 
 class Arrivals:
-    """All that is on its way."""
+    """Reorder buffer for received publications, with one queue per topic and publisher."""
 
     def __init__(
         self,
@@ -69,18 +69,22 @@ class Arrivals:
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
         missed: Callable[[Topic, PeerId, Publication], None] = lambda topic, author, publication: None,
     ) -> None:
-        """`tasks` owns what waits; for `lacks` see `GossipNode`; `missed` tells subscribers what the quota dropped."""
+        """Create an empty buffer.
+
+        `tasks` owns the delivery tasks, `lacks` is `GossipNode.lacks`, and `missed` notifies subscribers of a
+        publication that was dropped for exceeding the quota.
+        """
         self._lacks, self._missed = lacks, missed
         self._large, self._give, self._tasks = large, give, tasks
         self._waiting: dict[Lane, list[tuple[tuple[int, int, int], int, Arrival]]] = {}
-        """Heaps, by `Publication.order` and order of arrival."""
+        """Buffered publications, as heaps sorted by `Publication.order` and then by arrival."""
         self._order = count()
         self._quota: Quota[Topic] = Quota(WAITING_BYTES_MAX, lambda topic: is_closed(topic.id))
         self._dropped: dict[Lane, Arrival] = {}
-        """The last publication that the quota dropped, until those before it are delivered."""
+        """The last publication dropped for exceeding the quota; reported once the earlier ones are delivered."""
 
     def came(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
-        """Give it to subscribers, now or in its turn."""
+        """Deliver a received publication to subscribers, or buffer it until its predecessors and data have arrived."""
         lane, publication = (topic, author), arrival.publication
         is_next = lane not in self._waiting and not _is_early(topic.positions.get(author), arrival)
         if is_next and publication.reference is None:
@@ -124,7 +128,7 @@ class Arrivals:
             self._report_dropped(topic, author, dropped)
 
     def _report_dropped(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
-        """Do not wait for the author's next publication to reveal the loss: there may be none."""
+        """Report a dropped publication as missed; the publisher may never send a later one that reveals the gap."""
         last = topic.positions.get(author)
         if last is None or last.epoch != arrival.publication.epoch or last.number < arrival.publication.number:
             self._advance(topic, author, arrival)
@@ -147,12 +151,12 @@ class Arrivals:
 
 
 def _size_of(publication: Publication) -> int:
-    """The memory of its variable parts. A string takes up to four bytes per character."""
+    """Return the memory used by a publication's data and content type, at four bytes per character."""
     return len(publication.data) + 4 * len(publication.schema or "")
 
 
 def _is_early(last: Position | None, arrival: Arrival) -> bool:
-    """Whether its author has another life by now, and something between the two has not come."""
+    """Return whether the publisher has a new incarnation and publications before `arrival` are still missing."""
     if last is None or last.life == arrival.life:
         return False
     return arrival.publication.epoch == last.epoch and arrival.publication.number > last.number + 1

@@ -1,4 +1,4 @@
-"""What goes to one peer within a few milliseconds travels together, because an envelope costs more than gossip."""
+"""Batching of the gossip messages for one peer into bundles, which spreads the cost of an envelope over many."""
 
 import asyncio
 from collections import deque
@@ -11,53 +11,56 @@ from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
 PAUSE_S = 0.025
-"""Between bundles to one peer, while messages keep coming. Measured."""
+"""Interval between bundles to one peer under sustained load. Chosen by measurement."""
 
 BUNDLE_BYTES_MAX = 63 * 1024
-"""What a frame on a direct link holds."""
+"""Maximum size of a bundle, so that it fits into one frame of a direct link."""
 
 WAITING_BYTES_MAX = 8 * 1024 * 1024
-"""Bytes for one peer, waiting or on their way. More are dropped, and repair finds them. Closed topics may use twice as
-much, so that open ones cannot displace them."""
+"""Maximum bytes queued or in flight per peer.
+
+Further messages are dropped and recovered by repair. Closed topics may use twice as much, so that open topics cannot
+displace them.
+"""
 
 PEERS_MAX = 8192
-"""Peers with a queue; the least recently used one is evicted. Shuffles can name any number of peers to contact."""
+"""Maximum number of peer queues, with LRU eviction. Shuffles can name any number of peers to contact."""
 
 IDLE_S = 60.0
-"""A peer to which nothing was sent for so long is forgotten; errors of relays come sooner."""
+"""Idle time after which a peer's queue is removed. Errors from relays arrive sooner than that."""
 
 _FRAMING_BYTES = 4
 
 
 class Route(Protocol):
-    """A way to other gateways."""
+    """Transport for bundles and requests to other gateways: through relays or over direct links."""
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
-        """Send without waiting; `ended` is called when it is out of our hands, for better or worse."""
+        """Send a bundle without blocking, and call `ended` when the send has succeeded or failed."""
         ...
 
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
-        """Ask, and wait for the answer.
+        """Send a request to a peer and return the response payload.
 
         Raises:
-            RmbError: there is none, or it is an error.
+            RmbError: the peer did not respond, or responded with an error.
         """
         ...
 
     def forget(self, peer: PeerId) -> None:
-        """Nothing has gone to this peer for a while."""
+        """Release the state kept for an idle peer."""
         ...
 
 
 @dataclass(slots=True)
 class _Line:
-    """What goes to one peer.
+    """The send queue of one peer.
 
     Attributes:
-        pacer: says when.
-        messages: not sent yet.
-        size_bytes: of all that is waiting or on its way.
-        used_at_s: when a bundle left.
+        pacer: schedules the flushes.
+        messages: encoded messages not yet sent.
+        size_bytes: bytes queued or in flight.
+        used_at_s: time of the last flush.
     """
 
     pacer: Pacer
@@ -67,16 +70,18 @@ class _Line:
 
 
 class Bundles:
-    """Encoded messages on their way out."""
+    """Per-peer send queues that combine encoded messages into bundles."""
 
     def __init__(self, route: Route) -> None:
-        """Send by this route."""
         self._route = route
         self._lines: dict[PeerId, _Line] = {}
         self._clock = asyncio.get_running_loop().time
 
     def add(self, peer: PeerId, message: bytes, *, closed: bool = False) -> bool:
-        """Send a message soon. Returns whether there was room for it. `closed`: it belongs to a closed topic."""
+        """Queue a message for a peer; return False if it is too large or the queue is full.
+
+        `closed` means that the message belongs to a closed topic.
+        """
         if len(message) > BUNDLE_BYTES_MAX:
             return False
         line = self._lines.get(peer)
@@ -92,12 +97,12 @@ class Bundles:
         return True
 
     def flush(self) -> None:
-        """Send all that waits, now."""
+        """Send all queued messages immediately."""
         for peer in list(self._lines):
             self._flush(peer)
 
     def sweep(self) -> None:
-        """Forget peers that are not talked to any more."""
+        """Remove the queues of peers that have been idle for `IDLE_S`."""
         before_s = self._clock() - IDLE_S
         for peer in [peer for peer, line in self._lines.items() if not line.size_bytes and line.used_at_s < before_s]:
             self._forget(peer)
@@ -125,6 +130,6 @@ class Bundles:
         def ended() -> None:
             nonlocal size_bytes
             line.size_bytes -= size_bytes
-            size_bytes = 0  # a relay may take an envelope, and fail it later
+            size_bytes = 0  # called twice if a relay accepts the envelope and later reports a failure
 
         self._route.send(peer, pb.Bundle(messages=bundle).SerializeToString(), ended)

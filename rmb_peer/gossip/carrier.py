@@ -1,4 +1,4 @@
-"""The carrier of topics among gateways: between the core's messages and bundles, past the rules of closed topics."""
+"""Gossip transport among gateways: encodes and decodes messages, and enforces the access rules of closed topics."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -18,7 +18,7 @@ _NOT_HERE = Disconnect(False, Reason.NOT_SUBSCRIBED)
 
 
 class GatewayCarrier:
-    """See `Carrier`."""
+    """The `Carrier` of gateways, which sends and receives the core's messages in bundles."""
 
     def __init__(
         self,
@@ -28,16 +28,16 @@ class GatewayCarrier:
         received: Callable[[PeerId, Message], None],
         counts: Counter[str],
     ) -> None:
-        """`received` gets what is let in; `counts` takes what is refused or dropped."""
+        """Create the transport; `received` gets accepted messages, and `counts` counts rejected and dropped ones."""
         self._me, self._bundles, self._closed, self._received, self._counts = me, bundles, closed, received, counts
         self._last: tuple[Message | None, bytes] = None, b""
-        """A payload goes to several neighbors in a row, and is encoded once."""
+        """The last message and its encoding, so that a payload for several neighbors is encoded once."""
 
     def send(self, peer: PeerId, message: Message) -> None:
-        """See `Carrier`."""
+        """Encode a message and queue it for a peer, unless the topic's member list excludes the peer."""
         closed = self._closed()
         if not closed.lists(message.topic, peer) and type(message.body) is not Disconnect:
-            self._received(peer, Message(message.topic, _NOT_HERE))  # so the core forgets it
+            self._received(peer, Message(message.topic, _NOT_HERE))  # makes the core drop this peer
             return
         is_closed = closed.is_closed(message.topic)
         message = closed.outgoing(self._me, peer, message)
@@ -47,16 +47,16 @@ class GatewayCarrier:
             self._counts["dropped"] += 1
 
     def leave(self, peer: PeerId) -> None:
-        """See `Carrier`. What is not used ends by itself."""
+        """Do nothing: idle peer queues expire automatically."""
 
     def learn(self, peer: PeerId, data: bytes) -> None:
-        """See `Carrier`. A twin is reached by its number."""
+        """Ignore a peer's address data: twins are addressed by id."""
 
     def arrived(self, peer: PeerId, bundle: bytes) -> None:
-        """A bundle came; it is certain that it is from this peer.
+        """Decode a bundle from an authenticated peer, and pass the permitted messages to `received`.
 
         Raises:
-            InvalidPayloadData: it is none.
+            InvalidPayloadData: the bundle is malformed or too large.
         """
         if len(bundle) > 2 * BUNDLE_BYTES_MAX:
             self._counts["unreadable"] += 1

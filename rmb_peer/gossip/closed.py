@@ -1,4 +1,4 @@
-"""Topics that the operator has closed, by a list of members or by a ticket: who is heard there, and who is told."""
+"""Access control for closed topics, which the operator restricts with a member list or a ticket."""
 
 import hmac
 from collections.abc import Iterable, Mapping
@@ -12,73 +12,76 @@ from rmb_peer.protocol.pasted import CHARS_MAX, words_of
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 FILE_BYTES_MAX = 1024 * 1024
-"""Room for the tickets of as many topics as a gateway takes part in."""
+"""Size limit of the ticket file: enough for the maximum number of topics of a gateway."""
 
 
 class ClosedTopics:
-    """The operator's settings at one time. Topics that they do not name are open."""
+    """A snapshot of the configured member lists and tickets. Topics with neither are open."""
 
     def __init__(self, tickets: Iterable[Ticket] = (), members: Mapping[str, frozenset[PeerId]] | None = None) -> None:
-        """Of several tickets for one name the last one counts. `members` is by name."""
+        """Index the settings. `members` is keyed by topic name; of several tickets for one name the last is used."""
         self._tickets = {ticket.name: ticket for ticket in tickets}
         self._keys = {name: TopicKeys(ticket) for name, ticket in self._tickets.items()}
         self._by_hint = {keys.topic[:HINT_BYTES]: keys for keys in self._keys.values()}
         self._members = {self.id_of(name): twins for name, twins in (members or {}).items()}
 
     def id_of(self, name: str) -> TopicId:
-        """The id of a topic. With a ticket it has nothing in common with the open topic of the same name."""
+        """Return a topic's id. With a ticket, the id is unrelated to that of the open topic of the same name."""
         return self._keys[name].topic if name in self._keys else topic_id(name)
 
     def keys_of(self, name: str) -> TopicKeys | None:
-        """What comes of a topic's ticket."""
+        """Return the keys derived from a topic's ticket, or None if it has no ticket."""
         return self._keys.get(name)
 
     def peers_of(self, name: str) -> tuple[PeerId, ...]:
-        """The twins that a topic's ticket names."""
+        """Return the bootstrap peers listed in a topic's ticket."""
         return self._tickets[name].peers if name in self._tickets else ()
 
     def members_of(self, topic: TopicId) -> frozenset[PeerId] | None:
-        """The list of a topic, if it has one."""
+        """Return a topic's member list, or None if it has none."""
         return self._members.get(topic)
 
     def closed_by(self, name: str) -> list[str]:
-        """For the status."""
+        """Return the restrictions on a topic ("ticket", "list"), for the status report."""
         return ["ticket"] * (name in self._keys) + ["list"] * (self.id_of(name) in self._members)
 
     def is_closed(self, topic: TopicId) -> bool:
-        """Whether a topic has a list or a ticket."""
+        """Return whether a topic has a member list or a ticket."""
         return topic in self._members or topic[:HINT_BYTES] in self._by_hint
 
     def lists(self, topic: TopicId, twin: PeerId) -> bool:
-        """Whether a topic has no list, or one with this twin."""
+        """Return whether a twin is on a topic's member list, or the topic has no such list."""
         members = self._members.get(topic)
         return members is None or twin in members
 
     def outgoing(self, me: PeerId, peer: PeerId, message: Message) -> Message:
-        """A message as it travels."""
+        """Return the message to send: in a topic with a ticket, an alias that proves the ticket replaces the id."""
         keys = self._by_hint.get(message.topic[:HINT_BYTES])
         if keys is None or keys.topic != message.topic:
             return message
         return Message(keys.alias(me, peer), message.body)
 
     def incoming(self, me: PeerId, peer: PeerId, message: Message) -> Message:
-        """The inverse. Without the right proof it stays a message about a topic that we take no part in."""
+        """Return a received message with its topic alias replaced by the real topic id.
+
+        Without a valid proof of the ticket the message is unchanged, so it refers to a topic that we have not joined.
+        """
         keys = self._by_hint.get(message.topic[:HINT_BYTES])
         if keys is None:
             return message
-        declines = type(message.body) is Disconnect and message.topic == keys.alias(me, peer)  # it has no ticket
+        declines = type(message.body) is Disconnect and message.topic == keys.alias(me, peer)  # the peer has no ticket
         if declines or hmac.compare_digest(message.topic, keys.alias(peer, me)):
             return Message(keys.topic, message.body)
         return message
 
 
 def read_tickets(file: Path | None) -> list[Ticket]:
-    """The tickets in a file: `#` begins a comment, and a ticket may be quoted or continue on the next lines.
+    """Read the topic tickets in a file. `#` starts a comment; a ticket may be quoted or span several lines.
 
-    Other words are rejected: they may be a ticket without its beginning, whose topic would then be open.
+    Other words are rejected: they may be a truncated ticket, whose topic would then be open.
 
     Raises:
-        BadRequest: it cannot be used; says why, and never shows a ticket.
+        BadRequest: the file is unreadable, invalid or empty. The error never includes a ticket.
     """
     if file is None:
         return []
@@ -104,6 +107,6 @@ def read_tickets(file: Path | None) -> list[Ticket]:
                 problem = error
     if problem is not None:
         raise BadRequest(f"{file}, line {first_line}: {problem}")
-    if not tickets:  # else what was meant to be closed would be open
+    if not tickets:  # otherwise topics that were meant to be closed would be open
         raise BadRequest(f"{file} holds no ticket: make one with `rmb-peer topic ticket`")
     return tickets

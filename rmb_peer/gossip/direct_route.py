@@ -1,4 +1,4 @@
-"""Bundles over direct links to neighbors that offer them, and through relays while there is none."""
+"""Route that sends bundles over direct links to neighbors that support them, with relays as the fallback."""
 
 import asyncio
 from collections import deque
@@ -19,20 +19,20 @@ from rmb_peer.protocol.names import TOPIC_COMMAND
 from rmb_peer.registry.cached import CachedRegistry
 
 ADDRESS_COMMAND = "rmb.topic.direct"
-"""Exchanges addresses. A rule for `rmb.topic*` covers it."""
+"""Command with which neighbors exchange direct-link addresses. An access rule for `rmb.topic*` covers it."""
 
 PROBE_EVERY_S, PROBE_S = 2.0, 10.0
-"""While bundles leave, a question shows this often that they arrive; how long its answer may take."""
+"""Interval between health probes of a direct link that is carrying bundles, and the timeout of a probe."""
 
 UNPROVEN_MAX = 64
-"""The last so many bundles are sent again when a link has died. They show the core what else is missing."""
+"""Number of recent bundles resent through relays when a link fails. They let the core detect any other losses."""
 
 _PROBE = bytes(1500)
-"""More than a packet holds: some paths carry small ones only."""
+"""Probe payload, larger than one packet because some network paths carry only small packets."""
 
 
 class DirectRoute:
-    """See `Route`. Nothing waits for a link: links are made beside the traffic."""
+    """A `Route` that prefers direct links. Links are opened in the background, so traffic never waits for one."""
 
     def __init__(
         self,
@@ -44,16 +44,16 @@ class DirectRoute:
         permits: Callable[[PeerId, str], bool],
         neighbors: Callable[[], Collection[PeerId]],
     ) -> None:
-        """Set up, before the endpoint runs.
+        """Create the route. Call this before the endpoint runs.
 
         Args:
-            socket: where we dial and are dialled.
-            endpoint: brings the addresses of others.
-            registry: knows which keys speak for them.
-            relays: the way without a link. What comes over links goes where its bundles go.
-            tasks: owner of what is under way.
-            permits: whether the operator lets a twin ask for a command.
-            neighbors: in all topics; nobody else is told where we are.
+            socket: makes and accepts direct connections.
+            endpoint: receives the addresses of other gateways.
+            registry: provides their signing keys.
+            relays: the fallback route. Its `arrived` callback also gets the bundles from direct links.
+            tasks: owns the background tasks.
+            permits: returns whether the access rules allow a twin to call a command.
+            neighbors: returns the neighbors in all topics; only they are given our address.
         """
         self._relays, self._tasks, self._permits = relays, tasks, permits
         self._twin_links = TwinLinks(
@@ -63,11 +63,11 @@ class DirectRoute:
         self.links.told = self._told
         self._waiting: dict[PeerId, list[tuple[bytes, Callable[[], None]]]] = {}
         self._unproven: dict[PeerId, deque[bytes]] = {}
-        """By peer that is being probed: the bundles that have left since the last probe began."""
+        """For each peer being probed, the bundles sent since the last probe started."""
         self._stopping = False
 
     async def run(self, large: LargeData) -> None:
-        """Take what comes over links, until cancelled."""
+        """Serve the requests and bundles that arrive over direct links, until cancelled."""
 
         async def asked(peer: PeerId, command: str, payload: bytes) -> bytes:
             if not self._permits(peer, command):
@@ -82,11 +82,11 @@ class DirectRoute:
         await self._twin_links.run()
 
     def stop(self) -> None:
-        """Send the rest through relays: a gateway that stops waits for those."""
+        """Send all further bundles through relays, because graceful shutdown waits for those sends."""
         self._stopping = True
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
-        """See `Route`."""
+        """Send a bundle over the peer's direct link if one is open, otherwise through relays; then call `ended`."""
         if self._stopping or not self.links.is_open(peer):
             self._relays.send(peer, bundle, ended)
             return
@@ -98,18 +98,18 @@ class DirectRoute:
         self._unproven.setdefault(peer, deque(maxlen=UNPROVEN_MAX)).append(bundle)
 
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
-        """See `Route`."""
+        """Send a request over the peer's direct link, or through relays if there is none, and return the response."""
         if self.links.is_open(peer):
             with suppress(NoDirectLink):
                 return await self.links.ask(peer, command, payload, timeout_s)
         return await self._relays.ask(peer, command, payload, timeout_s)
 
     def forget(self, peer: PeerId) -> None:
-        """See `Route`."""
+        """Release the relay route's state for an idle peer."""
         self._relays.forget(peer)
 
     def look_after(self, offering: Iterable[PeerId]) -> None:
-        """Make links to these neighbors."""
+        """Start opening direct links to the given neighbors."""
         for peer in offering:
             self.links.reach(peer)
 
@@ -126,7 +126,7 @@ class DirectRoute:
         del self._waiting[peer]
 
     async def _probe(self, peer: PeerId) -> None:
-        """Close a link that carries nothing, and send through relays what went into it."""
+        """Probe a link while it is in use; if a probe fails, resend the unconfirmed bundles through relays."""
         later = self._unproven[peer]
         while later:
             before = list(later)
@@ -143,7 +143,7 @@ class DirectRoute:
         try:
             return self.links.is_open(peer) and not await self.links.ask(peer, TOPIC_COMMAND, _PROBE, PROBE_S)
         except NoDirectLink:
-            pass  # it has ended by itself
+            pass  # the link is already closed
         except RmbError:
             self.links.close(peer)
         return False

@@ -1,4 +1,4 @@
-"""Bundles of messages in envelopes, through relays."""
+"""Route that sends bundles of gossip messages in envelopes, through relays."""
 
 import os
 from collections.abc import Callable
@@ -12,32 +12,35 @@ from rmb_peer.protocol.errors import InvalidPayloadData, RefusedByRelay, RmbErro
 from rmb_peer.protocol.names import TOPIC_COMMAND
 
 LIFETIME_S = 20
-"""A message about the state of a link is worth nothing later."""
+"""Expiry of a gossip envelope. It is short because messages about the state of a link quickly become stale."""
 
 _FAIL_FAST = "fail-fast"
 
 _REFUSALS = (403, 404)
-"""Other errors of a peer, such as that an envelope came too late, only show that it lives."""
+"""Error codes with which a peer rejects gossip. Other errors, such as an expired envelope, only show that it is up."""
 
 
 class Envelopes:
-    """The route that reaches every gateway; see `Route`.
+    """The `Route` through relays, which reaches every gateway.
+
+    Set both callbacks before the endpoint runs.
 
     Attributes:
-        arrived, lost: set them before the endpoint runs: a bundle came; a peer cannot be reached.
+        arrived: called with each received bundle.
+        lost: called when a peer is unreachable.
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
-        """Take what comes for topics."""
+        """Register the handler for `TOPIC_COMMAND` with the endpoint."""
         self.arrived: Callable[[PeerId, bytes], None] = lambda peer, bundle: None
         self.lost: Callable[[PeerId], None] = lambda peer: None
         self._endpoint = endpoint
         self._uids: dict[PeerId, str] = {}
-        """One for all envelopes to a peer: an error that comes back with it says who cannot be reached."""
+        """One uid for all envelopes to a peer, so that an error response identifies the unreachable peer."""
         endpoint.on_request(TOPIC_COMMAND, self._came)
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
-        """See `Route`."""
+        """Send a bundle in an envelope without blocking, and call `ended` when the send has succeeded or failed."""
         uid = self._uids.get(peer)
         if uid is None:
             uid = self._uids[peer] = f"topic-{os.urandom(8).hex()}"
@@ -54,23 +57,23 @@ class Envelopes:
         self._endpoint.send(Draft(envelope, arrived=lambda _: ended(), failed=failed))
 
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
-        """See `Route`."""
+        """Send a request to a peer through relays and return the response payload."""
         return (await self._endpoint.ask(peer, command, payload, timeout_s=timeout_s, tags=_FAIL_FAST)).payload
 
     def forget(self, peer: PeerId) -> None:
-        """See `Route`."""
+        """Stop listening for error responses about an idle peer."""
         if peer in self._uids:
             self._endpoint.expect_no_more(self._uids.pop(peer))
 
     def _answered(self, peer: PeerId, arrival: Arrival) -> None:
-        """Nothing but errors is answered."""
+        """Handle the response to a bundle: report the peer as lost if it rejects gossip or a relay returns an error."""
         arrival.settle()
         refuses = arrival.source.twin == peer and arrival.envelope.error.code in _REFUSALS
         if arrival.kind == "error" and (refuses or arrival.source.twin == 0):
             self.lost(peer)
 
     def _came(self, arrival: Arrival) -> None:
-        arrival.settle()  # what gets lost here is repaired
+        arrival.settle()  # acknowledge at once: repair recovers any loss
         peer = arrival.source.twin
         if peer == self._endpoint.who.twin_id or arrival.source.session is not None:
             raise InvalidPayloadData("topics are for gateways")

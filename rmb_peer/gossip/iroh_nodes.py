@@ -1,4 +1,4 @@
-"""Messages of topics to and from nodes of iroh-gossip: one-way streams over QUIC (docs/protocol/gossip.md, 4.3)."""
+"""Transport to iroh-gossip nodes, over unidirectional QUIC streams (docs/protocol/gossip.md, 4.3)."""
 
 import asyncio
 import ipaddress
@@ -23,44 +23,44 @@ from rmb_peer.runtime.lru import Lru
 ALPN = b"/iroh-gossip/1"
 
 MESSAGE_BYTES_MAX = 4096
-"""As nodes of iroh-gossip have it by default (spec gossip 2.3)."""
+"""Maximum message size: the default of iroh-gossip (spec gossip 2.3)."""
 
 WAITING_MAX = 8192
-"""Messages that wait for one peer. With more it counts as lost."""
+"""Maximum number of messages queued for one peer. On overflow the peer is reported as lost."""
 
 CLOSE_S = 5.0
-"""Longest wait until a peer has what we said before we leave it."""
+"""Timeout for delivering the remaining messages to a peer before its connection is closed."""
 
 AHEAD_MAX = 256
-"""With so many waiting for one peer, whoever speaks here should wait."""
+"""Length of a peer's send queue above which publishers should wait (backpressure)."""
 
 GUESTS_MAX = 256
-"""Connections that others have made. Further ones are sent away."""
+"""Maximum number of inbound connections. Further ones are refused."""
 
 GUEST_S = 30.0
-"""A connection is closed when its peer is no neighbor after this time."""
+"""Time after which a connection is closed if its peer has not become a neighbor."""
 
 ADDRESSES_MAX = 1024
 
 LINKS_MAX = 512
-"""With this many links no further peer is dialled. Shuffles can name any number of peers to contact."""
+"""Number of links at which no further peer is dialled. Shuffles can name any number of peers to contact."""
 
 STREAMS_MAX = 64
-"""Outgoing streams on one link; with more it is closed. Each topic that the peer names gets a stream."""
+"""Maximum outgoing streams per link, one for each topic that the peer names. A link that needs more is closed."""
 
 
 @dataclass(slots=True, eq=False)
 class _Link:
-    """What goes to one peer. `None` in the queue: close it when all has left."""
+    """The connections and send queue of one peer. `None` in the queue closes the link after the messages before it."""
 
     connection: Connection | None = None
     older: Connection | None = None
     queue: asyncio.Queue[Message | None] = field(default_factory=lambda: asyncio.Queue(WAITING_MAX))
 
     def use(self, connection: Connection) -> None:
-        """Speak on the newest connection: the older one may be of a program that was killed.
+        """Send on this new connection from now on, because the previous one may belong to a process that has died.
 
-        That one stays open, because two that have dialled each other may each speak on another one.
+        The previous one stays open: two peers that dialled each other may each send on a different connection.
         """
         if self.older is not None:
             self.older.close()
@@ -68,16 +68,19 @@ class _Link:
 
 
 class IrohNodes:
-    """The carrier of topics of iroh-gossip.
+    """The `Carrier` that exchanges gossip messages with iroh-gossip nodes.
+
+    Set the three callbacks before `run`.
 
     Attributes:
-        counts: what was dropped, and why.
-        received, lost: set them before `run`: a message came; a peer cannot be reached.
-        is_neighbor: likewise.
+        counts: dropped messages, by reason.
+        received: called with each received message.
+        lost: called when a peer is unreachable.
+        is_neighbor: returns whether a peer is a neighbor.
     """
 
     def __init__(self, socket: Socket, tasks: asyncio.TaskGroup) -> None:
-        """`tasks` owns all connections."""
+        """Create the transport; `tasks` owns the tasks of all connections."""
         self.counts: Counter[str] = Counter()
         self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
         self.lost: Callable[[PeerId], None] = lambda peer: None
@@ -89,16 +92,16 @@ class IrohNodes:
 
     @property
     def own_data(self) -> bytes:
-        """How others reach us, as peer data."""
+        """This node's address, encoded as peer data."""
         return postcard.encode_address(packed(self._socket.address()))
 
     @property
     def is_congested(self) -> bool:
-        """Whether a peer takes less than it is sent."""
+        """Whether any peer's send queue is longer than `AHEAD_MAX`."""
         return any(link.queue.qsize() > AHEAD_MAX for link in self._links.values())
 
     async def run(self) -> None:
-        """Let others in until cancelled."""
+        """Accept inbound connections until cancelled."""
         async for knock in self._socket.knocks():
             if self._guests < GUESTS_MAX:
                 self._guests += 1
@@ -107,13 +110,13 @@ class IrohNodes:
                 await knock.refuse()
 
     def named(self, peer: PeerId, addresses: tuple[str, ...], relay: str = "") -> None:
-        """The operator says where a peer is. Only the operator's own relays are used; by default the first."""
+        """Record a peer address given by the operator. Only configured iroh relays are used, by default the first."""
         relays = self._socket.relays
         relay = relay if relay in relays else next(iter(relays), "")
         self._addresses.put(peer, Address(peer.to_bytes(KEY_BYTES), addresses, relay))
 
     def learn(self, peer: PeerId, data: bytes) -> None:
-        """See `Carrier`. Others wrote it, so not every address is dialled (`Address.dialled_from`)."""
+        """Record a peer's address from gossip. It is untrusted, so `Address.dialled_from` filters it."""
         try:
             said = postcard.decode_address(data) if data else postcard.Address(None, ())
         except InvalidPayloadData:
@@ -126,7 +129,7 @@ class IrohNodes:
             self._addresses.put(peer, found)
 
     def send(self, peer: PeerId, message: Message) -> None:
-        """See `Carrier`."""
+        """Queue a message for a peer, dialling the peer if there is no link."""
         link = self._links.get(peer)
         if link is None:
             if len(self._links) >= LINKS_MAX:
@@ -141,7 +144,7 @@ class IrohNodes:
             self._drop(peer, link)
 
     def leave(self, peer: PeerId) -> None:
-        """See `Carrier`."""
+        """Close the link to a peer once the queued messages are sent."""
         link = self._links.pop(peer, None)
         if link is not None:
             try:
@@ -149,7 +152,7 @@ class IrohNodes:
             except asyncio.QueueFull:
                 self._drop(peer, link)
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _open(self, peer: PeerId) -> _Link:
         link = self._links[peer] = _Link()
@@ -157,12 +160,12 @@ class IrohNodes:
         return link
 
     def _drop(self, peer: PeerId, link: _Link) -> None:
-        """A peer is lost, unless there is another link to it by now."""
+        """Close a link and report its peer as lost, unless the link has already been replaced or removed."""
         for connection in filter(None, (link.connection, link.older)):
             connection.close()
         while not link.queue.empty():
             link.queue.get_nowait()
-        link.queue.put_nowait(None)  # ends `_speak`
+        link.queue.put_nowait(None)  # stops the link's send loop
         if self._links.get(peer) is link:
             del self._links[peer]
             self.lost(peer)
@@ -179,7 +182,7 @@ class IrohNodes:
             self._guests -= 1
 
     async def _speak(self, peer: PeerId, link: _Link) -> None:
-        """Send what is queued: a stream for each topic, which begins with the topic."""
+        """Send a link's queued messages until it closes, on one stream per topic whose first frame is the topic id."""
         streams: dict[tuple[Connection, TopicId], FrameWriter] = {}
         if link.connection is None:
             await self._dial(peer, link)
@@ -214,7 +217,7 @@ class IrohNodes:
             self._tasks.create_task(self._hear(peer, link, connection))
 
     async def _hear(self, peer: PeerId, link: _Link, connection: Connection) -> None:
-        """Read what a peer says until the connection ends."""
+        """Read a peer's incoming streams until the connection closes."""
         looking = asyncio.get_running_loop().call_later(GUEST_S, self._drop_stranger, peer, link)
         try:
             async for stream in connection.streams():
@@ -246,12 +249,12 @@ class IrohNodes:
 
 
 def packed(address: Address) -> postcard.Address:
-    """An address as peer data and tickets hold it."""
+    """Convert a socket address to the binary form used in peer data and tickets."""
     sockets = tuple((ipaddress.ip_address(host).packed, port) for host, port in map(parse_address, address.addresses))
     return postcard.Address(address.relay or None, sockets)
 
 
 def unpacked(key: bytes, said: postcard.Address) -> Address:
-    """The inverse."""
+    """Convert a node's key and its address from peer data or a ticket to an `Address` that can be dialled."""
     texts = tuple(address_text(str(ipaddress.ip_address(ip)), port) for ip, port in said.sockets)
     return Address(key, texts, said.relay or "")

@@ -1,4 +1,4 @@
-"""One topic of iroh-gossip, in a swarm of its nodes."""
+"""Client that publishes and subscribes to one topic in a swarm of iroh-gossip nodes."""
 
 import asyncio
 import random
@@ -22,29 +22,28 @@ from rmb_peer.protocol.pasted import words_of
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 
 WAITING_MAX = 16_384
-"""Messages that wait to be read; then the oldest go."""
+"""Maximum number of unread messages. On overflow the oldest is dropped."""
 
 TAKE_MAX = 256
-"""Messages that are read at once."""
+"""Maximum number of messages that one call of `IrohTopic.take` returns."""
 
 PATIENCE_S = 5.0
-"""For so long we wait for a neighbor that takes nothing. Then its queue runs over, and it counts as lost."""
+"""Longest time that publishing waits for a congested neighbor. Its queue then overflows and it is reported lost."""
 
 GOODBYE_S = 0.2
-"""How long we stay after leaving. Estimate."""
+"""Time that the socket stays open after leaving, so that the last messages are sent. Estimate."""
 
 
 class IrohTopic:
-    """Say something, and take what others say.
+    """A subscription to one iroh-gossip topic, through which messages are published and received.
 
     Attributes:
-        missed: messages that were not read in time.
-        neighbors: nodes that we exchange messages with.
-        changed: hears when one comes or goes.
+        missed: number of messages dropped because they were not read in time.
+        neighbors: nodes in the active view.
+        changed: called when a neighbor is added or removed.
     """
 
     def __init__(self, topic: TopicId, socket: Socket, tasks: asyncio.TaskGroup) -> None:
-        """See `open_iroh_topic`."""
         self.missed = 0
         self.neighbors: set[PeerId] = set()
         self.changed: Callable[[PeerId], None] = lambda peer: None
@@ -59,23 +58,23 @@ class IrohTopic:
 
     @property
     def address(self) -> Address:
-        """By which other nodes join us."""
+        """The address through which other nodes can join this one."""
         return self._socket.address()
 
     @property
     def ticket(self) -> str:
-        """The same with the topic, as one word."""
+        """An iroh-gossip ticket that contains the topic id and this node's address."""
         return ticket_text(self._topic, [self.address])
 
     async def say(self, data: bytes) -> None:
-        """Say something to everybody, when there is a neighbor to take it. Equal data within 90 seconds counts once.
+        """Publish data to the topic, waiting until there is a neighbor. Equal data within 90 seconds is sent once.
 
         Raises:
-            MessageTooLarge: nodes of iroh-gossip take at most 4 KiB.
+            MessageTooLarge: iroh-gossip nodes accept at most 4 KiB.
         """
-        while not self.neighbors or self._is_ahead():  # noqa: ASYNC110 - the queues of all links, and the time
+        while not self.neighbors or self._is_ahead():  # noqa: ASYNC110 - polls all link queues and the clock
             await asyncio.sleep(0.01 if self.neighbors else 0.1)
-        if not self._swarm.node.has_seen(self._topic, content_id(data)):  # a repeat would only tear the tree (W6)
+        if not self._swarm.node.has_seen(self._topic, content_id(data)):  # a duplicate would prune the tree (W6)
             self._swarm.broadcast(self._topic, data)
 
     def _is_ahead(self) -> bool:
@@ -84,12 +83,12 @@ class IrohTopic:
         return self._congested_since_s is not None and now_s < self._congested_since_s + PATIENCE_S
 
     async def take(self) -> list[bytes]:
-        """What others have said, waiting for the first."""
+        """Wait for a message, and return up to `TAKE_MAX` received payloads."""
         first = await self._heard.get()
         return [first, *(self._heard.get_nowait() for _ in range(min(TAKE_MAX - 1, self._heard.qsize())))]
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
-        """See `Listener`."""
+        """Handle a topic event: queue a delivered payload, or update the set of neighbors."""
         if type(event) is Delivered:
             if self._heard.full():
                 self._heard.get_nowait()
@@ -100,7 +99,7 @@ class IrohTopic:
             self.changed(event.peer)
 
     async def run(self, peers: Sequence[Address]) -> None:
-        """Take part until cancelled."""
+        """Join the topic through the bootstrap `peers`, and stay in it until cancelled."""
         self._swarm.reachable_at(self._nodes.own_data)
         for peer in peers:
             self._nodes.named(peer_of_key(peer.key), peer.addresses, peer.relay)
@@ -121,15 +120,15 @@ async def open_iroh_topic(
     relays: Sequence[str] = (),
     alpn: bytes = ALPN,
 ) -> AsyncIterator[IrohTopic]:
-    """Take part in a topic, and leave it in the end.
+    """Join an iroh-gossip topic for the duration of the context.
 
     Args:
-        topic: 32 bytes.
-        peers: nodes that take part; none to be the first.
+        topic: the topic id, 32 bytes.
+        peers: bootstrap nodes; empty for the first node.
         seed, listen, relays, alpn: as for `open_endpoint`.
 
     Raises:
-        CannotListen: the socket cannot be had.
+        CannotListen: the socket cannot be bound.
     """
     async with open_one_way(seed, listen, relays, alpn) as socket, until_stopped() as tasks:
         made = IrohTopic(topic, socket, tasks)
@@ -138,22 +137,24 @@ async def open_iroh_topic(
             yield made
         finally:
             running.cancel()
-            await asyncio.sleep(GOODBYE_S)  # what was said last, and that we leave
+            await asyncio.sleep(GOODBYE_S)  # lets the last messages and the Disconnect go out
         raise Stopped
 
 
 def ticket_text(topic: TopicId, nodes: Sequence[Address]) -> str:
-    """A ticket as programs on iroh-gossip write it (spec gossip 4.3)."""
+    """Encode a topic and its nodes as an iroh-gossip ticket (spec gossip 4.3)."""
     return to_base32(
         postcard.encode_ticket(postcard.SwarmTicket(topic, tuple((one.key, packed(one)) for one in nodes)))
     )
 
 
 def read_ticket(text: str) -> tuple[TopicId, list[Address]]:
-    """The inverse, for pasted text. It has no prefix or checksum, so only a command may precede it, and no word follow.
+    """Parse a pasted iroh-gossip ticket into its topic id and node addresses.
+
+    Such a ticket has no prefix or checksum, so only a command may precede it, and no word may follow it.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the text is not a valid ticket.
     """
     words = words_of(text)
     start = max((at + 1 for at, word in enumerate(words) if word.lower() in ("join", "ticket")), default=0)

@@ -1,6 +1,6 @@
-"""Data that is too large for the messages of a topic: these carry its hash, and whoever got one fetches the rest.
+"""Transfer of data too large for a gossip message: the message carries a hash, and each receiver fetches the data.
 
-It is fetched from the neighbor that sent the message, so it travels the same tree, and only once over each link.
+The data is fetched from the neighbor that sent the message, so it follows the same tree and crosses each link once.
 """
 
 import asyncio
@@ -27,22 +27,22 @@ from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 COMMAND = "rmb.topic.data"
 
 DATA_BYTES_MAX = 1024 * 1024
-"""Largest data of a publication."""
+"""Maximum size of a publication's data."""
 
 KEPT_BYTES_MAX, KEPT_S = 64 * 1024 * 1024, 600
-"""What is kept for others, in all open topics and again in all closed ones; as long as neighbors keep messages."""
+"""Size of the large-data cache (once for open topics, once for closed ones), and its TTL, equal to that of messages."""
 
 ANSWER_S = 20.0
-"""Longest wait for one peer, which may be fetching the data itself."""
+"""Timeout of a data request to one peer, which may still be fetching the data itself."""
 
 ROUNDS = 3
-"""So often all peers are asked."""
+"""Minimum number of times that each peer is asked for large data before the fetch fails."""
 
 PATIENCE_S = 300.0
-"""And so long, for a new message, while one of them cannot be reached or is still fetching it."""
+"""How long to retry fetching a new message's data while a peer is unreachable or is still fetching it."""
 
 WAITING_MAX = 16
-"""Requests of one peer that may wait for data that is being fetched. More get `NOT_YET` at once."""
+"""Maximum requests per peer that may wait for a fetch in progress. Further ones get `NOT_YET` immediately."""
 
 NOT_HERE, NOT_YET = 404, 503
 
@@ -57,10 +57,10 @@ class _Kept(NamedTuple):
 
 
 class LargeData:
-    """Keeps large data for others, and fetches it.
+    """Cache of large publication data, which serves it to peers and fetches it from them.
 
     Attributes:
-        counts: what happened.
+        counts: number of transfers, by outcome.
     """
 
     def __init__(
@@ -70,20 +70,20 @@ class LargeData:
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
         may_read: Callable[[TopicId, PeerId], bool] = lambda topic, peer: True,
     ) -> None:
-        """Answer others from now on. Data belongs to a topic, and `may_read` decides which peers get it."""
+        """Start serving data requests. Data belongs to a topic, and `may_read` decides which peers get it."""
         self.counts: Counter[str] = Counter()
         self._route, self._may_read = route, may_read
         self._served: set[bytes] = set()
         self._kept: dict[bytes, dict[TopicId, _Kept]] = {}
         self._by_author: dict[tuple[TopicId, PeerId], dict[bytes, None]] = {}
-        """Hashes, oldest first."""
+        """Hashes of the cached data by topic and publisher, oldest first."""
         self._quota = Quota(KEPT_BYTES_MAX, is_closed)
         self._fetching: dict[bytes, dict[TopicId, asyncio.Event]] = {}
         self._waiting: Counter[PeerId] = Counter()
         endpoint.on_request(COMMAND, self._asked)
 
     def keep(self, data: bytes, topic: TopicId = b"", author: PeerId = 0) -> Reference:
-        """Have it for others. Returns what a message says in its place. Author 0 is this gateway."""
+        """Cache data for peers to fetch, and return the reference to publish instead. `author` 0 is this gateway."""
         key = blake3.blake3(data).digest()
         if topic in self._kept.get(key, ()):
             self._forget(key, topic)
@@ -95,13 +95,16 @@ class LargeData:
         return Reference(key, len(data))
 
     def was_served(self, key: bytes) -> bool:
-        """Whether somebody has fetched this from us."""
+        """Return whether a peer has fetched the data with this hash from this gateway."""
         return key in self._served
 
     async def get(
         self, reference: Reference, peers: Iterable[PeerId], patience_s: float, topic: TopicId = b"", author: PeerId = 0
     ) -> bytes | None:
-        """The data, if one of these peers has it. What other topics have is not used: they may be closed."""
+        """Return the referenced data from the cache or from one of `peers`, or None if it cannot be fetched.
+
+        Peers that fail are retried for `patience_s`. Data cached for other topics is not used: they may be closed.
+        """
         key, size_bytes = reference
         if size_bytes > DATA_BYTES_MAX + SEAL_BYTES:
             return None
@@ -134,7 +137,10 @@ class LargeData:
     async def fill(
         self, topic: Topic, publication: Publication, peers: Sequence[PeerId], patience_s: float = 0.0
     ) -> Publication | None:
-        """A publication with its data in it; nothing if nobody has that. The last of `peers` is its author."""
+        """Return the publication with its referenced data fetched and decrypted, or None if that fails.
+
+        The last of `peers` is the publisher.
+        """
         if publication.reference is None:
             return publication
         author = peers[-1] if peers else 0
@@ -145,7 +151,7 @@ class LargeData:
             return None
 
     def sweep(self) -> None:
-        """Forget what is too old."""
+        """Remove expired data from the cache."""
         now_s = time.monotonic()
         for (topic, _), keys in list(self._by_author.items()):
             while keys and self._kept[key := next(iter(keys))][topic].expires_s < now_s:
@@ -160,14 +166,14 @@ class LargeData:
         return None
 
     async def _asked(self, request: Arrival) -> Answer:
-        request.settle()  # it may take a while; whoever misses the answer asks again
+        request.settle()  # acknowledge first: serving may be slow, and the caller retries
         return Answer(await self.serve(request.payload, request.source.twin))
 
     async def serve(self, key: bytes, peer: PeerId = 0) -> bytes:
-        """The data with this hash, for a peer that may read one of the topics in which it was published.
+        """Return the data with this hash, if the peer may read one of the topics in which it was published.
 
         Raises:
-            ErrorAnswer: it is not here. A peer that may not read it gets the same error.
+            ErrorAnswer: the data is not cached. A peer that may not read it gets the same error.
         """
         fetching = self._readable(self._fetching, key, peer)
         if fetching is not None and self._waiting[peer] < WAITING_MAX:

@@ -1,4 +1,4 @@
-"""Which topics we take part in, and with whom: joins and leaves them, finds neighbors and remembers them."""
+"""Topic membership of a gateway: joins and leaves topics, finds neighbors and stores them in Redis."""
 
 import asyncio
 import logging
@@ -23,31 +23,31 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 TOPICS_MAX = 1000
-"""Topics at once. Estimate."""
+"""Maximum number of topics that a gateway is in at the same time. Estimate."""
 
 TOO_MANY_TOPICS = f"this gateway takes part in {TOPICS_MAX} topics already"
 
 KEPT_S = 600
-"""For so long after a publication we stay in a topic without subscribers: as long as neighbors keep messages."""
+"""Time that a gateway stays in a topic without subscribers after publishing; equal to the retention of messages."""
 
 _LOG = get_logger("topics")
 
 
 @dataclass(slots=True, eq=False)
 class Topic:
-    """A topic that we take part in.
+    """The gateway's state for one joined topic.
 
     Attributes:
-        name, id: what programs and gateways call it.
-        keys: of its ticket.
-        named: the twins that a program has last named.
-        stays_until_s: without subscribers it is left then (monotonic).
-        search, searching: looks for neighbors.
-        subscribers: by list.
-        neighbors: peers that we exchange messages with.
-        positions: by author, the last that subscribers were given; the one that was silent longest comes first.
-        counts: what happened.
-        claims: limits how often neighbors make us start a new incarnation.
+        name, id: the name that applications use, and the id that gateways use.
+        keys: derived from the topic's ticket, if it has one.
+        named: the bootstrap peers that an application last specified.
+        stays_until_s: monotonic time at which the topic is left if it has no subscribers.
+        search, searching: the search for neighbors, and its task.
+        subscribers: by list name.
+        neighbors: peers in the active view.
+        positions: the last delivered publication of each publisher, least recently active first.
+        counts: event counters.
+        claims: limits how often neighbors trigger a new incarnation.
     """
 
     name: str
@@ -65,29 +65,29 @@ class Topic:
 
     @property
     def said(self) -> int:
-        """Publications of all authors since we take part."""
+        """Number of publications sent or received since the topic was joined."""
         return self.counts["published"] + self.counts["received"]
 
     def seal(self, content: bytes) -> bytes:
-        """Content as it travels: encrypted, if the topic has a ticket."""
+        """Encrypt content if the topic has a ticket; otherwise return it unchanged."""
         return content if self.keys is None else self.keys.seal(content, os.urandom(NONCE_BYTES))
 
     def open(self, content: bytes) -> bytes:
-        """The inverse.
+        """Decrypt content if the topic has a ticket; otherwise return it unchanged.
 
         Raises:
-            InvalidPayloadData: it was not sealed with the ticket.
+            InvalidPayloadData: the content was not encrypted with the ticket's key.
         """
         return content if self.keys is None else self.keys.open(content)
 
 
 class Membership:
-    """All our topics.
+    """The set of topics that this gateway has joined.
 
     Attributes:
         topics: by name.
-        closed: which of them are closed, and how.
-        counts_of_left: what happened in topics that we have left.
+        closed: the member lists and tickets.
+        counts_of_left: summed counters of the topics that were left.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class Membership:
         peers: Sequence[PeerId],
         closed: ClosedTopics,
     ) -> None:
-        """Begin without topics. `peers` are asked in every topic."""
+        """Start with no topics. `peers` are bootstrap peers for every topic."""
         self.topics: dict[str, Topic] = {}
         self.closed = closed
         self.counts_of_left: Counter[str] = Counter()
@@ -107,33 +107,33 @@ class Membership:
         self._me, self._peers = me, tuple(peers)
         self._by_id: dict[TopicId, Topic] = {}
         self._known: dict[str, tuple[PeerId, ...]] = {}
-        """By topic: neighbors as the store has them."""
+        """The neighbors stored in Redis, by topic."""
         self._positions: dict[str, dict[PeerId, Position]] = {}
-        """The same for positions, in topics with a durable subscription."""
+        """The delivery positions stored in Redis, for topics with a durable subscription."""
 
     async def recall(self) -> None:
-        """Read neighbors and positions of an earlier run."""
+        """Load the neighbors and delivery positions of an earlier run from Redis."""
         self._known = await self._store.neighbors()
         self._positions = await self._store.positions()
 
     def resume(self, name: str) -> None:
-        """Before a topic is joined: fetch what was said meanwhile, also if the last run has not noted a position."""
+        """Make the next join of a topic fetch the messages missed while offline, even if no position was stored."""
         self._positions.setdefault(name, {})
 
     def is_full(self, name: str) -> bool:
-        """Whether this would be one topic too many."""
+        """Return whether joining this topic would exceed `TOPICS_MAX`."""
         return name not in self.topics and len(self.topics) >= TOPICS_MAX
 
     def by_id(self, identity: TopicId) -> Topic | None:
-        """One of our topics."""
+        """Return the joined topic with this id, or None."""
         return self._by_id.get(identity)
 
     def neighbors(self) -> set[PeerId]:
-        """In all topics."""
+        """Return the neighbors of all joined topics."""
         return {peer for topic in self.topics.values() for peer in topic.neighbors}
 
     def join(self, name: str, via: Sequence[PeerId]) -> Topic:
-        """Take part in a topic; ask these twins, too."""
+        """Join a topic if necessary and return it. `via` are additional bootstrap peers."""
         topic = self.topics.get(name)
         if topic is None:
             topic = self.topics[name] = Topic(name, self.closed.id_of(name), self.closed.keys_of(name))
@@ -143,7 +143,7 @@ class Membership:
                 resume = tuple(Stamp(author, at.life, at.batch) for author, at in topic.positions.items())
             self._enter(topic, via, resume)
         elif not topic.neighbors and (others := tuple(twin for twin in via if twin not in topic.named)):
-            topic.named = frozenset(via)  # the core repeats it; not with every publication
+            topic.named = frozenset(via)  # the core retries; do not rejoin for every publication
             self._swarm.join(topic.id, others)
         return topic
 
@@ -153,7 +153,8 @@ class Membership:
         topic.named = frozenset(via)
         self._by_id[topic.id] = topic
         ask = partial(self._swarm.join, topic.id)
-        # Who is alone wants all that it hears of later. Until the search has shown that, we name ourselves as a peer.
+        # A node without bootstrap peers fetches all history that it later learns of. Until the search has shown that we
+        # are alone, avoid that by listing ourselves as a bootstrap peer.
         alone = partial(ask, (self._me,), ())
         topic.search = PeerSearch(self._registry, self._me, ask, lambda: self.closed.members_of(topic.id), alone)
         topic.searching = asyncio.create_task(topic.search.run(topic.neighbors, asked=bool(peers)))
@@ -166,7 +167,7 @@ class Membership:
         del self._by_id[topic.id]
 
     def close_by(self, closed: ClosedTopics) -> list[Topic]:
-        """Take new settings over. Returns the topics that were entered anew, because they have another ticket."""
+        """Apply new member lists and tickets, and return the topics that were rejoined because their ticket changed."""
         moved = {
             topic: tuple(topic.neighbors) for topic in self.topics.values() if closed.id_of(topic.name) != topic.id
         }
@@ -179,14 +180,14 @@ class Membership:
         return list(moved)
 
     def changed(self, topic: Topic, change: NeighborUp | NeighborDown) -> None:
-        """A neighbor came or went."""
+        """Add or remove a neighbor of a topic."""
         if type(change) is NeighborUp:
             topic.neighbors[change.peer] = None
         else:
             topic.neighbors.pop(change.peer, None)
 
     def leave_unused(self) -> None:
-        """Leave topics in which nobody listens, and nobody has spoken for a while."""
+        """Leave the topics that have no subscribers and no recent publication from this gateway."""
         now_s = time.monotonic()
         for topic in [topic for topic in self.topics.values() if not topic.subscribers and topic.stays_until_s < now_s]:
             self._quit(topic)
@@ -195,7 +196,7 @@ class Membership:
             event(_LOG, logging.DEBUG, "left a topic that nobody uses", topic=topic.name)
 
     def positions(self) -> dict[str, dict[PeerId, Position]]:
-        """How far we are now, in topics with a durable subscription."""
+        """Return the current delivery position of each publisher, for topics with a durable subscription."""
         return {
             name: dict(topic.positions)
             for name, topic in self.topics.items()
@@ -203,21 +204,21 @@ class Membership:
         }
 
     async def remember_positions(self, positions: dict[str, dict[PeerId, Position]]) -> None:
-        """So that we go on there after a restart."""
+        """Store changed delivery positions in Redis, so that delivery resumes there after a restart."""
         before, self._positions = self._positions, positions
         changed = {name: positions.get(name) for name in before | positions if before.get(name) != positions.get(name)}
         if changed:
             await self._store.keep_positions(changed)
 
     async def rewrite(self) -> None:
-        """Write neighbors and positions again, after the store has lost them."""
+        """Write the neighbors and positions again after Redis has lost them."""
         if self._known:
             await self._store.keep_neighbors(self._known)
         if self._positions:
             await self._store.keep_positions(self._positions)
 
     async def remember_neighbors(self) -> None:
-        """So that we find back after a restart. Without neighbors the last ones stay."""
+        """Store changed neighbors in Redis, for rejoining after a restart. A topic with none keeps its last ones."""
         now = {topic.name: tuple(topic.neighbors) for topic in self.topics.values() if topic.neighbors}
         changed = {name: peers for name, peers in now.items() if set(peers) != set(self._known.get(name, ()))}
         if changed:
@@ -225,6 +226,6 @@ class Membership:
             await self._store.keep_neighbors(changed)
 
     async def close(self) -> None:
-        """Say goodbye everywhere."""
+        """Leave all topics and stop searching for neighbors."""
         self._swarm.close()
         await end_tasks(topic.searching for topic in self.topics.values())

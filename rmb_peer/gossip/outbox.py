@@ -1,4 +1,4 @@
-"""Our publications in one topic, from when they have a number until a neighbor says that it has them."""
+"""Send window for this gateway's publications in one topic, from numbering until a neighbor confirms them."""
 
 import asyncio
 import time
@@ -14,29 +14,31 @@ from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.swarm import Swarm
 
 PAUSE_S_MIN, PAUSE_S_MAX, BUSY_PER_S = 0.02, 0.1, 400
-"""Between batches, while publications keep coming. Every member checks a signature for each batch, so the pause grows
-with what all authors say, up to this rate. Measured."""
+"""Bounds of the interval between batches under sustained load, and the rate at which the upper bound is reached.
+
+Every member verifies one signature per batch, so the interval grows with the topic's total rate. Measured.
+"""
 
 WINDOW_BYTES = 4 * 1024 * 1024
-"""How far we run ahead of the fastest neighbor: a quarter of what neighbors keep for each other."""
+"""Flow-control window: the bytes that no neighbor has confirmed yet. A quarter of what neighbors cache."""
 
 KEPT_BYTES_MAX = 4 * WINDOW_BYTES
-"""What waits for a first neighbor. Beyond it the core has forgotten the oldest, too."""
+"""Maximum unconfirmed bytes, such as before the first neighbor. Beyond this the core has evicted the oldest too."""
 
 PATIENCE_S, IMPATIENT_S = 10.0, 60.0
-"""Longest wait for room in the window; and for how long there is none after that, because other topics wait, too."""
+"""Timeout of a wait for window space, and how long such waits are then skipped, because they block other topics."""
 
 FETCHED_WITHIN_S = 60.0
-"""A neighbor that has not asked for large data by then has it from elsewhere."""
+"""Time after which a neighbor that has not requested our large data is assumed to have it from another peer."""
 
 LINGER_S = 60.0
-"""The store keeps up to a window of what a neighbor has for so much longer: that one may be killed, too."""
+"""How long Redis keeps confirmed publications (at most one window), in case the confirming neighbor crashes too."""
 
 _OVERHEAD_BYTES = 64
 
 
 class _Sent(NamedTuple):
-    """A batch: its identity, what is in it, the hashes of its large data, and when it left (monotonic)."""
+    """A sent batch: its stamp, its publications, the hashes of its large data, and the monotonic send time."""
 
     stamp: Stamp
     publications: list[Publication]
@@ -45,10 +47,9 @@ class _Sent(NamedTuple):
 
 
 class Outbox:
-    """Sends in batches, and knows what nobody else has."""
+    """Send queue of one topic, which batches publications and tracks those that no neighbor has confirmed."""
 
     def __init__(self, topic: Topic, swarm: Swarm, large: LargeData) -> None:
-        """Begin empty."""
         self.topic = topic
         self._swarm, self._large = swarm, large
         self._pacer = Pacer(PAUSE_S_MIN, self.flush)
@@ -56,7 +57,7 @@ class Outbox:
         self._unsent: list[Publication] = []
         self._sent: deque[_Sent] = deque()
         self._done: deque[tuple[int, int, float]] = deque()
-        """Number, weight, and since when."""
+        """Completed publications still in Redis, as (sequence number, weight, completion time)."""
         self._done_bytes = 0
         self._confirmed = 0, 0
         self._size_bytes = 0
@@ -64,54 +65,54 @@ class Outbox:
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing is left to do."""
+        """Whether no publication is waiting to be sent, confirmed or deleted from Redis."""
         return not (self._size_bytes or self._done)
 
     @property
     def unconfirmed(self) -> list[Publication]:
-        """What no neighbor is known to have, in order."""
+        """The publications that no neighbor has confirmed, in order."""
         return [publication for sent in self._sent for publication in sent.publications] + self._unsent
 
     def last_batch(self, more: Iterable[Publication] = ()) -> Stamp | None:
-        """Return the highest stamp that the unsent publications, and `more` of them, can be sent with."""
+        """Return the highest stamp that sending the unsent publications and those in `more` can use."""
         stamp = self._swarm.node.last_stamp(self.topic.id)
         count = sum(1 for publications in (self._unsent, more) for _ in batches(publications))
         return None if stamp is None else stamp._replace(number=stamp.number + count)
 
     def add(self, publication: Publication) -> None:
-        """Send a publication soon."""
+        """Queue a publication for the next batch."""
         self._unsent.append(publication)
         self._size_bytes += _weight(publication)
         self._pacer.soon()
 
     def flush(self) -> None:
-        """Send what waits, now."""
+        """Broadcast all queued publications immediately."""
         self._adapt_pause()
         unsent, self._unsent = self._unsent, []
         for batch in batches(unsent):
             light = list(self._without_large_data(batch))
             self._swarm.broadcast(self.topic.id, self.topic.seal(encode_batch(light)))
             stamp = self._swarm.node.last_stamp(self.topic.id)
-            if stamp is not None:  # else the gateway is stopping
+            if stamp is not None:  # None while the gateway is shutting down
                 large = [each.reference.blake3 for each in light if each.reference is not None]
                 self._sent.append(_Sent(stamp, batch, large, time.monotonic()))
         self._settle()
 
     def send_again(self) -> None:
-        """We have entered the topic anew."""
+        """Queue all unconfirmed publications for sending again, after the topic was rejoined."""
         self._unsent = self.unconfirmed
         self._sent.clear()
         self._pacer.soon()
 
     def confirm(self, held: Held) -> None:
-        """A neighbor says which of our messages it has."""
+        """Record which of our batches a neighbor has, according to an entry of its digest."""
         if self._sent and held.first <= held.upto:
             _, life, last = self._sent[-1].stamp
             if held.incarnation == life and held.upto <= last:
                 self._confirmed = max(self._confirmed, (life, held.upto))
 
     def take_done(self) -> list[int]:
-        """The numbers of publications that others have by now, or that are too old."""
+        """Remove and return the sequence numbers of confirmed or expired publications that Redis need not keep."""
         self._settle()
         done, before_s = [], time.monotonic() - LINGER_S
         while self._done and (self._done[0][2] <= before_s or self._done_bytes > WINDOW_BYTES):
@@ -121,7 +122,7 @@ class Outbox:
         return done
 
     async def room(self) -> None:
-        """Wait while we are too far ahead of all neighbors."""
+        """Wait until the flow-control window has free space, or until the wait times out."""
         began_s = time.monotonic()
         while self._size_bytes > WINDOW_BYTES and (self.topic.neighbors or self.topic.search.is_looking):
             if began_s < self._patient_from_s:
@@ -161,6 +162,6 @@ class Outbox:
 
 
 def _weight(publication: Publication) -> int:
-    """Its share of the window. Of large data neighbors keep four times as much."""
+    """Return the bytes that a publication counts in the window. Large data counts a quarter: its cache is larger."""
     size_bytes = len(publication.data)
     return _OVERHEAD_BYTES + (size_bytes if size_bytes <= INLINE_BYTES_MAX else size_bytes // 4)

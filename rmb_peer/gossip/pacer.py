@@ -1,24 +1,24 @@
-"""Does work at once while there is little of it, and at intervals while it keeps coming, so that it forms batches."""
+"""Scheduler that runs a function immediately under light load and at intervals under heavy load, to form batches."""
 
 import asyncio
 from collections.abc import Callable
 
 BURST = 4
-"""Calls without a pause after a quiet time: a join, or a few lines that somebody types."""
+"""Number of calls allowed without delay after an idle period: enough for a join, or for a few typed lines."""
 
 
 class Pacer:
-    """A token bucket in front of a function."""
+    """A token bucket that limits how often a function is called."""
 
     def __init__(self, pause_s: float, work: Callable[[], None]) -> None:
-        """In the long run `work` is called once in `pause_s` at most; that may be changed."""
+        """Limit `work` to one call per `pause_s` on average. `pause_s` may be changed later."""
         self.pause_s, self._work = pause_s, work
         self._loop = asyncio.get_running_loop()
         self._next_s = float("-inf")
         self._planned = False
 
     def soon(self) -> None:
-        """Have the work done, after this turn of the event loop at the earliest."""
+        """Schedule a call of the function unless one is pending; it runs in a later iteration of the event loop."""
         if self._planned:
             return
         self._planned = True

@@ -1,4 +1,4 @@
-"""What programs say: numbered and written down before it is sent, and forgotten when somebody else has it."""
+"""Publishing: each publication is numbered and stored in Redis before it is sent, and deleted once a peer has it."""
 
 import logging
 import time
@@ -25,13 +25,13 @@ from rmb_peer.queues.topic_messages import NewPublication, TooLarge, Wrong, comp
 from rmb_peer.runtime.logs import event, get_logger
 
 TELL_MARK_S = 3600
-"""A program is told once how its publication ended, also after a crash."""
+"""TTL of the deduplication key that ensures one confirmation per publication, even after a crash."""
 
 _LOG = get_logger("topics")
 
 
 class Publisher:
-    """Takes what programs push to `msgbus.system.publish`."""
+    """Consumer of `msgbus.system.publish`, which numbers, stores and broadcasts the publications of applications."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Publisher:
         give: Give,
         wall_clock: Callable[[], float],
     ) -> None:
-        """`give` gives a publication to our own subscribers."""
+        """Create the publisher; `give` delivers a publication to this gateway's own subscribers."""
         self._me = me
         self._membership, self._swarm, self._large = membership, swarm, large
         self._queues, self._store, self._give, self._wall_clock = queues, store, give, wall_clock
@@ -53,19 +53,19 @@ class Publisher:
         self._outboxes: dict[Topic, Outbox] = {}
         self._incarnation = self._stored_incarnation = 0
         self._runs: dict[str, tuple[int, int]] = {}
-        """By topic: the current run and its first number."""
+        """The current run id and its first sequence number, by topic."""
         self._batches: defaultdict[str, SentBatches] = defaultdict(SentBatches)
         self._unstored: set[str] = set()
         """Topics whose record of batches has changed since it was written."""
         self._rolled_back: set[Topic] = set()
 
     async def begin(self) -> None:
-        """Choose the incarnation, before any topic is joined."""
+        """Choose this run's incarnation. Call this before any topic is joined."""
         self._incarnation = self._stored_incarnation = await self._store.incarnation()
         self._reincarnate(0)
 
     async def recall(self) -> None:
-        """Send again what nobody else had when an earlier run ended."""
+        """Load the publishing state from Redis, and resend the publications that an earlier run left in the outbox."""
         stored_batches = await self._store.batches()
         self._numbers = await self._store.numbers()
         unknown = {name: {self._incarnation << LIVES_BITS: 0} for name in self._numbers}  # from an earlier release
@@ -82,7 +82,7 @@ class Publisher:
         await self._spread(made, again=True)
 
     async def run(self) -> None:
-        """Publish until cancelled."""
+        """Dequeue and broadcast publications until cancelled."""
         while True:
             entries: dict[str, bytes] = {}
             numbers: dict[str, tuple[int, int]] = {}
@@ -111,7 +111,7 @@ class Publisher:
                     await outbox.room()
 
     def confirm(self, topic: Topic, digest: Digest) -> None:
-        """A neighbor says what it has."""
+        """Process a neighbor's digest: confirm the batches of ours that it has, and detect a rollback of Redis."""
         for held in digest.entries:
             if held.author == self._me:
                 if self._overtake(topic, held) or self._is_forgotten(topic, held):
@@ -120,7 +120,7 @@ class Publisher:
                     outbox.confirm(held)
 
     async def report_rollbacks(self, report: Callable[[Topic], Awaitable[None]]) -> None:
-        """Call `report` for each topic in which a neighbor has messages of ours that the store has lost."""
+        """Call `report` for each topic in which a neighbor has messages of ours that Redis has lost."""
         while self._rolled_back:
             topic = self._rolled_back.pop()
             event(_LOG, logging.WARNING, "Redis has lost messages that this gateway published", topic=topic.name)
@@ -134,7 +134,7 @@ class Publisher:
             await self._store.keep_batches({name: self._batches[name].last for name in names})
 
     async def rewrite(self) -> None:
-        """Write the incarnation, numbers and unconfirmed publications again, after the store has lost them."""
+        """Write the incarnation, sequence numbers and unconfirmed publications again after Redis has lost them."""
         if self._numbers:
             entries = {
                 _entry(topic.name, each.number): _stored(NewPublication(None, topic.name, b"", None, None), each)
@@ -146,27 +146,27 @@ class Publisher:
             await self._store.keep_batches({name: each.last for name, each in self._batches.items()})
 
     def send_again(self, topic: Topic) -> None:
-        """We have entered a topic anew: send what nobody else has."""
+        """Resend the unconfirmed publications of a topic after rejoining it."""
         if outbox := self._outboxes.get(topic):
             outbox.send_again()
             self._record_batches(outbox)
             self._unstored.add(topic.name)
 
     def flush(self) -> None:
-        """Send what waits for its batch."""
+        """Send the queued publications of all topics immediately."""
         for outbox in self._outboxes.values():
             outbox.flush()
 
     def take_done(self) -> list[str]:
-        """The entries in the store that others have by now, or that are too old."""
+        """Remove and return the Redis outbox fields of confirmed or expired publications, which can be deleted."""
         done = [_entry(topic.name, number) for topic, outbox in self._outboxes.items() for number in outbox.take_done()]
         self._outboxes = {topic: outbox for topic, outbox in self._outboxes.items() if not outbox.is_empty}
         return done
 
     def _overtake(self, topic: Topic, held: Held) -> bool:
-        """Go above a later stamp of ours that a neighbor has seen, and return whether there was one.
+        """Start a higher incarnation if a neighbor has seen a later stamp than our latest; return whether it did.
 
-        The neighbor might otherwise drop what we send as old.
+        The neighbor might otherwise drop our new messages as old.
         """
         ours = self._swarm.node.last_stamp(topic.id)
         if ours is None or not topic.claims.accept(held, ours, int(self._wall_clock() * 1000), time.monotonic()):
@@ -179,7 +179,7 @@ class Publisher:
         return True
 
     def _is_forgotten(self, topic: Topic, held: Held) -> bool:
-        """Return whether a neighbor has a batch of an earlier incarnation that the store has no record of."""
+        """Return whether a neighbor has a batch from an earlier incarnation of ours that Redis has no record of."""
         ours = self._swarm.node.last_stamp(topic.id)
         sent = self._batches.get(topic.name) or SentBatches()
         return ours is not None and held.incarnation < ours.incarnation and sent.lacks(held)

@@ -1,4 +1,4 @@
-"""Memory accounting by topic and author, for buffers that all topics share."""
+"""Memory accounting by topic and publisher, for buffers that all topics share."""
 
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 from rmb_peer.gossip.core.messages import PeerId
 
 ENTRY_BYTES = 600
-"""What a buffered entry costs in addition to its payload: tuples, integers and table slots."""
+"""Memory overhead of a buffered entry beyond its payload: tuples, integers and table slots."""
 
 Key = TypeVar("Key", bound=Hashable)
 
@@ -20,25 +20,28 @@ class _Usage:
 
 
 class Quota(Generic[Key]):
-    """The bytes in one buffer. Open and closed topics have separate pools, so neither can displace the other."""
+    """Memory quota of one buffer. Open and closed topics have separate pools, so neither can displace the other."""
 
     def __init__(self, bytes_max: int, is_closed: Callable[[Key], bool]) -> None:
-        """`bytes_max` is the most that one author can use."""
+        """Create an empty quota; `bytes_max` is the most that one publisher can use."""
         self._bytes_max, self._is_closed = bytes_max, is_closed
         self._topics: dict[Key, _Usage] = {}
         self._pools = {False: 0, True: 0}
 
     def has_capacity(self, topic: Key, author: PeerId) -> bool:
-        """For queues: whether an author may add an entry.
+        """Return whether a publisher may add an entry to a queue.
 
-        An author and its topic together must use less than is free in a pool of three times `bytes_max`. So one author
-        gets at most a third of the pool and one topic half of it, and the rest stays available to others.
+        The usage of the publisher plus that of its topic must be less than the free space in a pool of three times
+        `bytes_max`. So one publisher gets at most a third of the pool, and one topic at most half.
         """
         usage = self._topics.get(topic) or _Usage(self._is_closed(topic))
         return usage.size_bytes + usage.authors.get(author, 0) < 3 * self._bytes_max - self._pools[usage.closed]
 
     def to_evict(self) -> tuple[Key, PeerId] | None:
-        """For caches: the largest author of the largest topic in a pool that exceeds `bytes_max`."""
+        """Return the (topic, publisher) to evict from a cache, or None if no pool exceeds `bytes_max`.
+
+        The choice is the publisher with the highest usage in the topic with the highest usage.
+        """
         for closed, size_bytes in self._pools.items():
             if size_bytes > self._bytes_max:
                 sizes = {topic: usage.size_bytes for topic, usage in self._topics.items() if usage.closed == closed}
@@ -48,11 +51,11 @@ class Quota(Generic[Key]):
         return None
 
     def add(self, topic: Key, author: PeerId, payload_bytes: int) -> None:
-        """Count an entry."""
+        """Charge an entry's memory to its topic and publisher."""
         self._change(topic, author, payload_bytes + ENTRY_BYTES)
 
     def remove(self, topic: Key, author: PeerId, payload_bytes: int) -> None:
-        """The inverse of `add`."""
+        """Release the memory that `add` charged for an entry."""
         self._change(topic, author, -payload_bytes - ENTRY_BYTES)
 
     def _change(self, topic: Key, author: PeerId, size_bytes: int) -> None:

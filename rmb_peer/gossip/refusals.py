@@ -1,4 +1,4 @@
-"""What cannot be used goes to the dead letters, and its program is told why."""
+"""Rejection of invalid publications and subscriptions: dead-letters them and returns an error to the application."""
 
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues.base import DeadLetter, Delivery, LocalQueues
@@ -6,20 +6,20 @@ from rmb_peer.queues.topic_messages import Wrong, complete, topic_message
 
 
 class Refusals:
-    """For one input list."""
+    """Error reporter for the invalid entries of one input list."""
 
     def __init__(self, queues: LocalQueues, list_name: str) -> None:
-        """Write to `queues`; a dead letter can be put back into `list_name`."""
+        """Write to `queues`; `list_name` is the list into which dead letters can be requeued."""
         self._queues, self._list_name = queues, list_name
 
     async def refuse(self, raw: bytes, error: RmbError) -> None:
-        """Refuse what a program pushed."""
+        """Dead-letter an invalid entry, and return the error to the application if the entry has a reply list."""
         if isinstance(error, Wrong):
             await self.tell(error.reply_to, error.topic, error.reference, error)
         await self._queues.conclude((), (DeadLetter("received", raw, str(error), "", self._list_name),), ())
 
     async def tell(self, reply_to: str | None, topic: str, reference: str | None, error: RmbError) -> None:
-        """Tell a program what is wrong, if it reads a list."""
+        """Push an error message about a topic to the list `reply_to`, unless that is None."""
         if reply_to is not None:
             value = topic_message(topic, source="", number=0, reference=reference, error=(error.code, str(error)))
             await self._queues.conclude((Delivery(reply_to, complete(value), (), 0),), (), ())

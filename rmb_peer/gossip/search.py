@@ -1,7 +1,7 @@
-"""Looks for somebody who takes part in a topic, among the twins that the registry lists.
+"""Peer discovery: searches the twins in the registry for a member of a topic.
 
-In a small network that finds everybody at once. In a large one it finds popular topics soon, and others when a program
-names a peer.
+In a small network the first round covers every twin. In a large one the search finds popular topics quickly; for other
+topics an application must specify a peer.
 """
 
 import asyncio
@@ -14,26 +14,26 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
 
 ROUND_MAX = 64
-"""Twins that are asked in one round."""
+"""Maximum number of twins contacted in one search round."""
 
 GROUP = 8
-"""Twins that are asked at the same time: more would all become neighbors, and displace others."""
+"""Number of twins contacted at the same time. More would all become neighbors and displace other peers."""
 
 ANSWER_S = 0.5
-"""Pause between groups: several round trips."""
+"""Time to wait for a response from one group of twins before contacting the next: several round trips."""
 
 AGAIN_S_FIRST, AGAIN_S_MAX = 5.0, 600.0
-"""Pauses between rounds while there is no neighbor. Estimate."""
+"""First and maximum backoff between search rounds while there is no neighbor. Estimate."""
 
 KNOWN_S = 2.0
-"""How long twins that are known have to answer before others are asked. Estimate."""
+"""Time that known peers have to respond before the search contacts other twins. Estimate."""
 
 
 class PeerSearch:
-    """The search for one topic.
+    """The search for neighbors in one topic.
 
     Attributes:
-        is_looking: whether the first round is not over, and nobody is found.
+        is_looking: whether the first round is still in progress.
     """
 
     def __init__(
@@ -44,25 +44,25 @@ class PeerSearch:
         members: Callable[[], Collection[PeerId] | None] = lambda: None,
         nobody: Callable[[], None] = lambda: None,
     ) -> None:
-        """Prepare.
+        """Create the search; `run` starts it.
 
         Args:
-            registry: lists twins.
-            me: our own.
-            ask: asks twins for a link.
-            members: the topic's list, if it has one; it takes the place of the registry.
-            nobody: hears of each round that was in vain.
+            registry: lists the twins.
+            me: this gateway's twin id.
+            ask: sends a Join to the given twins.
+            members: returns the topic's member list, if any, which is then searched instead of the registry.
+            nobody: called after each round that found no neighbor.
         """
         self.is_looking = True
         self._registry, self._me, self._ask, self._members, self._nobody = registry, me, ask, members, nobody
         self._highest = me
 
     async def run(self, neighbors: Collection[PeerId], *, asked: bool) -> None:
-        """Look until cancelled, whenever there is no neighbor.
+        """Search whenever the topic has no neighbor, until cancelled.
 
         Args:
-            neighbors: those that there are at any time.
-            asked: whether some twins were asked already.
+            neighbors: a live view of the topic's neighbors.
+            asked: whether bootstrap peers have already been contacted.
         """
         pauses = Backoff(AGAIN_S_FIRST, AGAIN_S_MAX, random.random)
         if asked:
@@ -82,7 +82,7 @@ class PeerSearch:
             await asyncio.sleep(pauses.next_s())
 
     async def _some(self) -> list[PeerId]:
-        """Twins in any order: all of a small registry, else a part around a random place."""
+        """Return twins to contact, shuffled: from the member list, a whole small registry, or a page of a large one."""
         if (members := self._members()) is not None:
             return random.sample(list(members), min(len(members), ROUND_MAX))
         try:
@@ -96,7 +96,7 @@ class PeerSearch:
         return others
 
     async def _around_a_random_place(self, highest: PeerId) -> list[PeerId]:
-        """A part of a large registry. How far its ids go is not known: look beyond the highest one seen."""
+        """Return a page of the registry from a random id. The last id is unknown, so try up to twice `highest`."""
         after = random.randrange(2 * highest)  # noqa: S311 - not for a secret
         while not (twins := await self._registry.listed(after, ROUND_MAX)) and after:
             after //= 2
@@ -105,7 +105,7 @@ class PeerSearch:
 
 
 async def _wait(neighbors: Collection[PeerId], most_s: float) -> None:
-    """Wait for a neighbor."""
+    """Wait until there is a neighbor, for at most `most_s` seconds."""
     for _ in range(round(most_s / 0.05)):
         if neighbors:
             return

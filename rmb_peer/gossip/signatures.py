@@ -1,4 +1,4 @@
-"""Checks the signatures of authors. The core cannot wait, so messages wait here until their author is looked up."""
+"""Verification of publishers' signatures. The core is synchronous, so messages wait here during key lookups."""
 
 import asyncio
 import time
@@ -31,17 +31,17 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry, NotCached
 
 HELD_MAX, HELD_BYTES_MAX = 512, 8 * 1024 * 1024
-"""Messages of one peer in one topic that wait for the registry. More are dropped, and repair finds them."""
+"""Limits on the messages per peer and topic that wait for a registry lookup. Repair recovers any that are dropped."""
 
 _ITEM_BYTES = 300
-"""The memory of one decoded entry of a digest, fetch or announcement."""
+"""Memory used by one decoded entry of a digest, fetch request or announcement."""
 
 
 class Signatures:
-    """The keys of authors, as the registry has them now.
+    """Verifier of publishers' signatures, which uses their current keys from the registry.
 
     Attributes:
-        received: set it before messages come; it gets those of each peer and topic in their order.
+        received: called with each message, in order per peer and topic. Set it before messages arrive.
     """
 
     def __init__(
@@ -52,16 +52,16 @@ class Signatures:
         counts: Counter[str],
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
     ) -> None:
-        """`renew` has the record of a twin read anew; `counts` takes what is forged or dropped."""
+        """Create the verifier; `renew` refreshes a twin's record, and `counts` counts forged and dropped messages."""
         self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
         self._registry, self._renew, self._tasks, self._counts = registry, renew, tasks, counts
         self._held: dict[tuple[TopicId, PeerId], deque[Message]] = {}
         self._quota = Quota(HELD_BYTES_MAX, is_closed)
         self._author: Twin | None = None
-        """Of the message that the core has just been given."""
+        """Registry record of the publisher of the message that the core is handling."""
 
     def take(self, peer: PeerId, message: Message) -> None:
-        """Hand a message over, as soon as its signature can be checked."""
+        """Pass a message to `received` as soon as its publisher's registry record is available."""
         topic = message.topic
         held = self._held.get((topic, peer))
         if held is None:
@@ -81,7 +81,7 @@ class Signatures:
         self._quota.add(topic, peer, _size_of(message))
 
     def is_genuine(self, author: PeerId, signed: bytes, signature: bytes) -> bool:
-        """Whether an author has signed this."""
+        """Return whether `signature` is the publisher's valid signature of `signed`."""
         if self._author is None or self._author.id != author:
             return False
         for key in reversed(self._author.signers(int(time.time()))):
@@ -89,7 +89,7 @@ class Signatures:
                 verify(signature, signed, key)
                 return True
         self._counts["forged"] += 1
-        self._renew(author)  # if it has a new key, repair brings the message again
+        self._renew(author)  # if the key was rotated, repair fetches the message again
         return False
 
     async def _look_up(self, topic: TopicId, peer: PeerId) -> None:
@@ -102,7 +102,7 @@ class Signatures:
                     try:
                         found[author] = await self._registry.get(author)
                     except RegistryUnavailable:
-                        found[author] = None  # its messages are fetched when the registry answers again
+                        found[author] = None  # repair fetches its messages when the registry is back
                 self._author = found[author]
                 self._quota.remove(topic, peer, _size_of(held[0]))
                 self.received(peer, held.popleft())
@@ -110,7 +110,7 @@ class Signatures:
 
 
 def _size_of(message: Message) -> int:
-    """Upper bound of the memory of a decoded message's variable parts."""
+    """Return an upper bound of the memory used by the variable-size fields of a decoded message."""
     match message.body:
         case Gossip(content=content, signature=signature):
             return len(content) + len(signature)
@@ -122,6 +122,6 @@ def _size_of(message: Message) -> int:
 
 
 def author_of(message: Message) -> PeerId | None:
-    """The author whose signature will be checked."""
+    """Return the publisher of a signed payload message, or None for any other message."""
     body = message.body
     return body.id.author if type(body) is Gossip and type(body.id) is Stamp else None

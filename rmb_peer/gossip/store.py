@@ -1,7 +1,7 @@
-"""What topics keep in the gateway's store: what programs pushed, how far we have counted, who gets what.
+"""Redis state of topics: input lists, outbox, sequence numbers, subscriptions and delivery positions.
 
-What is taken moves from list to list, and leaves the last one together with what was made of it: after a crash it is
-found again.
+Input uses the reliable-queue pattern: an entry moves to a processing list, and is deleted in the transaction that
+stores its result. So it survives a crash.
 """
 
 import time
@@ -20,28 +20,28 @@ from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.script import Script
 
 TAKE_COUNT, TAKE_BYTES = 256, 2 * 1024 * 1024
-"""A batch is closed at so many items, or bytes."""
+"""Maximum number of entries, and of bytes, dequeued as one batch."""
 
 WAIT_S = 5.0
-"""How long a blocking move waits before it is repeated."""
+"""Timeout of one BLMOVE call, after which the call is repeated."""
 
 LARGE_BYTES = 256 * 1024
 
 Batches = Mapping[str, Mapping[int, int]]
-"""By topic and incarnation: the last batch number."""
+"""The last batch number, by topic and incarnation."""
 
 
 class Push(NamedTuple):
-    """A message for the list of a subscriber; see topic_deliver.lua.
+    """A message to push to a subscriber's list; the arguments of topic_deliver.lua.
 
     Attributes:
-        list_name: the list.
-        author: and topic, as one text.
+        list_name: the subscriber's list.
+        author: publisher and topic, as one string.
         epoch, number: of the publication.
-        kind: "m", "o" or "n".
+        kind: "m" for a message, "o" for one older than the subscription, "n" for a notice of missed messages.
         value: JSON without the value of `missed`.
         run, run_first, sent_at_ms: of the publication.
-        since: the first number that this list was given, if we remember one; used if the store does not.
+        since: the first sequence number pushed to this list, if known; used if Redis has no record.
     """
 
     list_name: str
@@ -57,11 +57,11 @@ class Push(NamedTuple):
 
 
 class Position(NamedTuple):
-    """How far subscribers are with an author.
+    """The delivery position in the messages of one publisher.
 
     Attributes:
-        epoch, number: of the last publication that they were given.
-        life, batch: incarnation and number of the last message of which they were given everything.
+        epoch, number: of the last publication delivered to subscribers.
+        life, batch: incarnation and number of the last fully delivered batch.
     """
 
     epoch: int
@@ -71,14 +71,13 @@ class Position(NamedTuple):
 
 
 PUSHED, REPEATED, FULL, NO_LIST, TOO_OLD = range(5)
-"""How a push ended."""
+"""Outcomes of a push to a subscriber's list."""
 
 
 class InputList:
-    """Takes what programs push to one list."""
+    """Reliable-queue consumer of one Redis list to which applications push."""
 
     def __init__(self, address: StoreAddress, source: str, taking: str) -> None:
-        """Nothing is connected yet."""
         self._move = ("BLMOVE", source, taking, "RIGHT", "LEFT", WAIT_S)
         self._batch = f"{taking}:batch"
         self._script = Script(script_source("topic_take.lua"), (taking, source, self._batch))
@@ -86,7 +85,7 @@ class InputList:
         self._store = RetryingStore(self._client)
 
     async def take(self) -> list[bytes]:
-        """Items in the order of their pushes, waiting for the first; they stay in the store until `done` is written."""
+        """Wait for entries and return a batch of them, oldest first. They stay in Redis until `done` is executed."""
         while True:
             batch: list[bytes] = await self._store.run(self._script, (TAKE_COUNT, TAKE_BYTES))
             if batch:
@@ -95,19 +94,18 @@ class InputList:
 
     @property
     def done(self) -> Command:
-        """The command that forgets what was taken."""
+        """The Redis command that acknowledges the current batch by deleting it."""
         return ("DEL", self._batch)
 
     async def close(self) -> None:
-        """Release the connection."""
+        """Close the Redis connection."""
         await self._client.close()
 
 
 class TopicStore:
-    """Everything else."""
+    """Access to all topic state in Redis, including the input lists of publications and subscriptions."""
 
     def __init__(self, address: StoreAddress) -> None:
-        """Nothing is connected yet."""
         self._client = StoreClient(address)
         self._store = RetryingStore(self._client)
         self._deliver = Script(script_source("topic_deliver.lua"), (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
@@ -117,22 +115,22 @@ class TopicStore:
         self.subscriptions = InputList(address, keys.SUBSCRIPTIONS, keys.TAKING_SUBSCRIPTIONS)
 
     async def went_back(self) -> bool:
-        """Whether the store has lost writes of this run since the last call: a flush, or a restart from older data."""
+        """Return whether Redis has lost writes of this run since the last call, by a flush or a rollback."""
         if expected := self._writes:
             self._check_writes(int(await self._store.call(("GET", keys.TOPIC_WRITES)) or 0), expected)
         went_back, self._went_back = self._went_back, False
         return went_back
 
     async def incarnation(self) -> int:
-        """The highest in which an earlier run has published; 0 if none is stored."""
+        """Return the highest incarnation in which an earlier run published, or 0 if none is stored."""
         return int(await self._store.call(("GET", keys.TOPIC_INCARNATION)) or 0)
 
     async def keep_incarnation(self, incarnation: int) -> None:
-        """Remember it for the next start."""
+        """Store the incarnation for the next start."""
         await self._at_once([("SET", keys.TOPIC_INCARNATION, incarnation)])
 
     async def numbers(self) -> dict[str, tuple[int, int]]:
-        """By topic: when we began to count, and the last number."""
+        """Return the epoch and the last sequence number of our publications, by topic."""
         found = await self._hash(keys.TOPIC_NUMBERS)
         return {name: (int(epoch), int(number)) for name, value in found.items() for epoch, number in [value.split()]}
 
@@ -141,30 +139,30 @@ class TopicStore:
         return {name: dict(orjson.loads(rows)) for name, rows in (await self._hash(keys.TOPIC_BATCHES)).items()}
 
     async def keep_batches(self, batches: Batches) -> None:
-        """Store what `batches` returns, for the given topics."""
+        """Store the last batch number of each incarnation, for the given topics."""
         await self._at_once(_batches(batches))
 
     async def outbox(self) -> dict[str, bytes]:
-        """Publications of an earlier run that nobody else had."""
+        """Return the publications that an earlier run left in the outbox, by hash field."""
         return await self._hash(keys.TOPIC_OUTBOX)
 
     async def neighbors(self) -> dict[str, tuple[int, ...]]:
-        """By topic: the neighbors of an earlier run."""
+        """Return the stored neighbors, by topic."""
         found = await self._hash(keys.TOPIC_NEIGHBORS)
         return {name: tuple(map(int, value.split())) for name, value in found.items()}
 
     async def keep_neighbors(self, neighbors: Mapping[str, Iterable[int]]) -> None:
-        """Remember them, for topics in which they have changed."""
+        """Store the neighbors of the given topics."""
         texts = ((name, " ".join(map(str, peers))) for name, peers in neighbors.items())
         await self._store.call(("HSET", keys.TOPIC_NEIGHBORS, *(part for pair in texts for part in pair)))
 
     async def positions(self) -> dict[str, dict[int, Position]]:
-        """By topic and author: how far an earlier run has come."""
+        """Return the stored delivery positions, by topic and publisher."""
         found = await self._hash(keys.TOPIC_POSITIONS)
         return {name: {author: Position(*at) for author, *at in orjson.loads(rows)} for name, rows in found.items()}
 
     async def keep_positions(self, positions: Mapping[str, Mapping[int, Position] | None]) -> None:
-        """Remember them, for topics in which they have changed; `None` forgets a topic."""
+        """Store the delivery positions of the given topics; `None` deletes those of a topic."""
         rows = {
             name: None if authors is None else orjson.dumps([(author, *at) for author, at in authors.items()])
             for name, authors in positions.items()
@@ -172,17 +170,17 @@ class TopicStore:
         await self._at_once(_changes(keys.TOPIC_POSITIONS, rows))
 
     async def subscribers(self) -> dict[str, bytes]:
-        """Subscriptions of an earlier run."""
+        """Return the stored subscriptions, by hash field."""
         return await self._hash(keys.TOPIC_SUBSCRIBERS)
 
     async def published(
         self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]], batches: Batches | None = None
     ) -> None:
-        """Replace what was taken by numbered publications, and record the batches that will carry them."""
+        """Acknowledge the dequeued input, and atomically store its publications and their batch numbers."""
         await self._at_once([*_publications(entries, numbers), *_batches(batches or {}), self.publications.done])
 
     async def rewrite_publications(self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]]) -> None:
-        """Write again what the store has lost."""
+        """Write outbox entries and sequence numbers again after Redis has lost them."""
         await self._at_once(_publications(entries, numbers))
 
     async def rewrite_subscribers(self, subscribers: Mapping[str, bytes]) -> None:
@@ -190,14 +188,18 @@ class TopicStore:
         await self._at_once([("DEL", keys.TOPIC_SUBSCRIBERS), *_changes(keys.TOPIC_SUBSCRIBERS, subscribers)])
 
     async def subscribed(self, changes: Mapping[str, bytes | None], lists: Iterable[str] = ()) -> None:
-        """Replace what was taken by what holds now; `None` for what has ended. `lists` are in use (again)."""
+        """Acknowledge the dequeued input, and atomically store the changed subscriptions; `None` deletes one.
+
+        The delivery records of `lists`, which are in use, no longer expire.
+        """
         kept = [("PERSIST", keys.TOPIC_READ_PREFIX + name) for name in lists]
         await self._at_once([*_changes(keys.TOPIC_SUBSCRIBERS, changes), *kept, self.subscriptions.done])
 
     async def ended(self, fields: Iterable[str], lists: Iterable[str], expired: Container[str] = ()) -> None:
-        """Forget subscriptions, and what lists without another one were given.
+        """Delete subscriptions, and the delivery records of `lists`, which have no subscription left.
 
-        For `expired` lists that is kept for a while, so that a program that subscribes again learns what it missed.
+        The records of `expired` lists are kept for a while, so that an application that subscribes again learns what it
+        missed.
         """
         commands = _changes(keys.TOPIC_SUBSCRIBERS, dict.fromkeys(fields))
         for name in lists:
@@ -207,11 +209,11 @@ class TopicStore:
         await self._at_once(commands)
 
     async def left(self, entries: Iterable[str]) -> None:
-        """Others have these publications, or they are too old."""
+        """Delete confirmed or expired publications from the outbox."""
         await self._store.call(("HDEL", keys.TOPIC_OUTBOX, *entries))
 
     async def push(self, pushes: Sequence[Push], now_ms: int | None = None) -> list[int]:
-        """Push messages; repeating it does nothing twice. Returns for each how it ended."""
+        """Push messages to subscribers' lists, idempotently, and return the outcome of each push."""
         arguments: list[bytes | str | int | float] = [int(time.time() * 1000) if now_ms is None else now_ms]
         for push in pushes:
             given = keys.TOPIC_READ_PREFIX + push.list_name
@@ -223,7 +225,7 @@ class TopicStore:
         return outcomes
 
     async def close(self) -> None:
-        """Release all connections."""
+        """Close all Redis connections."""
         for client in (self.publications, self.subscriptions, self._client):
             await client.close()
 
@@ -232,7 +234,7 @@ class TopicStore:
         return {field.decode(): value for field, value in zip(values[::2], values[1::2], strict=True)}
 
     async def _at_once(self, commands: Sequence[Command]) -> None:
-        """In one transaction, repeated until it succeeds."""
+        """Run commands in one MULTI/EXEC transaction, retrying until it succeeds."""
 
         async def once() -> None:
             expected = self._writes + 1
@@ -247,7 +249,7 @@ class TopicStore:
         await self._store.until_done(once)
 
     def _check_writes(self, found: int, expected: int) -> None:
-        """Compare the store's write counter with the least that it could be when the command was sent."""
+        """Detect data loss: record whether the write counter in Redis is below its lowest possible value."""
         self._went_back |= found < expected
         self._writes = found if found < expected else max(found, self._writes)
 

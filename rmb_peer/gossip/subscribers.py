@@ -1,4 +1,4 @@
-"""Gives what comes in topics to the lists of programs, through one script for whatever is ready."""
+"""Delivery of topic messages to subscribers' Redis lists, in batches of one script call each."""
 
 import asyncio
 import logging
@@ -16,31 +16,31 @@ from rmb_peer.queues.topic_messages import Subscription, topic_message
 from rmb_peer.runtime.logs import event, get_logger
 
 BATCH_COUNT, BATCH_BYTES = 256, 4 * 1024 * 1024
-"""What one script pushes; it blocks the store meanwhile."""
+"""Maximum messages and bytes pushed by one script call, during which Redis is blocked."""
 
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Bytes of one author that wait for the store; see `Quota.has_capacity`. Programs are told what they miss."""
+"""Limit on one publisher's bytes queued for Redis (`Quota.has_capacity`). The excess is reported as missed."""
 
 GIVEN_MAX = 16_384
-"""Authors per subscriber whose last push is remembered."""
+"""Maximum number of publishers per subscriber whose last push is remembered."""
 
 _LOG = get_logger("topics")
 
 
 @dataclass(slots=True, eq=False)
 class Subscriber:
-    """One list and one topic.
+    """The state of one subscription: a Redis list that receives the messages of one topic.
 
     Attributes:
-        wants: what its program asked for.
-        since_s: Unix time at which it began.
-        ends_at_s: when it ends unless renewed (monotonic).
-        held: new messages with their authors, while they wait for earlier ones that are still to come.
+        wants: the application's subscription request.
+        since_s: Unix time at which the subscription started.
+        ends_at_s: monotonic time at which it expires unless renewed.
+        held: new messages with their publishers, held back until the history has been delivered.
         held_bytes: their size as list entries.
-        behind: authors of whom it has missed something, with the last publication that it missed.
-        full_since_s: since when its list takes nothing (monotonic).
-        given: by author, the last push to its list, without the value.
-        known_since_s: when it began or was read from the store (monotonic).
+        behind: the last missed publication of each publisher, not yet reported.
+        full_since_s: monotonic time since which the list has been full.
+        given: the last push of each publisher, without its value.
+        known_since_s: monotonic time at which the subscription started or was loaded from Redis.
     """
 
     wants: Subscription
@@ -55,11 +55,11 @@ class Subscriber:
 
     @property
     def key(self) -> tuple[str, str]:
-        """List and topic."""
+        """The list name and the topic name, which identify the subscription."""
         return self.wants.list_name, self.wants.topic
 
     def began_after(self, unix_s: float, now_s: float) -> bool:
-        """Whether it began after a time, even if the clock was ahead when it began."""
+        """Return whether the subscription started after `unix_s`, even if the clock was ahead when it started."""
         return unix_s < min(self.since_s, now_s - (time.monotonic() - self.known_since_s))
 
 
@@ -70,10 +70,10 @@ class _Waiting(NamedTuple):
 
 
 class Subscribers:
-    """Everything on its way to lists.
+    """Queue of pending pushes to the Redis lists of all subscribers.
 
     Attributes:
-        counts: how pushes ended.
+        counts: number of pushes, by outcome.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class Subscribers:
         gone: Callable[[Subscriber], None],
         is_closed: Callable[[str], bool] = lambda topic: False,
     ) -> None:
-        """`run` pushes; `gone` is told of a subscriber whose list is none any more."""
+        """Create the queue; `gone` is called for a subscriber whose Redis key is no longer a list."""
         self.counts: Counter[str] = Counter()
         self._store = store
         self._gone = gone
@@ -93,7 +93,7 @@ class Subscribers:
         self._progress = asyncio.Event()
 
     async def run(self) -> None:
-        """Push until cancelled."""
+        """Push queued messages to Redis until cancelled."""
         while True:
             await self._something.wait()
             self._something.clear()
@@ -110,7 +110,7 @@ class Subscribers:
                 self._progress.set()
 
     async def written(self) -> None:
-        """Wait until the store has all that was given so far."""
+        """Wait until all pushes queued so far have been executed."""
         added = self._added
         while self._ended < added:
             self._progress.clear()
@@ -126,15 +126,15 @@ class Subscribers:
         old: bool = False,
         earlier: bool = False,
     ) -> None:
-        """Give a subscriber a publication.
+        """Queue a publication for a subscriber, unless its publisher filter excludes it.
 
         Args:
-            subscriber: who gets it.
-            author: who published it.
-            publication: what.
-            value: its `message_of`.
-            old: it was sent before the subscription began; so it counts only for those who know its author.
-            earlier: it is one of those that new messages wait for.
+            subscriber: the recipient.
+            author: the publisher.
+            publication: the publication.
+            value: the list entry, from `message_of`.
+            old: it predates the subscription, so only lists that already know the publisher get it.
+            earlier: it is part of the requested history, which is delivered before the held messages.
         """
         if subscriber.wants.authors and author not in subscriber.wants.authors:
             return
@@ -148,7 +148,7 @@ class Subscribers:
             self._quota.add(subscriber.wants.topic, author, len(value))
 
     def release(self, subscriber: Subscriber) -> None:
-        """The earlier messages are complete: give a subscriber the new ones that were held."""
+        """Queue the new messages that were held back while a subscriber's history was delivered."""
         topic = subscriber.wants.topic
         held, subscriber.held, subscriber.held_bytes = subscriber.held or [], None, 0
         for author, publication in held:
@@ -157,12 +157,12 @@ class Subscribers:
             self._add(subscriber, author, _push(subscriber, author, publication, "m", value))
 
     def missed(self, subscriber: Subscriber, author: PeerId, publication: Publication) -> None:
-        """A publication was dropped before it got here; `name_missed` reports it."""
+        """Record that a subscriber missed a dropped publication; `name_missed` reports it later."""
         if not subscriber.wants.authors or author in subscriber.wants.authors:
             self._miss(subscriber, author, _push(subscriber, author, publication, "n", b""))
 
     def name_missed(self, subscriber: Subscriber) -> None:
-        """Tell a subscriber that has not kept up what it lacks, as soon as its list has room."""
+        """Queue notices of the messages that a slow subscriber has missed, for when its list has space."""
         behind, subscriber.behind = subscriber.behind, {}
         for author, push in behind.items():
             topic, now_s = subscriber.wants.topic, int(time.time())
@@ -200,7 +200,7 @@ class Subscribers:
 
 
 def count_too_old(counts: Counter[str], topic: str, author: PeerId) -> None:
-    """Count a dropped message. It is logged ever more rarely, because a peer can replay old messages."""
+    """Count a message dropped as too old. Log only at powers of two, because a peer can replay old messages."""
     counts["too old"] += 1
     if counts["too old"].bit_count() == 1:
         text = "dropped a message that is older than its author's last restart; if this repeats, check that clock"
@@ -230,7 +230,7 @@ def _is_later(push: Push, last: Push) -> bool:
 
 
 def message_of(topic: str, author: PeerId, publication: Publication) -> bytes:
-    """A publication as its subscribers read it, without the value of `missed`."""
+    """Encode a publication as the JSON entry for subscribers' lists, without the value of `missed`."""
     return topic_message(
         topic,
         source=str(author),

@@ -1,4 +1,4 @@
-"""Who wants what: takes subscriptions, keeps them, gives each list what belongs to it."""
+"""Subscription management: accepts, stores and expires subscriptions, and fans publications out to them."""
 
 import asyncio
 import time
@@ -33,14 +33,14 @@ from rmb_peer.queues.topic_messages import (
 from rmb_peer.runtime.tasks import end_tasks
 
 FILL_S_MAX = 5.0
-"""Longest wait for earlier messages, from when a subscription begins."""
+"""Longest time that a new subscription waits for the history it requested."""
 
 _EXPIRED = Interrupted("the subscription has expired: messages may be missing until it is renewed")
 _WENT_BACK = Interrupted("the gateway's Redis has lost data: entries of this list may be missing or repeated")
 
 
 class Subscriptions:
-    """All subscriptions of our programs."""
+    """The topic subscriptions of all applications on this gateway."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class Subscriptions:
         wall_clock: Callable[[], float],
         denies: Callable[[PeerId], bool] = lambda author: False,
     ) -> None:
-        """Begin without subscriptions. `denies` names the authors whose earlier messages are left out."""
+        """Start with no subscriptions. `denies` returns whether to omit a publisher's messages from history."""
         self._denies = denies
         self._me, self._membership, self._swarm, self._large = me, membership, swarm, large
         self._queues, self._store, self._wall_clock = queues, store, wall_clock
@@ -65,11 +65,11 @@ class Subscriptions:
 
     @property
     def counts(self) -> Counter[str]:
-        """How pushes to lists ended."""
+        """Number of pushes to subscribers' lists, by outcome."""
         return self._lists.counts
 
     async def recall(self) -> None:
-        """Go on with the subscriptions of an earlier run. Their lifetimes start again: the clock may have changed."""
+        """Restore the subscriptions stored in Redis. Their lifetimes restart, because the clock may have changed."""
         subscribers = []
         for value in (await self._store.subscribers()).values():
             fields = orjson.loads(value)
@@ -81,7 +81,7 @@ class Subscriptions:
             self._begin(subscriber, 0)
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Process subscription requests and push messages to subscribers, until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._lists.run())
@@ -90,36 +90,36 @@ class Subscriptions:
             await end_tasks(self._filling)
 
     def give(self, topic: Topic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
-        """Give a publication to all subscribers of its topic."""
+        """Queue a publication for all subscribers of its topic."""
         value = message_of(topic.name, author, publication) if topic.subscribers else b""
         for subscriber in topic.subscribers.values():
             old = replayed and subscriber.began_after(publication.sent_at_s, self._wall_clock())
             self._lists.give(subscriber, author, publication, value, old=old)
 
     def missed(self, topic: Topic, author: PeerId, publication: Publication) -> None:
-        """Tell all subscribers of its topic that a publication was dropped."""
+        """Record for all subscribers of a topic that a publication was dropped, so that they are notified."""
         for subscriber in topic.subscribers.values():
             self._lists.missed(subscriber, author, publication)
 
     async def written(self) -> None:
-        """Wait until the store has all that was given so far."""
+        """Wait until all publications queued so far have been pushed to Redis."""
         await self._lists.written()
 
     async def rewrite(self) -> None:
-        """The store has lost data: write the subscriptions again, and tell each list what it may lack."""
+        """Write the subscriptions again after Redis has lost data, and warn each subscriber of possible gaps."""
         subscribers = [each for topic in self._membership.topics.values() for each in topic.subscribers.values()]
         await self._store.rewrite_subscribers({_field(*each.key): self._stored(each) for each in subscribers})
         for subscriber in subscribers:
-            subscriber.behind = subscriber.given | subscriber.behind  # the script skips what the store still has
+            subscriber.behind = subscriber.given | subscriber.behind  # the script skips what Redis still has
             await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
 
     async def report_rollback(self, topic: Topic) -> None:
-        """Notify the subscribers of a topic that the store has lost entries of their lists."""
+        """Notify the subscribers of a topic that Redis has lost entries of their lists."""
         for subscriber in list(topic.subscribers.values()):
             await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
 
     async def look_after(self) -> None:
-        """End what has to end, tell who has missed something."""
+        """End subscriptions that have expired or whose list stays full, and report missed messages to the others."""
         clock_s = time.monotonic()
         for topic in self._membership.topics.values():
             for subscriber in list(topic.subscribers.values()):
@@ -163,7 +163,7 @@ class Subscriptions:
                 await self._queues.conclude(begun, (), ())
 
     def _change(self, wants: Subscription) -> Subscriber | None:
-        """Begin, renew or end a subscription; returns it unless it has ended."""
+        """Start, renew or cancel a subscription, and return its subscriber, or None if it was cancelled."""
         topic = self._membership.topics.get(wants.topic)
         subscriber = topic.subscribers.get(wants.list_name) if topic is not None else None
         if wants.lives_s == 0:
@@ -181,7 +181,7 @@ class Subscriptions:
         return subscriber
 
     def _stored(self, subscriber: Subscriber) -> bytes:
-        """`ends_at_s` is a Unix time here; only earlier versions read it."""
+        """Encode a subscription for Redis. `ends_at_s` is stored as Unix time; only older releases read it."""
         wants, ends_at_s = orjson.loads(write_subscription(subscriber.wants)), subscriber.ends_at_s
         if ends_at_s is not None:
             ends_at_s += self._wall_clock() - time.monotonic()
@@ -206,7 +206,7 @@ class Subscriptions:
         task.add_done_callback(self._filling.discard)
 
     async def _fill(self, topic: Topic, subscriber: Subscriber, count: int) -> None:
-        """Give earlier messages to a new subscriber, when a neighbor has sent them or none has answered."""
+        """Deliver up to `count` earlier messages to a new subscriber, once history has arrived or timed out."""
         until_s = time.monotonic() + FILL_S_MAX
         settled = 0
         while settled < 3 and time.monotonic() < until_s:
@@ -222,7 +222,7 @@ class Subscriptions:
         self._lists.release(subscriber)
 
     def _earlier(self, topic: Topic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
-        """What is kept from before the messages that wait for a subscriber, the latest first."""
+        """Yield the cached publications that precede a subscriber's held messages, newest first."""
         authors = subscriber.wants.authors
         before = {author: publication.order for author, publication in reversed(subscriber.held or ())}
         for message in reversed(self._swarm.node.latest(topic.id)):
@@ -230,14 +230,14 @@ class Subscriptions:
             author = message.id.author
             if (authors and author not in authors) or self._denies(author):
                 continue
-            with suppress(InvalidPayloadData):  # it was counted when it came
+            with suppress(InvalidPayloadData):  # already counted on arrival
                 for publication in reversed(decode_batch(topic.open(message.content))):
-                    if author not in before or publication.order < before[author]:  # else it was sent again
+                    if author not in before or publication.order < before[author]:  # skip resent ones
                         before[author] = publication.order
                         yield author, publication
 
     def _end(self, subscriber: Subscriber) -> None:
-        """A subscription has ended."""
+        """Remove a subscriber from its topic, and mark the subscription for deletion from Redis."""
         name, topic_name = subscriber.key
         topic = self._membership.topics.get(topic_name)
         if topic is not None and topic.subscribers.get(name) is subscriber:

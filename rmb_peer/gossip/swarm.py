@@ -1,4 +1,4 @@
-"""Drives the core: gives it the time, its timers and the messages of others, and carries out what it wants."""
+"""Driver of the gossip core: feeds it the time, timers and received messages, and executes its outputs."""
 
 import asyncio
 from collections import deque
@@ -34,34 +34,34 @@ _LOG = get_logger("topics")
 
 
 class Carrier(Protocol):
-    """A way to other peers."""
+    """Transport that sends gossip messages to peers."""
 
     def send(self, peer: PeerId, message: Message) -> None:
-        """Send a message; a failure is told by `Swarm.lost`. It never waits."""
+        """Send a message without blocking. Failures are reported through `Swarm.lost`."""
         ...
 
     def leave(self, peer: PeerId) -> None:
-        """No topic needs this peer any more. What was sent still leaves."""
+        """Release a peer that no topic needs any more. Queued messages are still sent."""
         ...
 
     def learn(self, peer: PeerId, data: bytes) -> None:
-        """Somebody says where a peer can be reached."""
+        """Record a peer's address data, as learned through gossip."""
         ...
 
 
 class Listener(Protocol):
-    """Hears what happens in topics."""
+    """Receiver of topic events: deliveries, missed messages and neighbor changes."""
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
-        """Something happened. It never waits."""
+        """Handle a topic event without blocking."""
         ...
 
 
 class Swarm:
-    """One node, with a clock and a way to others. Events that come while another one is handled wait for their turn.
+    """Driver that connects a `GossipNode` to a clock and a transport. It handles events one at a time, in order.
 
     Attributes:
-        errors: messages, timers and outputs whose handling raised an exception. Each affects only itself.
+        errors: number of messages, timers and outputs whose handling raised an exception. The others are unaffected.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Swarm:
         listener: Listener,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
-        """Begin without topics. `loop` has the clock and the timers; by default the running one."""
+        """Start with no topics. `loop` provides the clock and timers, and defaults to the running loop."""
         self.node = node
         self.errors = 0
         self._carrier = carrier
@@ -85,19 +85,19 @@ class Swarm:
         self._loop = loop or asyncio.get_running_loop()
 
     def join(self, topic: TopicId, peers: tuple[PeerId, ...], resume: tuple[Stamp, ...] | None = None) -> None:
-        """Take part in a topic, or try more peers for it; see `JoinTopic`.
+        """Join a topic, or try more bootstrap peers for it; see `JoinTopic`.
 
-        Messages of one author come in order. The first neighbor is asked for the latest ones: some may have been sent
-        while we looked for it.
+        Each publisher's messages are delivered in order. History is requested from the first neighbor, because messages
+        may have been sent during the search for it.
         """
         history = 0 if topic in self._met else HISTORY_MAX
         self._feed(Command(topic, JoinTopic(peers, ordered=True, history=history, resume=resume)))
 
     def broadcast(self, topic: TopicId, content: bytes) -> None:
-        """Send to everybody else in a topic that we take part in.
+        """Broadcast content to all other members of a joined topic.
 
         Raises:
-            MessageTooLarge: nothing was sent.
+            MessageTooLarge: the content does not fit into a message; nothing was sent.
         """
         self._feed(Command(topic, Broadcast(content)))
 
@@ -107,30 +107,33 @@ class Swarm:
         self._feed(Command(topic, QuitTopic()))
 
     def reachable_at(self, data: bytes) -> None:
-        """Tell others how we can be reached.
+        """Set the address data that this node advertises to peers.
 
         Raises:
-            MessageTooLarge: it does not fit into messages.
+            MessageTooLarge: the data does not fit into membership messages.
         """
         self._feed(UpdatePeerData(data))
 
     def received(self, peer: PeerId, message: Message) -> None:
-        """A message came; it is certain that it is from this peer."""
+        """Pass a message from an authenticated peer to the core."""
         self._feed(Received(peer, message))
 
     def lost(self, peer: PeerId) -> None:
-        """A peer cannot be reached."""
+        """Notify the core that a peer is unreachable."""
         self._feed(PeerDisconnected(peer))
 
     def close(self) -> None:
-        """Say goodbye in all topics; timers do nothing from now on."""
+        """Leave all topics, and ignore all further events and timers."""
         for topic in self.node.topics():
             self.quit(topic)
         self._closed = True
 
     def _fired(self, due_s: float, timer: TimerFired) -> None:
-        """The time of a timer has come. An event loop may be up to a millisecond early, and the core takes such a timer
-        for one that is out of date."""
+        """Pass an expired timer to the core.
+
+        The event loop may fire up to a millisecond early, and the core would ignore such a timer as stale. So the clock
+        is advanced to `due_s` first.
+        """
         self._now_s = max(self._now_s, due_s)
         self._feed(timer)
 
@@ -154,7 +157,7 @@ class Swarm:
             outputs = self.node.handle(event, now_s)
         except Exception as error:
             if isinstance(event, Command | UpdatePeerData):
-                raise  # the caller's own mistake
+                raise  # the caller's error
             self._failed(error)
             return
         for output in outputs:
@@ -164,7 +167,7 @@ class Swarm:
                 self._failed(error)
 
     def _failed(self, error: Exception) -> None:
-        """Count an internal error. It is logged ever more rarely, because a peer may be able to repeat it."""
+        """Count an internal error. Log only at powers of two, because a peer may be able to trigger it repeatedly."""
         self.errors += 1
         if self.errors.bit_count() == 1:
             _LOG.error("a topic event could not be handled", exc_info=error, extra={"fields": {"errors": self.errors}})

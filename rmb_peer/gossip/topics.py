@@ -1,4 +1,4 @@
-"""Topics for the programs of a gateway (docs/guides/topics.md): puts the parts together; see DESIGN.md."""
+"""Publish/subscribe service of a gateway (docs/guides/topics.md). Connects the components listed in DESIGN.md."""
 
 import asyncio
 import logging
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 TICK_S = 1.0
 
 RATE_TICKS = 10
-"""Rates are the mean over so many."""
+"""Number of ticks over which message rates are averaged."""
 
 COUNTED = (
     *("published", "received", "batches", "duplicates", "missed"),
@@ -51,20 +51,20 @@ COUNTED = (
 )
 
 OFFERS_DIRECT = b"direct/1"
-"""The peer data of a gateway that takes direct links."""
+"""Peer data with which a gateway advertises that it accepts direct links."""
 
 OFFERS_MAX = 8192
-"""Peers of whom that is remembered: more than all topics have neighbors."""
+"""Number of peers whose support for direct links is remembered: more than the neighbors of all topics."""
 
 _LOG = get_logger("topics")
 
 
 @asynccontextmanager
 async def direct_socket(listen: str | None, iroh_relays: Sequence[str]) -> AsyncIterator["Socket | None"]:
-    """The socket for direct links, if the operator asks for any. Its key is new at each start.
+    """Open the socket for direct links with a new random key, or yield None if they are not configured.
 
     Raises:
-        CannotListen: it cannot be had.
+        CannotListen: the socket cannot be bound.
     """
     if listen is None and not iroh_relays:
         yield None
@@ -79,7 +79,7 @@ async def direct_socket(listen: str | None, iroh_relays: Sequence[str]) -> Async
 
 
 class Topics:
-    """All topics of one gateway."""
+    """The publish/subscribe service of one gateway, covering all its topics."""
 
     def __init__(
         self,
@@ -96,20 +96,21 @@ class Topics:
         wall_clock: Callable[[], float] = time.time,
         denies: Callable[[PeerId, str], bool] = lambda twin, command: False,
     ) -> None:
-        """Set up, before the endpoint runs.
+        """Create the service. Call this before the endpoint runs.
 
         Args:
-            endpoint: the way to other gateways.
-            registry: knows the keys of authors.
-            queues: where programs hear of errors.
-            store: what topics keep.
-            tasks: owner of what waits for others.
-            peers: twins that are asked in every topic.
-            closed: topics that not everybody may join.
+            endpoint: sends to and receives from other gateways.
+            registry: provides the publishers' keys.
+            queues: delivers confirmations and errors to applications.
+            store: the topic state in Redis.
+            tasks: owns the background tasks.
+            peers: bootstrap peers for every topic.
+            closed: the member lists and tickets.
             socket: for direct links.
-            permits: whether the operator lets a twin ask for a command; the endpoint does not see direct links.
-            wall_clock: Unix seconds.
-            denies: whether a deny rule covers a twin and a command. It also applies to forwarded authors.
+            permits: returns whether a twin may call a command; direct links bypass the endpoint's own check.
+            wall_clock: returns Unix seconds.
+            denies: returns whether a deny rule covers a twin and a command. Also applied to the publishers of forwarded
+                messages.
         """
         who, me = endpoint.who, endpoint.who.twin_id
         self._store = store
@@ -153,7 +154,7 @@ class Topics:
             tasks.create_task(self._direct.run(self._large))
 
     async def run(self) -> None:
-        """Work until cancelled; then leave all topics."""
+        """Restore the state from Redis and serve topics until cancelled; then leave all topics."""
         try:
             await self._publisher.begin()
             await self._membership.recall()
@@ -167,7 +168,7 @@ class Topics:
             await self._store.close()
 
     def say_goodbye(self) -> None:
-        """Hand the endpoint what waits, and tell neighbors that we leave."""
+        """Flush queued publications to the endpoint and notify neighbors that we are leaving, for shutdown."""
         if self._direct is not None:
             self._direct.stop()
         self._publisher.flush()
@@ -175,12 +176,12 @@ class Topics:
         self._bundles.flush()
 
     def close_by(self, closed: ClosedTopics) -> None:
-        """Take over what the operator has changed."""
+        """Apply changed member lists and tickets, and resend unconfirmed publications in rejoined topics."""
         for topic in self._membership.close_by(closed):
             self._publisher.send_again(topic)
 
     def status(self) -> list[dict[str, Any]]:
-        """What there is to see of each topic."""
+        """Return a status report for each joined topic."""
         since_s, before = self._samples[0]
         span_s = max(TICK_S, time.monotonic() - since_s)
         return [
@@ -198,7 +199,7 @@ class Topics:
         ]
 
     def counts(self) -> dict[str, int]:
-        """What happened since the start, over all topics."""
+        """Return the event counters since startup, summed over all topics."""
         total = self._counts + self._subscriptions.counts + self._membership.counts_of_left
         for topic in self._membership.topics.values():
             total.update(topic.counts)
@@ -206,7 +207,7 @@ class Topics:
         return {name: total[name] for name in COUNTED}
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
-        """See `Listener`. What is missed shows in the numbers of publications."""
+        """Handle a delivery or a neighbor change. `Missed` is ignored: the sequence numbers reveal gaps."""
         found = self._membership.by_id(topic)
         if found is None:
             return
@@ -225,10 +226,10 @@ class Topics:
         return self._membership.by_id(topic) is not None and self._membership.closed.lists(topic, peer)
 
     def _received(self, peer: PeerId, message: Message) -> None:
-        """A message that was let in, on its way to the core."""
+        """Pass an accepted message to the core, recording duplicates, confirmations and direct-link offers."""
         topic, body = self._membership.by_id(message.topic), message.body
         if topic is None:
-            self._swarm.received(peer, message)  # which declines; no author is looked up for that
+            self._swarm.received(peer, message)  # the core declines it, so no key lookup is needed
             return
         if type(body) is Gossip:
             if self._swarm.node.has_seen(topic.id, body.id):
@@ -279,7 +280,7 @@ class Topics:
             self._membership.leave_unused()
             await self._membership.remember_neighbors()
             positions, done = self._membership.positions(), self._publisher.take_done()
-            await self._subscriptions.written()  # else a crash would take these from our own subscribers
+            await self._subscriptions.written()  # otherwise local subscribers could lose these in a crash
             await self._membership.remember_positions(positions)
             if done:
                 await self._store.left(done)

@@ -1,10 +1,10 @@
-"""What is remembered of each author: which numbers came, which are missing, which payloads can be served (W6, W33).
+"""Per-publisher message tracking: received and missing sequence numbers, and the payload cache (W6, W33).
 
-An author numbers its messages to a topic from 1, without gaps, anew in each life (`Stamp`). So duplicates are known for
-as long as the author is remembered, without a table of ids, and a hole shows what was missed.
+A publisher (`author`) numbers its messages in a topic consecutively from 1 in each incarnation (`Stamp`). So duplicates
+are detected without a table of ids for as long as the publisher is tracked, and a gap reveals a loss.
 
-Counting begins at `floor`: nothing below it is asked for. What comes from just below is still delivered, since it may
-only have been overtaken.
+Tracking starts at `floor`, and nothing below it is requested. A message from just below the floor is still delivered,
+because it may only have been reordered.
 """
 
 from typing import NamedTuple
@@ -14,26 +14,26 @@ from rmb_peer.gossip.core.memory import Memory
 from rmb_peer.gossip.core.messages import Gossip, Held, MessageId, PeerId, Stamp, Wanted
 
 LATE_MAX = 64
-"""So far below the floor a message is still delivered. Estimate."""
+"""How far below `AuthorLog.floor` a sequence number may be and still be delivered. Estimate."""
 
 NUMBER_MAX = 2**63
-"""Larger numbers are ignored, so that every number derived from one fits the 64 bits of the wire."""
+"""Largest accepted sequence number, chosen so that every number derived from it fits into 64 bits."""
 
 Life = tuple[PeerId, int]
-"""An author and its incarnation."""
+"""A publisher's twin id and one of its incarnations."""
 
 
 class AuthorLog:
-    """One life of one author, as seen from here.
+    """The received and missing sequence numbers of one incarnation of a publisher.
 
     Attributes:
-        floor: the first number that we want.
-        upto: every number from `floor` to this one came, or was given up.
-        beyond: what came above that.
-        late: what came below the floor.
-        highest: the highest number that is known to exist.
-        kept_from: below this number no payload is kept.
-        proven: whether a message of it came; otherwise it is only what a neighbor says.
+        floor: the first number that this node wants.
+        upto: every number from `floor` to this one was received or declared lost.
+        beyond: numbers received above `upto`.
+        late: numbers received below `floor`.
+        highest: the highest number known to exist.
+        kept_from: no payload below this number is cached.
+        proven: whether a message was received; otherwise the incarnation is only a neighbor's claim.
     """
 
     __slots__ = ("beyond", "floor", "highest", "kept_from", "late", "proven", "upto")
@@ -48,13 +48,13 @@ class AuthorLog:
         self.proven = False
 
     def has(self, number: int) -> bool:
-        """Whether this number came, was given up, or is too old to tell."""
+        """Return whether a sequence number was received, was declared lost, or is too old to be tracked."""
         if number > self.upto:
             return number in self.beyond
         return number >= self.floor or number in self.late or number < self.floor - LATE_MAX
 
     def add(self, number: int) -> None:
-        """A number came that was not there."""
+        """Record a newly received sequence number."""
         self.proven = True
         if number < self.floor:
             self.late[number] = None
@@ -69,7 +69,7 @@ class AuthorLog:
         self._close()
 
     def give_up(self, upto: int) -> list[tuple[int, int]]:
-        """Count what is missing up to a number as lost. Returns the ranges."""
+        """Declare the missing numbers up to `upto` lost, and return them as (first, last) ranges."""
         lost: list[tuple[int, int]] = []
         for present in (*sorted(self.beyond), upto + 1):
             if self.upto >= upto:
@@ -83,7 +83,7 @@ class AuthorLog:
         return lost
 
     def missing(self, at_most: int, first: int = 0) -> list[tuple[int, int]]:
-        """The first ranges that are missing from `first` on, of together at most so many numbers."""
+        """Return the lowest missing (first, last) ranges from `first` on, covering at most `at_most` numbers."""
         ranges: list[tuple[int, int]] = []
         number, left = max(self.upto + 1, first), at_most
         for known in (*sorted(self.beyond), self.highest + 1):
@@ -95,7 +95,7 @@ class AuthorLog:
         return ranges
 
     def lower(self, floor: int) -> None:
-        """Want earlier numbers, too."""
+        """Lower the floor, so that earlier sequence numbers count as missing."""
         if floor < self.floor:
             present = [number for number in self.late if number >= floor] + list(range(self.floor, self.upto + 1))
             self.beyond = dict.fromkeys(present + list(self.beyond))
@@ -106,7 +106,7 @@ class AuthorLog:
             self._close()
 
     def complete(self) -> bool:
-        """Whether nothing is known to be missing."""
+        """Return whether no message is known to be missing."""
         return self.highest <= self.upto
 
     def _close(self) -> None:
@@ -116,22 +116,22 @@ class AuthorLog:
 
 
 class Kept(NamedTuple):
-    """A payload that can be served, until when."""
+    """A cached payload message and its expiry time."""
 
     message: Gossip
     expires_s: float
 
 
 class AuthorMemory(Memory):
-    """All authors of one topic.
+    """Deduplication state and payload cache of one topic, indexed by publisher and sequence number.
 
     Attributes:
-        logs: the one that was silent longest comes first.
-        kept: payloads, the oldest first.
-        holes: lives of which something is missing.
-        news: lives that have got something since `news` was last cleared, the latest last.
-        synced: whether we know what was there before us: then an author that appears is wanted from the beginning.
-        lost: ranges given up since they were last taken.
+        logs: by incarnation, least recently active first.
+        kept: cached payloads, oldest first.
+        holes: incarnations with missing messages.
+        news: incarnations with new messages since `news` was last cleared, most recent last.
+        synced: whether the state from before we joined is known; a new publisher is then fetched from number 1.
+        lost: ranges declared lost and not yet reported.
     """
 
     def __init__(self, me: PeerId, limits: Limits, payload_retention_s: float, look_back: int = 0) -> None:
@@ -141,11 +141,11 @@ class AuthorMemory(Memory):
         self._retention_s = payload_retention_s
         self._newest: dict[PeerId, int] = {}
         self._evicted: dict[PeerId, int] = {}
-        """By author: the highest incarnation that was evicted because the author had too many."""
+        """For each publisher, the highest incarnation that was evicted because it had too many."""
         self._proven: dict[PeerId, set[int]] = {}
-        """By author: the incarnations of which a message came."""
+        """For each publisher, the incarnations from which a message was received."""
         self._claimed: dict[Life, None] = {}
-        """Lives that only a neighbor's digest names. They are evicted first."""
+        """Incarnations known only from a neighbor's digest. They are evicted first."""
         self._bytes = 0
         self.logs: dict[Life, AuthorLog] = {}
         self.kept: dict[Stamp, Kept] = {}
@@ -155,7 +155,7 @@ class AuthorMemory(Memory):
         self.lost: list[Wanted] = []
 
     def seen(self, key: MessageId) -> bool:
-        """Whether this message came before, or belongs to an earlier life of its author that is forgotten."""
+        """Return whether to drop a message as a duplicate, as invalid, or as part of an evicted incarnation."""
         if type(key) is not Stamp or key.number > NUMBER_MAX:
             return True
         log = self.logs.get(key[:2])
@@ -164,21 +164,24 @@ class AuthorMemory(Memory):
         return log.proven and log.has(key.number)
 
     def is_too_old(self, key: MessageId) -> bool:
-        """Whether its incarnation may have been evicted. Being lower than others is not enough: clocks go back."""
+        """Return whether a message's incarnation may have been evicted.
+
+        Being lower than the publisher's other incarnations is not enough, because clocks can go back.
+        """
         return type(key) is Stamp and key[:2] not in self.logs and key.incarnation <= self._evicted.get(key.author, -1)
 
     def remember(self, message: Gossip, now_s: float) -> None:
-        """A message came that had not been seen, in the form in which it is passed on."""
+        """Record a new message as seen and cache it, in the form in which it is forwarded."""
         stamp = message.id
         assert type(stamp) is Stamp
         life = stamp[:2]
         number = stamp.number
         log = self.logs.pop(life, None)
         if log is not None and not log.proven and not log.upto < number <= log.upto + self._limits.ahead:
-            log = None  # what was said of this author was not true
+            log = None  # the neighbor's claim about this publisher was false
         if log is None:
             log = self._begin(life, 1 if self.synced else max(1, number - self._look_back))
-        self.logs[life] = log  # at the end: the latest
+        self.logs[life] = log  # most recently active
         is_first = not log.proven
         if number > log.upto + self._limits.ahead:
             self._lose(life, log, number - self._limits.ahead)
@@ -194,12 +197,12 @@ class AuthorMemory(Memory):
             self._prove(life)
 
     def held(self, key: MessageId) -> Gossip | None:
-        """The payload, if it is still kept."""
+        """Return the cached message with this id, or None."""
         found = self.kept.get(key)  # type: ignore[arg-type]
         return None if found is None else found.message
 
     def sweep(self, now_s: float) -> None:
-        """Forget payloads that are too old."""
+        """Remove expired payloads from the cache."""
         while self.kept:
             stamp = next(iter(self.kept))
             if self.kept[stamp].expires_s > now_s:
@@ -207,15 +210,14 @@ class AuthorMemory(Memory):
             self._drop(stamp)
 
     def exists(self, entry: Held) -> bool:
-        """A neighbor claims to have this, which makes us ask, and nothing else.
+        """Record a neighbor's digest entry, and return whether it includes messages that we lack.
 
-        Returns:
-            whether something of it is missing here.
+        The entry is an unverified claim, so its only effect is to trigger a fetch.
         """
         life = (entry.author, entry.incarnation)
         log = self.logs.get(life)
         if entry.author == self._me:
-            return False  # also of an earlier life: we do not deliver our own
+            return False  # we never fetch our own messages, even of an earlier incarnation
         if max(entry.first, entry.upto) > NUMBER_MAX:
             return False
         if log is None:
@@ -226,7 +228,7 @@ class AuthorMemory(Memory):
             if not self.synced:
                 floor = max(min(floor, entry.upto + 1), entry.upto + 1 - self._look_back)
             elif self._look_back and entry.author in self._newest:
-                floor = 1  # an author that we follow is back; others may keep more of it than this neighbor
+                floor = 1  # a known publisher restarted; other neighbors may cache more than this one
             log = self.logs[life] = self._begin(life, floor)
             self._claimed[life] = None
         log.highest = max(log.highest, min(entry.upto, log.upto + self._limits.ahead))
@@ -236,7 +238,7 @@ class AuthorMemory(Memory):
         return False
 
     def resume(self, stamps: tuple[Stamp, ...]) -> None:
-        """Want what follows these messages, and all of other authors."""
+        """Resume after the given stamps: fetch the messages that follow them, and all those of other publishers."""
         self.synced = True
         for author, incarnation, number in stamps:
             if (author, incarnation) not in self.logs and number <= NUMBER_MAX:
@@ -245,11 +247,11 @@ class AuthorMemory(Memory):
                 self._prove((author, incarnation))
 
     def follows_a_gap(self, key: MessageId) -> bool:
-        """Whether an earlier message of the same author is still wanted."""
+        """Return whether an earlier message of the same incarnation is still missing."""
         return type(key) is Stamp and key[:2] in self.holes and key.number > self.logs[key[:2]].upto
 
     def want_from(self, entry: Held) -> None:
-        """History is coming: lower the floor of an author, so that it counts."""
+        """Lower a publisher's floor to the start of the history that a neighbor is sending."""
         life = (entry.author, entry.incarnation)
         log = self.logs.get(life)
         if log is not None:
@@ -258,7 +260,7 @@ class AuthorMemory(Memory):
                 self.holes[life] = None
 
     def give_up(self, life: Life) -> None:
-        """Count what is missing of an author as lost, as far as later messages prove that it existed."""
+        """Stop waiting for an incarnation's missing messages; declare lost those that precede a received one."""
         log = self.logs.get(life)
         if log is not None:
             if log.beyond:
@@ -267,18 +269,18 @@ class AuthorMemory(Memory):
         self.holes.pop(life, None)
 
     def state_of(self, life: Life) -> Held | None:
-        """What we have of an author, for a digest."""
+        """Return our digest entry for an incarnation, or None if it is not tracked."""
         log = self.logs.get(life)
         if log is None:
             return None
         return Held(life[0], life[1], min(log.kept_from, log.upto + 1), log.upto)
 
     def latest(self, count: int) -> list[Gossip]:
-        """The payloads that came last, oldest first."""
+        """Return the `count` most recently cached messages, oldest first."""
         stamps = list(self.kept)[-count:] if count > 0 else []
         return [self.kept[stamp].message for stamp in stamps]
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _begin(self, life: Life, floor: int) -> AuthorLog:
         if len(self.logs) >= self._limits.authors:
@@ -286,7 +288,7 @@ class AuthorMemory(Memory):
         return AuthorLog(floor)
 
     def _prove(self, life: Life) -> None:
-        """Record that a life exists. An author with too many lives loses its own oldest, not those of others."""
+        """Record that an incarnation exists. If its publisher has too many, evict that publisher's oldest one."""
         author, incarnation = life
         self._claimed.pop(life, None)
         self._newest[author] = max(incarnation, self._newest.get(author, 0))

@@ -1,7 +1,7 @@
-"""Messages as bytes: `schemas/gossip.proto` (spec gossip 4.3, 19), and what fits into how many.
+"""Protobuf encoding of gossip messages (`schemas/gossip.proto`; spec gossip 4.3, 19), and their size limits.
 
-`decode` gives a message whose every number is within its range, or refuses with a `PeerError`; the machines rely on
-that. Sizes are computed from the encoding itself, so that they cannot drift from it (W15).
+`decode` returns a message whose numbers are all in range, or raises a `PeerError`; the state machines rely on that.
+Sizes are computed from the encoding itself, so that they cannot drift from it (W15).
 """
 
 from collections.abc import Callable
@@ -46,16 +46,16 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
 MESSAGE_BYTES_MIN = 512
-"""The smallest limit of a message that a profile may have (spec gossip 2.3)."""
+"""Lowest message size limit that a profile may set (spec gossip 2.3)."""
 NODES_MAX = 32
-"""Peers in a Shuffle or its answer; at most eight are sent (W26)."""
+"""Maximum number of peers accepted in a Shuffle or ShuffleReply; at most eight are sent (W26)."""
 SIGNATURE_BYTES_MAX = 128
-"""Ours have 65 bytes (spec rmb 2.7)."""
+"""Largest accepted signature. Twin signatures have 65 bytes (spec rmb 2.7)."""
 U32_MAX, U64_MAX = 2**32 - 1, 2**64 - 1
 
 
 def encode(message: Message) -> bytes:
-    """The bytes of a message."""
+    """Encode a gossip message as protobuf."""
     wire = pb.Message(topic=message.topic)
     name, write = _WRITERS[type(message.body)]
     target = getattr(wire, name)
@@ -65,14 +65,14 @@ def encode(message: Message) -> bytes:
 
 
 def decode(frame: bytes, bytes_max: int) -> Message:
-    """Read a message.
+    """Decode and validate a gossip message.
 
     Args:
-        frame: what came.
+        frame: the received bytes.
         bytes_max: `Limits.message_bytes_max`.
 
     Raises:
-        InvalidPayloadData: too large, no message, or a value outside its range; the text says which.
+        InvalidPayloadData: the frame is too large or malformed, or a value is out of range.
     """
     if len(frame) > bytes_max:
         raise InvalidPayloadData(f"a gossip message of {len(frame)} bytes, and the limit is {bytes_max}")
@@ -89,7 +89,7 @@ def decode(frame: bytes, bytes_max: int) -> Message:
 
 
 class EntryLimits(NamedTuple):
-    """How many of the largest entries fit into one message.
+    """The number of maximum-size entries that fit into one message.
 
     Attributes:
         announcements: in an IHave.
@@ -102,11 +102,11 @@ class EntryLimits(NamedTuple):
 
 @lru_cache(maxsize=16)
 def entry_limits(bytes_max: int, stamps: bool) -> EntryLimits:
-    """What fits.
+    """Return how many announcements, and how many ranges, fit into one message.
 
     Args:
         bytes_max: `Limits.message_bytes_max`.
-        stamps: whether messages are identified by stamps; otherwise by hashes.
+        stamps: whether messages are identified by stamps rather than by hashes.
 
     Raises:
         ValueError: the limit is below `MESSAGE_BYTES_MIN`.
@@ -125,11 +125,11 @@ def entry_limits(bytes_max: int, stamps: bool) -> EntryLimits:
 def _fits(bytes_max: int, one: Body, two: Body) -> int:
     size_one, size_two = (len(encode(Message(bytes(TOPIC_BYTES), body))) for body in (one, two))
     entry = size_two - size_one
-    return (bytes_max - (size_one - entry) - 4) // entry  # 4: the length in front of all entries grows with them
+    return (bytes_max - (size_one - entry) - 4) // entry  # 4: the length prefix grows with the entries
 
 
 def largest_size(message: Message) -> int:
-    """The most bytes that a payload can have on any part of its way."""
+    """Return the largest encoded size that a payload message can reach on any hop."""
     body = message.body
     assert isinstance(body, Gossip)
     hops = None if body.round is None else ROUND_MAX
@@ -137,7 +137,7 @@ def largest_size(message: Message) -> int:
 
 
 def peer_data_max(bytes_max: int) -> int:
-    """The most bytes of address that a peer may publish, so that eight of them fit into a Shuffle."""
+    """Return the size limit of a peer's address data, chosen so that eight entries fit into a Shuffle."""
     return (bytes_max - 64) // 8 - 16
 
 

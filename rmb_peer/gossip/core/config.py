@@ -1,29 +1,30 @@
-"""Every number of the protocol with its source.
+"""Parameters of the gossip protocol, each with its source.
 
-All nodes of a topic are assumed to share one profile; nothing is negotiated (spec gossip 1). "Measured" means: chosen
-with the simulator, see DESIGN.md. "Estimate" means: plausible, and checked in simulations only as part of the whole.
+All nodes of a topic are assumed to share one profile; nothing is negotiated (spec gossip 1). "Measured" values were
+chosen with the simulator (see DESIGN.md). "Estimate" marks plausible values that were simulated only as part of the
+whole.
 """
 
 from dataclasses import dataclass, field
 
 GATEWAY_MESSAGE_BYTES_MAX = 16 * 1024
-"""Largest message among gateways. Relays carry more, but every neighbor may send it once more than needed."""
+"""Maximum message size among gateways. Relays allow more, but each neighbor may send a duplicate of a message."""
 
 
 @dataclass(frozen=True, slots=True)
 class MembershipConfig:
-    """HyParView (spec gossip 2.1). All defaults but the durations come from the paper.
+    """HyParView parameters (spec gossip 2.1). All defaults except the durations come from the paper.
 
     Attributes:
-        active_capacity: most peers in the active view.
-        passive_capacity: most peers in the passive view.
+        active_capacity: maximum size of the active view.
+        passive_capacity: maximum size of the passive view.
         active_walk_ttl: initial ttl of a ForwardJoin (ARWL).
-        passive_walk_ttl: ttl at which a hop stores the newcomer in its passive view (PRWL).
+        passive_walk_ttl: ttl at which a hop adds the joining peer to its passive view (PRWL).
         shuffle_walk_ttl: initial ttl of a Shuffle.
-        shuffle_active: active peers put in a Shuffle.
-        shuffle_passive: passive peers put in a Shuffle.
+        shuffle_active: active peers included in a Shuffle.
+        shuffle_passive: passive peers included in a Shuffle.
         shuffle_interval_s: period of the shuffle timer.
-        neighbor_timeout_s: wait for the answer to a request for a link.
+        neighbor_timeout_s: timeout of a Neighbor request.
     """
 
     active_capacity: int = 5
@@ -39,12 +40,12 @@ class MembershipConfig:
 
 @dataclass(frozen=True, slots=True)
 class BroadcastConfig:
-    """What is remembered of messages (spec gossip 2.2).
+    """Retention times of payloads and message ids (spec gossip 2.2).
 
     Attributes:
-        payload_retention_s: how long a payload can be sent again.
-        id_retention_s: how long the hash of a payload is remembered, on iroh-gossip's wire.
-        evict_interval_s: period of the sweep.
+        payload_retention_s: how long a payload is cached for retransmission.
+        id_retention_s: how long a payload's hash is kept for deduplication, in the iroh-gossip protocol.
+        evict_interval_s: interval at which expired entries are removed.
     """
 
     payload_retention_s: float = 600.0
@@ -54,19 +55,19 @@ class BroadcastConfig:
 
 @dataclass(frozen=True, slots=True)
 class LinkConfig:
-    """Liveness and round trips.
+    """Parameters of failure detection and round-trip time (RTT) estimation.
 
     Attributes:
-        heartbeat_s: a neighbor that was silent for this long is pinged. Estimate.
-        probe_s: an unanswered ping is repeated after this time, or after three round trips if that is longer. Estimate.
-        probes: so many pings without an answer, and the neighbor is gone. With a message loss of 20 % a live one is
-            given up once in 500 suspicions: (1 - 0.8 * 0.8) ** 6.
-        rtt_guess_s: round trip of a peer that was not measured yet. Estimate.
-        rtt_max_s: longer ones count as this much, so that no timer grows without bound. Estimate.
-        tick_lonely_s: how often to look for something to do without any neighbor. Estimate.
-        tick_busy_s: how often to look while something is waiting (a join, a suspicion, a free place).
-        tick_idle_s: how often to look otherwise; half of `heartbeat_s`.
-        rtt_min_s: shorter round trips count as this much.
+        heartbeat_s: a neighbor that has been silent for this long is pinged. Estimate.
+        probe_s: a ping without a pong is retried after this time, or after three RTTs if that is longer. Estimate.
+        probes: pings without a pong after which a neighbor is declared dead. At 20 % message loss, one in 500
+            suspicions of a live neighbor ends that way: (1 - 0.8 * 0.8) ** 6.
+        rtt_guess_s: assumed RTT before any is measured. Estimate.
+        rtt_max_s: upper bound of an RTT sample, so that no timer grows without bound. Estimate.
+        tick_lonely_s: maintenance interval while there is no neighbor. Estimate.
+        tick_busy_s: maintenance interval while a join or ping is pending, or the active view is being refilled.
+        tick_idle_s: maintenance interval otherwise; half of `heartbeat_s`.
+        rtt_min_s: lower bound of an RTT sample.
     """
 
     heartbeat_s: float = 10.0
@@ -82,18 +83,18 @@ class LinkConfig:
 
 @dataclass(frozen=True, slots=True)
 class ContactConfig:
-    """Coming back from isolation and partition. Estimates, checked with partitions of up to two hours.
+    """Parameters of recovery from isolation and partitions. Estimates, tested with partitions of up to two hours.
 
     Attributes:
-        retry_first_s: a join without result is repeated after this time, then after twice as long, and so on.
-        retry_max_s: longest time between two attempts.
-        recontact_s: how often one of the lost peers is tried.
-        lost_max: lost peers remembered.
-        lost_for_s: how long.
-        bootstrap_max: bootstrap peers remembered.
-        refused_for_s: a peer that refused is not asked again for this long, unless we are alone.
-        joins_per_s: newcomers that may displace a neighbor; others are only passed on (W5).
-        joins_burst: so many at once.
+        retry_first_s: first delay before a failed join is retried; it doubles with each attempt.
+        retry_max_s: maximum retry delay.
+        recontact_s: interval at which one lost peer is contacted.
+        lost_max: maximum number of lost peers remembered.
+        lost_for_s: how long a lost peer is remembered.
+        bootstrap_max: maximum number of bootstrap peers remembered.
+        refused_for_s: a peer that rejected a request is skipped for this long, unless we have no neighbor.
+        joins_per_s: rate of joins that may evict a neighbor; further joins are only forwarded (W5).
+        joins_burst: burst size of that rate limit.
     """
 
     retry_first_s: float = 0.5
@@ -109,25 +110,24 @@ class ContactConfig:
 
 @dataclass(frozen=True, slots=True)
 class TreeConfig:
-    """How the tree is shaped.
+    """Parameters of the PlumTree broadcast tree. RTT is the round-trip time.
 
     Attributes:
-        eager_at_start: a new link begins eager only while there are fewer eager ones than this. Measured.
-        graft_first_rtts: first Graft after so many of the longest round trip to a neighbor. Measured.
-        graft_next_rtts: next attempt after so many round trips to the peer that was asked. Measured.
-        announce_rtts: announcements wait for so many mean round trips, to be batched, and to be spared where the
-            other announces first. Measured.
-        wait_min_s: lower bound of these waits.
-        wait_max_s: upper bound of these waits.
-        announce_late_rtts: of the two ends of a lazy link one waits for so many more. Measured.
-        prune_watch_rtts: while several messages are on their way, duplicates are watched for so many of the longest
-            round trip to a neighbor before they prune. Measured.
-        prune_quiet_rtts: after that, duplicates mean nothing for so long: they were sent before. Measured.
-        graft_every: while the tree works for other messages, one of so many Grafts is one; the others only fetch.
-        graft_tries: Grafts for one payload before repair has to find it.
-        patience_s: for drivers whose links queue up under load. While the tree brings other messages, one that is
-            missing is waited for so long, up to twice that; and what was sent before a Prune does not undo it.
-            Measured.
+        eager_at_start: a new link starts eager only while there are fewer eager links than this. Measured.
+        graft_first_rtts: delay of the first Graft, in multiples of the longest RTT to a neighbor. Measured.
+        graft_next_rtts: delay of the next Graft, in RTTs to the peer last tried. Measured.
+        announce_rtts: delay of announcements, in mean RTTs. It batches them, and saves those that the other peer
+            announces first. Measured.
+        wait_min_s: lower bound of these delays.
+        wait_max_s: upper bound of these delays.
+        announce_late_rtts: additional announcement delay at one end of each lazy link. Measured.
+        prune_watch_rtts: during a burst, how long duplicates are observed before pruning, in multiples of the longest
+            RTT to a neighbor. Measured.
+        prune_quiet_rtts: how long duplicates are then ignored, because they were sent before the Prune. Measured.
+        graft_every: while the tree delivers other messages, one in this many requests is a Graft; the rest are Fetches.
+        graft_tries: Grafts for one payload before it is left to repair.
+        patience_s: for drivers whose links queue under load. While the tree delivers other messages, a missing one is
+            awaited for one to two times this long, and payloads sent before a Prune do not undo it. Measured.
     """
 
     eager_at_start: int = 5
@@ -146,23 +146,23 @@ class TreeConfig:
 
 @dataclass(frozen=True, slots=True)
 class RepairConfig:
-    """Comparison with neighbors, and asking again.
+    """Parameters of anti-entropy repair: digest exchange and fetching of missing messages.
 
     Attributes:
-        tick_s: period of comparison while there is news. Measured with a deadline of 3 s at 20 % loss.
-        digests_after_news: neighbors that are told, one per tick, after the last news. Measured at 20 % loss.
-        idle_s: period of comparison without news. Estimate.
-        wait_s: a gap is left to the tree for this long, or for three of the longest round trips. Estimate.
-        tries: fetches for a gap before it is given up as lost.
-        give_up_s: and at least this long.
-        persist_s: and this long, unless all neighbors say that they keep only later ones: an overloaded network answers
-            late. Estimate.
-        backoff_max: waits between fetches without result double up to this factor.
-        fetch_max: messages asked for at once.
-        serve_per_s: messages sent on request per second and neighbor; more is dropped. Estimate.
-        history_max: most messages of a `HistoryRequest` that are served.
-        look_back: a newcomer fetches so many earlier messages of each author: they may have been sent while it was
-            looking for neighbors, and its first neighbor may be a newcomer, too.
+        tick_s: digest interval while there are new messages. Measured with a deadline of 3 s at 20 % loss.
+        digests_after_news: digests sent after the last new message, to one neighbor per tick. Measured at 20 % loss.
+        idle_s: digest interval without new messages. Estimate.
+        wait_s: delay before a gap is fetched, or three times the longest round trip if that is more. Estimate.
+        tries: minimum number of fetches before a gap is declared lost.
+        give_up_s: minimum time before a gap is declared lost.
+        persist_s: that minimum unless all neighbors report that they cache only later messages; an overloaded network
+            responds late. Estimate.
+        backoff_max: the delay between unsuccessful fetches doubles up to this factor.
+        fetch_max: maximum number of messages requested at once.
+        serve_per_s: rate of messages served to each neighbor; requests beyond it are dropped. Estimate.
+        history_max: maximum number of messages served for a `HistoryRequest`.
+        look_back: earlier messages of each publisher that a new node fetches. They may have been sent during its search
+            for neighbors, and its first neighbor may be new too.
     """
 
     tick_s: float = 0.5
@@ -181,24 +181,24 @@ class RepairConfig:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds of everything that peers can make grow (W33). Generous estimates.
+    """Limits on all state that peers can cause to grow (W33). Generous estimates.
 
     Attributes:
         message_bytes_max: largest encoded message; the default is that of iroh-gossip (spec gossip 2.3).
-        authors: authors remembered for duplicates and gaps; the one that was silent longest goes.
-        ahead: numbers that may be received beyond a gap, per author.
-        content_ids: hashes of payloads remembered for duplicates, on iroh-gossip's wire.
-        payloads: payloads kept for others.
-        payload_bytes: their bytes.
+        authors: publishers tracked for duplicates and gaps; the least recently active one is evicted.
+        ahead: sequence numbers that may be received beyond a gap, per publisher.
+        content_ids: payload hashes kept for deduplication, in the iroh-gossip protocol.
+        payloads: payloads cached for other peers.
+        payload_bytes: their total size.
         missing: ids announced and not yet received.
-        announcers: peers remembered for each.
-        unannounced: announcements that wait, per neighbor.
-        pending: requests for a link that wait for an answer.
-        peer_data: addresses remembered.
-        held_back: messages that wait for an earlier one of their author, per author.
-        held_back_bytes: the memory of all such messages in a topic. Twice what neighbors keep: a gap that is further
-            behind cannot be filled.
-        lives: incarnations remembered of one author.
+        announcers: announcing peers remembered for each missing id.
+        unannounced: queued announcements per neighbor.
+        pending: Neighbor requests that await a response.
+        peer_data: peer addresses remembered.
+        held_back: messages per publisher that wait for an earlier one.
+        held_back_bytes: memory of all such messages in a topic. Twice the neighbors' cache size: an older gap cannot be
+            filled.
+        lives: incarnations tracked per publisher.
     """
 
     message_bytes_max: int = 4096
@@ -219,20 +219,20 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """A whole configuration.
+    """A complete set of gossip protocol parameters.
 
     Attributes:
-        name: for reports.
-        iroh_wire: speak to real nodes of iroh-gossip. Their wire has no pings, digests, fetches, history, stamps and
-            signatures, and does not say whether a Neighbor answers: none of these is sent. The transport reports
-            lost connections; messages are known by the hash of their payload.
-        membership: the overlay.
-        broadcast: what is remembered of messages.
-        links: liveness and round trips.
-        contacts: retries.
-        tree: the shape of the tree.
-        repair: comparison with neighbors.
-        limits: bounds.
+        name: shown in reports.
+        iroh_wire: use the iroh-gossip wire protocol. It has no pings, digests, fetches, history, stamps or signatures,
+            and no response flag in Neighbor, so none of these is sent. The transport reports lost connections, and
+            messages are identified by the hash of their payload.
+        membership: HyParView.
+        broadcast: retention times.
+        links: failure detection and round-trip times.
+        contacts: join retries.
+        tree: PlumTree.
+        repair: anti-entropy.
+        limits: memory and size limits.
     """
 
     name: str
@@ -247,15 +247,15 @@ class Profile:
 
     @staticmethod
     def ours() -> "Profile":
-        """Everything that the core can do, for a driver that sends each message at once."""
+        """Return the profile with all features enabled, for a driver that sends each message immediately."""
         return Profile("ours")
 
     @staticmethod
     def gateways() -> "Profile":
-        """The same among gateways.
+        """Return the profile for gateways: all features, tuned for messages that are sent in bundles.
 
-        Round trips are measured on quiet links, and on busy ones messages wait for their bundle at every hop. Whoever
-        comes back can catch up on all that neighbors keep, faster than it is said.
+        Round trips are measured on idle links, but on busy ones a message waits for its bundle at every hop. A node
+        that reconnects can fetch everything that its neighbors cache, faster than new messages are published.
         """
         return Profile(
             "gateways",
@@ -270,9 +270,9 @@ class Profile:
 
     @staticmethod
     def iroh() -> "Profile":
-        """Topics with nodes of iroh-gossip.
+        """Return the profile for topics shared with iroh-gossip nodes.
 
-        Round trips are not measured there: the assumed one gives their time until the first Graft, 80 ms.
+        Round trips are not measured. The assumed value gives iroh-gossip's delay of the first Graft, 80 ms.
         """
         return Profile(
             "iroh",

@@ -1,7 +1,7 @@
-"""Peers worth asking when the address book does not help: bootstrap peers, and those that were lost (W2, W4).
+"""Fallback contacts for when the passive view is not enough: bootstrap peers and lost peers (W2, W4).
 
-A peer is lost when it went without a word. During a partition that happens to everybody on the other side; after it
-one of them answers, and its answer is the bridge. In quiet times nobody is lost, so that nothing is sent.
+A peer is lost if it disappeared without a Disconnect. A partition makes all peers on the other side lost; afterwards
+one of them responds, which reconnects the overlay. In a stable network no peer is lost, so nothing is sent.
 """
 
 from rmb_peer.gossip.core.config import ContactConfig
@@ -10,11 +10,11 @@ from rmb_peer.gossip.core.rng import Rng
 
 
 class Contacts:
-    """The memory of one topic.
+    """The bootstrap peers and lost peers of one topic, with the schedule for retrying them.
 
     Attributes:
-        bootstrap: peers named by the application, the latest last.
-        lost: when each peer was lost, the latest last.
+        bootstrap: peers specified by the application, most recent last.
+        lost: the time at which each peer was lost, most recent last.
     """
 
     def __init__(self, me: PeerId, config: ContactConfig, rng: Rng) -> None:
@@ -28,7 +28,7 @@ class Contacts:
         self._recontact_at_s = 0.0
 
     def add_bootstrap(self, peers: tuple[PeerId, ...], now_s: float) -> None:
-        """The application named peers; they are asked at once, and the next time soon."""
+        """Add bootstrap peers from the application, and reset the join backoff."""
         for peer in peers:
             if peer != self._me:
                 self.bootstrap.pop(peer, None)
@@ -39,7 +39,7 @@ class Contacts:
         self._retry_at_s = now_s + self._jittered(self._retry_s)
 
     def was_lost(self, peer: PeerId, now_s: float) -> None:
-        """A peer went without a word, or did not answer."""
+        """Record that a peer disappeared without a Disconnect, or did not respond."""
         since_s = self.lost.pop(peer, now_s)
         self.lost[peer] = since_s
         if len(self.lost) == 1:
@@ -48,19 +48,19 @@ class Contacts:
             del self.lost[next(iter(self.lost))]
 
     def found(self, peer: PeerId) -> None:
-        """A peer has spoken, or has said that it leaves."""
+        """Remove a peer from the lost peers, because a message from it has arrived."""
         self.lost.pop(peer, None)
 
     def joined(self, now_s: float) -> None:
-        """There is a neighbor: the next loneliness begins with short waits again."""
+        """Reset the join backoff, because a neighbor was added."""
         self._retry_s = self._config.retry_first_s
         self._retry_at_s = now_s + self._jittered(self._retry_s)
 
     def retry(self, now_s: float, active: dict[PeerId, None], passive: dict[PeerId, None]) -> list[PeerId]:
-        """While there are too few neighbors and nobody else to ask: whom to send a Join now.
+        """Return the peers to send a Join to, if a retry is due. Used when the views cannot supply enough neighbors.
 
         Returns:
-            one peer of each kind; several, since some may be dead.
+            up to one bootstrap peer, one lost peer and one passive peer, since some may be dead.
         """
         if now_s < self._retry_at_s:
             return []
@@ -74,11 +74,11 @@ class Contacts:
         return list(chosen)
 
     def soon(self) -> bool:
-        """Whether waits are still so short that it matters to look often."""
+        """Return whether the join backoff is still short enough to need frequent maintenance ticks."""
         return self._retry_s <= 16 * self._config.retry_first_s
 
     def recontact(self, now_s: float, active: dict[PeerId, None]) -> PeerId | None:
-        """In the middle of a healthy swarm: whether one of the lost peers is to be tried now, and which."""
+        """Return a random lost peer to contact if an attempt is due, otherwise None. This heals partitions."""
         if not self.lost or now_s < self._recontact_at_s:
             return None
         self._recontact_at_s = now_s + self._jittered(self._config.recontact_s)

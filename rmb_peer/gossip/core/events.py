@@ -1,6 +1,6 @@
-"""What goes into a node and what comes out (spec gossip 5.1, 5.2, 5.3), as immutable values.
+"""Inputs, timers and outputs of a gossip node (spec gossip 5.1, 5.2, 5.3), as immutable values.
 
-The driver carries out outputs in their order. Timers are opaque to it and never cancelled: a stale one does nothing.
+The driver executes outputs in order. Timers are opaque to the driver and never cancelled: a stale timer has no effect.
 """
 
 from typing import NamedTuple, TypeAlias
@@ -11,14 +11,14 @@ from rmb_peer.gossip.core.messages import Message, MessageId, PeerId, Reason, Sc
 
 
 class JoinTopic(NamedTuple):
-    """Subscribe to a topic, or try further bootstrap peers for one.
+    """Command to join a topic, or to try more bootstrap peers for it.
 
     Attributes:
-        bootstrap: peers to ask; may be empty for the first node of a topic.
-        ordered: deliver the messages of each author in order, nothing missing within the retention.
-        history: ask the first neighbor for the last so many messages.
-        resume: the last message that the application has had of each author. Everything else that neighbors keep is
-            wanted, also of other authors. None: only what is said from now on, and `history`.
+        bootstrap: peers to contact; may be empty for the first node of a topic.
+        ordered: deliver each publisher's messages in order, with no gaps within the retention time.
+        history: number of recent messages to request from the first neighbor.
+        resume: the last message that the application received from each publisher. Everything else that neighbors cache
+            is fetched, including from other publishers. None: only new messages and `history`.
     """
 
     bootstrap: tuple[PeerId, ...] = ()
@@ -28,44 +28,44 @@ class JoinTopic(NamedTuple):
 
 
 class Broadcast(NamedTuple):
-    """Send a payload to everybody in the topic, or to the direct neighbors only."""
+    """Command to send a payload to all members of the topic, or to the direct neighbors only."""
 
     payload: bytes
     scope: Scope = Scope.SWARM
 
 
 class QuitTopic(NamedTuple):
-    """Leave a topic."""
+    """Command to leave a topic."""
 
 
 class Command(NamedTuple):
-    """The application wants something of a topic."""
+    """Input event: the application's command to join, broadcast to or leave a topic."""
 
     topic: TopicId
     command: JoinTopic | Broadcast | QuitTopic
 
 
 class Received(NamedTuple):
-    """A message came; the driver knows for certain that it is from `sender`."""
+    """Input event: a message arrived from `sender`, which the driver has authenticated."""
 
     sender: PeerId
     message: Message
 
 
 class TimerFired(NamedTuple):
-    """The time of a timer has come."""
+    """Input event: a timer requested with `SetTimer` has expired."""
 
     timer: "Timer"
 
 
 class PeerDisconnected(NamedTuple):
-    """The transport has lost a peer, or could not reach it."""
+    """Input event: the transport lost its connection to a peer, or could not reach it."""
 
     peer: PeerId
 
 
 class UpdatePeerData(NamedTuple):
-    """How this node can be reached has changed."""
+    """Input event: this node's address data has changed."""
 
     data: bytes
 
@@ -76,13 +76,13 @@ Event: TypeAlias = Command | Received | TimerFired | PeerDisconnected | UpdatePe
 
 
 class ShuffleDue(NamedTuple):
-    """Exchange samples of address books (every 60 s)."""
+    """Timer for the periodic HyParView shuffle, which exchanges samples of the views (every 60 s)."""
 
     topic: TopicId
 
 
 class NeighborTimeout(NamedTuple):
-    """No answer to a request for a link. `attempt` tells it from a later request to the same peer."""
+    """Timeout of a Neighbor request. `attempt` distinguishes it from later requests to the same peer."""
 
     topic: TopicId
     peer: PeerId
@@ -90,39 +90,39 @@ class NeighborTimeout(NamedTuple):
 
 
 class GraftDue(NamedTuple):
-    """A payload that was announced has not come."""
+    """Timer for requesting an announced payload that has not arrived."""
 
     topic: TopicId
     id: MessageId
 
 
 class AnnounceDue(NamedTuple):
-    """Send what waits for announcement. `late`: to those neighbors that are to announce first."""
+    """Timer for sending queued announcements. `late` selects the links on which the other peer announces first."""
 
     topic: TopicId
     late: bool = False
 
 
 class PruneDue(NamedTuple):
-    """Duplicates have been watched for long enough."""
+    """Timer that ends the observation of duplicates and prunes the redundant links."""
 
     topic: TopicId
 
 
 class EvictDue(NamedTuple):
-    """Forget old payloads and ids."""
+    """Timer for removing expired payloads and message ids."""
 
     topic: TopicId
 
 
 class MaintainDue(NamedTuple):
-    """Joins that wait, silent links, free places, contact beyond the component."""
+    """Timer for periodic maintenance: retry joins, ping silent neighbors, refill the view, contact lost peers."""
 
     topic: TopicId
 
 
 class RepairDue(NamedTuple):
-    """Compare with a neighbor; ask again for what is missing."""
+    """Timer for anti-entropy: send a digest to a neighbor, and fetch missing messages."""
 
     topic: TopicId
 
@@ -133,27 +133,27 @@ Timer: TypeAlias = ShuffleDue | NeighborTimeout | GraftDue | AnnounceDue | Prune
 
 
 class NeighborUp(NamedTuple):
-    """A peer entered the active view."""
+    """Topic event: a peer entered the active view."""
 
     peer: PeerId
 
 
 class NeighborDown(NamedTuple):
-    """A peer left the active view."""
+    """Topic event: a peer left the active view."""
 
     peer: PeerId
     reason: Reason = Reason.UNSPECIFIED
 
 
 class Delivered(NamedTuple):
-    """A message, once.
+    """Topic event: a message is delivered to the application. It occurs once per message.
 
     Attributes:
-        payload: its content.
-        via: the previous hop, not the author.
-        round: hops before `via` sent it, 0 if that is the author; None in the scope of neighbors.
-        id: its identity; a `Stamp` names the author.
-        replayed: it came on request, because it had been missed or is history.
+        payload: the content.
+        via: the previous hop, which need not be the publisher.
+        round: hops before `via` sent it, 0 if `via` is the publisher; None for a neighbors-only message.
+        id: the message id; a `Stamp` includes the publisher.
+        replayed: whether the message was fetched, as repair or history.
     """
 
     payload: bytes
@@ -164,7 +164,7 @@ class Delivered(NamedTuple):
 
 
 class Missed(NamedTuple):
-    """Messages `first` to `last` of an author are lost for this subscriber: nobody kept them long enough."""
+    """Topic event: a publisher's messages `first` to `last` are lost, because no neighbor cached them long enough."""
 
     author: PeerId
     incarnation: int
@@ -176,34 +176,34 @@ TopicEvent: TypeAlias = NeighborUp | NeighborDown | Delivered | Missed
 
 
 class Send(NamedTuple):
-    """Deliver a message to a peer."""
+    """Output: send a message to a peer."""
 
     to: PeerId
     message: Message
 
 
 class SetTimer(NamedTuple):
-    """Give `TimerFired(timer)` back once, after this time."""
+    """Output: pass `TimerFired(timer)` to the node once, after `after_s` seconds."""
 
     after_s: float
     timer: Timer
 
 
 class Emit(NamedTuple):
-    """Tell the application."""
+    """Output: report a topic event to the application."""
 
     topic: TopicId
     event: TopicEvent
 
 
 class DisconnectPeer(NamedTuple):
-    """Close the connection after what is queued has been sent; nothing to do where there are no connections."""
+    """Output: close the connection to a peer after sending queued messages. Connectionless transports ignore it."""
 
     peer: PeerId
 
 
 class PeerDataLearned(NamedTuple):
-    """Remember how to reach a peer."""
+    """Output: store a peer's address data."""
 
     peer: PeerId
     data: bytes

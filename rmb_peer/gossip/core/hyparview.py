@@ -1,7 +1,7 @@
-"""Membership of one topic: HyParView (spec gossip 6).
+"""HyParView membership protocol for one topic (spec gossip 6).
 
-Keeps the active view (neighbors) and the passive view (address book), and reports neighbors that came and went in
-`changes`. Liveness is `liveness`, retries over peers that are no neighbors `contacts`.
+Maintains the active view (neighbors) and the passive view (backup peers), and reports neighbor changes in `changes`.
+Failure detection is in `liveness`, and join retries are in `contacts`.
 """
 
 from collections.abc import Callable
@@ -41,19 +41,19 @@ from rmb_peer.gossip.core.rng import Rng, up_to
 HIGH, LOW = Priority.HIGH, Priority.LOW
 
 JOIN_AWAITED_S = 5.0
-"""The answer to a Join is expected within this time. Estimate."""
+"""Timeout for the response to a Join. Estimate."""
 
 _INFO_BYTES = 40
-"""Upper bound of an encoded `PeerInfo` without its data."""
+"""Upper bound of the encoded size of a `PeerInfo`, excluding its data."""
 
 
 class Request:
-    """A request for a link that waits for its answer.
+    """A Neighbor request that awaits its response.
 
     Attributes:
         attempt: distinguishes its timer from those of earlier requests.
-        priority: how we treat the answer: a high one may displace a neighbor of ours.
-        sent_at_s: when.
+        priority: the priority applied to the response; a high one may evict one of our neighbors.
+        sent_at_s: when the request was sent.
     """
 
     __slots__ = ("attempt", "priority", "sent_at_s")
@@ -65,17 +65,17 @@ class Request:
 
 
 class Membership:
-    """The views of one topic.
+    """HyParView state machine: the active and passive views of one topic.
 
     Attributes:
-        active: neighbors, in the order of their arrival.
-        passive: the address book; disjoint from `active`, without ourselves.
-        pending: peers from which a Neighbor is awaited.
-        changes: (peer, whether it came) since they were last taken.
-        failed: peers that did not answer, or went silently, since they were last taken.
-        refused: until when a peer that refused is not asked again.
-        _answered: until when a Neighbor that follows our answer only confirms it; on iroh-gossip's wire, which does not
-            say what a Neighbor is.
+        active: neighbors, in the order in which they were added.
+        passive: backup peers; disjoint from `active`, and without this node.
+        pending: peers whose Neighbor response is awaited.
+        changes: (peer, whether it was added) for changes to `active` that the owner has not yet consumed.
+        failed: peers that did not respond or disappeared, not yet consumed by the owner.
+        refused: for each peer that rejected a request, the time until which it is skipped.
+        _answered: for each peer that we responded to, the time until which its Neighbor counts as a confirmation. Only
+            for the iroh-gossip protocol, which does not mark responses.
     """
 
     def __init__(self, me: PeerId, topic: TopicId, profile: Profile, rng: Rng) -> None:
@@ -110,20 +110,20 @@ class Membership:
             Disconnect: self._on_disconnect,
         }
 
-    # --- what comes in ------------------------------------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------------------------------
 
     def received(self, sender: PeerId, body: MembershipBody, now_s: float, out: list[Output]) -> None:
-        """A message of the membership family came (spec gossip 6.2 for what is around each)."""
+        """Dispatch a membership message, and disconnect a sender that is not needed afterwards (spec gossip 6.2)."""
         self.handlers[type(body)](sender, body, now_s, out)
         if type(body) is not Disconnect and sender not in self.active and not self.awaited(sender):
             out.append(DisconnectPeer(sender))
 
     def awaited(self, peer: PeerId) -> bool:
-        """Whether the answer of a peer that is no neighbor yet is awaited."""
+        """Return whether a Join or Neighbor request to this peer is pending."""
         return peer in self.pending or peer in self._joining
 
     def expire(self, now_s: float) -> None:
-        """Forget joins without answer, and refusals that are over."""
+        """Mark timed-out joins as failed, and remove expired rejection and confirmation records."""
         for peer in [peer for peer, until_s in self._joining.items() if until_s <= now_s]:
             del self._joining[peer]
             self.failed.append(peer)
@@ -132,7 +132,7 @@ class Membership:
                 del until[peer]
 
     def has_room_to_ask(self) -> bool:
-        """Whether all places are taken, or somebody in the address book can be asked for one."""
+        """Return whether no Join is needed: the active view is full, a request is pending, or passive peers remain."""
         return self._full() or bool(self.pending) or bool(self.passive)
 
     def begin(self, now_s: float, out: list[Output]) -> None:
@@ -142,11 +142,11 @@ class Membership:
             out.append(SetTimer(self._config.shuffle_interval_s, ShuffleDue(self._topic)))
 
     def update_my_data(self, data: bytes) -> None:
-        """How we can be reached has changed (spec gossip 6.13)."""
+        """Set the address data that this node advertises (spec gossip 6.13)."""
         self._my_data = data
 
     def request_join(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """Ask a bootstrap peer to take us in (spec gossip 6.4)."""
+        """Send a Join to a bootstrap peer (spec gossip 6.4)."""
         if peer == self._me or peer in self.active:
             return
         if len(self._joining) < self._limits.pending:
@@ -154,18 +154,18 @@ class Membership:
         self._send(peer, Join(self._my_data), out)
 
     def peer_disconnected(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """The transport lost a peer or could not reach it (spec gossip 6.11)."""
+        """Remove a peer that the transport lost or could not reach, and refill the active view (spec gossip 6.11)."""
         was_pending = self.pending.pop(peer, None) is not None
         if peer in self.active:
             self._remove_active(peer, Reason.UNREACHABLE, keep=False, now_s=now_s, out=out)
             self.failed.append(peer)
-        elif was_pending:  # otherwise a connection ended that was of no more use
+        elif was_pending:  # otherwise the connection was no longer in use
             self._forget(peer)
             self.failed.append(peer)
             self.refill(now_s, out)
 
     def silent(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """A neighbor answers no more pings: it is treated like one whose connection was lost, and told, in case."""
+        """Remove a neighbor that no longer responds to pings, and send it a Disconnect in case it is alive."""
         if peer in self.active:
             self._send(peer, Disconnect(True, Reason.UNREACHABLE), out)
             out.append(DisconnectPeer(peer))
@@ -173,13 +173,13 @@ class Membership:
             self.failed.append(peer)
 
     def quit(self, out: list[Output]) -> None:
-        """Say goodbye to every neighbor (spec gossip 6.12)."""
+        """Disconnect from every neighbor, to leave the topic (spec gossip 6.12)."""
         for peer in list(self.active):
             del self.active[peer]
             self._goodbye(peer, False, Reason.LEAVING, out)
 
     def neighbor_timeout(self, timer: NeighborTimeout, now_s: float, out: list[Output]) -> None:
-        """A request has waited long enough (spec gossip 6.10)."""
+        """Mark the peer of a timed-out Neighbor request as failed, and try another (spec gossip 6.10)."""
         request = self.pending.get(timer.peer)
         if request is None or request.attempt != timer.attempt:
             return
@@ -189,9 +189,9 @@ class Membership:
         self.refill(now_s, out)
 
     def shuffle_due(self, now_s: float, out: list[Output]) -> None:
-        """Send a sample of what we know on a walk (spec gossip 6.9)."""
+        """Send a Shuffle with a sample of both views to a random neighbor, and schedule the next (spec gossip 6.9)."""
         if self._shuffle_at_s is None or now_s < self._shuffle_at_s:
-            return  # a timer from before we left this topic and came back
+            return  # stale timer from before the topic was rejoined
         self._shuffle_at_s = now_s + self._config.shuffle_interval_s
         out.append(SetTimer(self._config.shuffle_interval_s, ShuffleDue(self._topic)))
         if not self.active:
@@ -203,7 +203,7 @@ class Membership:
         self._send(target, Shuffle(self._me, infos, self._config.shuffle_walk_ttl), out)
 
     def refill(self, now_s: float, out: list[Output], exclude: PeerId | None = None) -> None:
-        """Ask for a link for every free place (spec gossip 6.3)."""
+        """Send a Neighbor request to a passive peer for each free slot in the active view (spec gossip 6.3)."""
         free = self._config.active_capacity - len(self.active) - len(self.pending)
         for _ in range(free):
             candidates = [peer for peer in self.passive if peer != exclude and peer not in self.pending]
@@ -216,7 +216,7 @@ class Membership:
     def request(
         self, peer: PeerId, priority: Priority, now_s: float, out: list[Output], ours: Priority | None = None
     ) -> None:
-        """Ask a peer for a link, with a timer. `ours`: how urgent it is for us, if that differs from what we say."""
+        """Send a Neighbor request and start its timeout. `ours` overrides the priority applied to the response."""
         if peer in self.pending or len(self.pending) >= self._limits.pending:
             return
         self._attempts += 1
@@ -227,9 +227,9 @@ class Membership:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def _on_join(self, sender: PeerId, body: Join, now_s: float, out: list[Output]) -> None:
-        """Spec gossip 6.5."""
+        """Add a joining peer to the active view, subject to a rate limit, and send ForwardJoins (spec gossip 6.5)."""
         if self._full() and sender not in self.active and not self._take_token(now_s):
-            # Displace nobody: the newcomer is introduced to others, and knows whom to ask meanwhile.
+            # Evict no neighbor: only introduce the joining peer to others, and give it some peers to try.
             self._learn(PeerInfo(sender, body.data), sender, out)
             self._goodbye(sender, True, Reason.BUSY, out)
         else:
@@ -252,13 +252,13 @@ class Membership:
         return True
 
     def _on_forward_join(self, sender: PeerId, body: ForwardJoin, now_s: float, out: list[Output]) -> None:
-        """Spec gossip 6.6."""
+        """Continue the random walk of a ForwardJoin, or end it by contacting the joining peer (spec gossip 6.6)."""
         newcomer = body.peer
         if newcomer.id == self._me or newcomer.id in self.active:
             return
         if body.ttl == 0 or len(self.active) <= 1:
             self._learn(newcomer, sender, out)
-            # The newcomer refuses if it has found enough neighbors meanwhile; we make room if it does not.
+            # The joining peer rejects this if it has enough neighbors by now; if it accepts, we free a slot.
             self.request(newcomer.id, LOW, now_s, out, ours=HIGH)
             return
         if body.ttl == self._config.passive_walk_ttl:
@@ -269,7 +269,7 @@ class Membership:
                 self._send(self._rng.choice(others), ForwardJoin(newcomer, body.ttl - 1), out)
 
     def _on_neighbor(self, sender: PeerId, body: Neighbor, now_s: float, out: list[Output]) -> None:
-        """Spec gossip 6.7."""
+        """Handle a Neighbor request or response: add the sender to the active view, or reject it (spec gossip 6.7)."""
         request = self.pending.pop(sender, None)
         info = PeerInfo(sender, body.data)
         if sender == self._me:
@@ -279,18 +279,18 @@ class Membership:
             confirms = self._answered.pop(sender, now_s) > now_s
             answer = request is not None or (confirms and sender in self.active)
             if confirms:
-                priority = LOW  # it has lost its place since: it gets one if there is room
+                priority = LOW  # if it was evicted since, it gets only a free slot
         self.refused.pop(sender, None)
         self._joining.pop(sender, None)
         if request is not None:
             priority = min(priority, request.priority)
         if answer and request is None and sender not in self.active:
-            priority = LOW if self.active else HIGH  # the answer to a Join, or one that comes late
+            priority = LOW if self.active else HIGH  # the response to a Join, or a late response
         if not self._add_active(info, priority, reply=not answer, now_s=now_s, out=out):
             self._goodbye(sender, True, Reason.FULL, out)
 
     def _on_disconnect(self, sender: PeerId, body: Disconnect, now_s: float, out: list[Output]) -> None:
-        """Spec gossip 6.8."""
+        """Remove the sender of a Disconnect from the active view, and refill the view (spec gossip 6.8)."""
         request = self.pending.pop(sender, None)
         self._answered.pop(sender, None)
         if sender in self.active:
@@ -304,7 +304,7 @@ class Membership:
         self.refill(now_s, out, exclude=sender)  # W23
 
     def _on_shuffle(self, sender: PeerId, body: Shuffle, now_s: float, out: list[Output]) -> None:
-        """Spec gossip 6.9."""
+        """Forward a Shuffle, or end its walk by storing its peers and replying to the origin (spec gossip 6.9)."""
         if body.ttl > 0 and len(self.active) > 1:
             others = [peer for peer in self.active if peer not in (sender, body.origin)]
             if others:
@@ -319,7 +319,7 @@ class Membership:
         self._send(body.origin, ShuffleReply(self._sample(count, body.origin)), out)
 
     def _on_shuffle_reply(self, sender: PeerId, body: ShuffleReply, now_s: float, out: list[Output]) -> None:
-        """Spec gossip 6.9."""
+        """Add the peers of a ShuffleReply to the passive view, and refill the active view (spec gossip 6.9)."""
         for info in body.nodes:
             self._add_passive(info, sender, out)
         self.refill(now_s, out)
@@ -333,9 +333,10 @@ class Membership:
         return len(self.active) >= self._config.active_capacity
 
     def _learn(self, info: PeerInfo, teller: PeerId, out: list[Output]) -> None:
-        """Keep an address that its owner told.
+        """Store a peer's address data if the peer itself sent it.
 
-        With nodes of iroh-gossip nobody else says how to reach a peer: there one from others counts until the owner's.
+        In the iroh-gossip protocol there is no other source of addresses, so data from a third party is also accepted
+        until the peer sends its own.
         """
         if info.data is None or info.id == self._me:
             return
@@ -401,7 +402,7 @@ class Membership:
         return self._infos(nodes)
 
     def _infos(self, peers: list[PeerId]) -> tuple[PeerInfo, ...]:
-        """Peers with their data. On iroh-gossip's wire ids are longer, so data is omitted once a message is full."""
+        """Return the peers with their address data, omitting data once a message is full (iroh ids are long)."""
         infos = []
         left = self._limits.message_bytes_max - len(self._my_data or b"") - _INFO_BYTES * (len(peers) + 2)
         for peer in peers:

@@ -1,6 +1,6 @@
-"""The identity of a message, and the bytes that its author signs (spec gossip 3, 19).
+"""Message ids, and the bytes that a publisher signs (spec gossip 3, 19).
 
-The round is outside the signature: it is the only field that changes on the way.
+The round is not signed: it is the only field that changes in transit.
 """
 
 import blake3
@@ -9,20 +9,20 @@ from rmb_peer.gossip.core.messages import Gossip, Scope, Stamp, TopicId
 
 CONTENT_ID_BYTES = 32
 SIGNING_LABEL = b"rmb-gossip-1\0"
-"""Separates these signatures from all others that a twin makes."""
+"""Domain separation prefix that distinguishes gossip signatures from a twin's other signatures."""
 
 
 def content_id(content: bytes) -> bytes:
-    """The identity on iroh-gossip's wire: the BLAKE3 hash of the payload and of nothing else."""
+    """Return the message id used by iroh-gossip: the BLAKE3 hash of the payload alone."""
     return blake3.blake3(content).digest()
 
 
 def signed_bytes(topic: TopicId, message: Gossip) -> bytes:
-    """What the author signs: topic, scope, stamp with fixed widths, then the payload.
+    """Return the bytes that a publisher signs: label, topic, scope, fixed-width stamp and payload.
 
     Args:
-        topic: 32 bytes.
-        message: with a stamp for its identity.
+        topic: the topic id, 32 bytes.
+        message: a message whose id is a `Stamp`.
     """
     assert isinstance(message.id, Stamp)
     author, incarnation, number = message.id

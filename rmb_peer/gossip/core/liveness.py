@@ -1,10 +1,10 @@
-"""Whether neighbors are still there, and how long a round trip takes (W3, W10).
+"""Failure detection and round-trip time estimation for neighbors (W3, W10).
 
-Any message proves that its sender lives. A neighbor that is silent for a while is pinged, again and again if need be,
-and given up when it does not answer. An answer also measures the round trip; only that to the latest ping counts,
-since an earlier one may have been lost (Karn's rule).
+Any message proves that its sender is alive. A silent neighbor is pinged, with retries, and declared dead if it does not
+respond. A pong also measures the round trip, but only for the latest ping, since an earlier one may have been lost
+(Karn's rule).
 
-The owner adds and removes links, and decides what to do with silent ones.
+The owner adds and removes links, and decides what to do with dead ones.
 """
 
 from rmb_peer.gossip.core.config import LinkConfig
@@ -12,14 +12,14 @@ from rmb_peer.gossip.core.messages import PeerId
 
 
 class Link:
-    """What is known of one neighbor.
+    """Heartbeat state of one neighbor.
 
     Attributes:
-        heard_at_s: when the last message came.
-        rtt_s: smoothed round trip, None as long as none was measured.
-        nonce: of the latest ping, as long as it is unanswered.
-        pinged_at_s: when that was sent.
-        unanswered: pings since the last message.
+        heard_at_s: when its last message arrived.
+        rtt_s: smoothed round-trip time; None until one is measured.
+        nonce: of the latest ping, until its pong arrives.
+        pinged_at_s: when that ping was sent.
+        unanswered: pings sent since the last message.
     """
 
     __slots__ = ("heard_at_s", "nonce", "pinged_at_s", "rtt_s", "unanswered")
@@ -33,7 +33,7 @@ class Link:
 
 
 class Liveness:
-    """The links of one topic.
+    """Failure detector and round-trip time estimator for the neighbors of one topic.
 
     Attributes:
         links: by neighbor.
@@ -46,27 +46,27 @@ class Liveness:
         self._mean_s = self._longest_s = config.rtt_guess_s
 
     def up(self, peer: PeerId, now_s: float) -> int:
-        """A neighbor came.
+        """Start monitoring a new neighbor.
 
         Returns:
-            the nonce of a ping to send, which measures the link and makes sure that it exists at both ends.
+            the nonce of a ping to send, which measures the round trip and checks that both ends have the link.
         """
         self.links[peer] = link = Link(now_s)
         return self._ping(link, now_s)
 
     def down(self, peer: PeerId) -> None:
-        """A neighbor went."""
+        """Stop monitoring a neighbor."""
         if self.links.pop(peer, None) is not None:
             self._summarize()
 
     def heard(self, peer: PeerId, now_s: float) -> None:
-        """Any message came."""
+        """Record that a message from a peer has arrived, which proves that it is alive."""
         link = self.links.get(peer)
         if link is not None:
             link.heard_at_s = now_s
 
     def answered(self, peer: PeerId, nonce: int, now_s: float) -> None:
-        """A pong came."""
+        """Handle a pong: if it matches the latest ping, clear the suspicion and record the round-trip time."""
         link = self.links.get(peer)
         if link is not None and link.nonce == nonce:
             link.nonce = None
@@ -74,7 +74,7 @@ class Liveness:
             self.measured(peer, now_s - link.pinged_at_s)
 
     def measured(self, peer: PeerId, rtt_s: float) -> None:
-        """A round trip was observed; smoothed as in RFC 6298, 2.3."""
+        """Add a sample to a peer's smoothed round-trip time (RFC 6298, 2.3)."""
         link = self.links.get(peer)
         if link is not None:
             rtt_s = min(max(rtt_s, self._config.rtt_min_s), self._config.rtt_max_s)
@@ -82,26 +82,22 @@ class Liveness:
             self._summarize()
 
     def rtt_s(self, peer: PeerId) -> float:
-        """The round trip to a peer; the mean of the others if it was never measured."""
+        """Return the round-trip time to a peer, or the mean of the other peers if it was never measured."""
         link = self.links.get(peer)
         return self._mean_s if link is None or link.rtt_s is None else link.rtt_s
 
     @property
     def mean_rtt_s(self) -> float:
-        """Over all neighbors that were measured."""
+        """The mean round-trip time of all measured neighbors."""
         return self._mean_s
 
     @property
     def longest_rtt_s(self) -> float:
-        """Of all neighbors that were measured."""
+        """The longest round-trip time of all measured neighbors."""
         return self._longest_s
 
     def due(self, now_s: float) -> tuple[list[tuple[PeerId, int]], list[PeerId]]:
-        """Look at every link.
-
-        Returns:
-            pings to send as (peer, nonce), and neighbors that are silent for too long.
-        """
+        """Check all links, and return the pings to send as (peer, nonce) and the neighbors to declare dead."""
         pings: list[tuple[PeerId, int]] = []
         dead: list[PeerId] = []
         config = self._config
@@ -111,7 +107,7 @@ class Liveness:
                     pings.append((peer, self._ping(link, now_s)))
             elif now_s >= link.pinged_at_s + max(config.probe_s, 3 * (link.rtt_s or self._longest_s)):
                 if link.heard_at_s >= link.pinged_at_s:
-                    link.unanswered = 0  # it lives, only its pong was lost
+                    link.unanswered = 0  # the peer is alive; only its pong was lost
                 if link.unanswered >= config.probes:
                     dead.append(peer)
                 else:
@@ -119,7 +115,7 @@ class Liveness:
         return pings, dead
 
     def suspects(self) -> bool:
-        """Whether an answer is awaited."""
+        """Return whether any ping awaits its pong."""
         return any(link.nonce is not None for link in self.links.values())
 
     def _ping(self, link: Link, now_s: float) -> int:

@@ -1,7 +1,7 @@
-"""What a topic remembers of messages: which were seen, and which payloads can still be sent.
+"""Deduplication state and payload cache of a topic.
 
-`Memory` has two implementations: `AuthorMemory` (module `authors`) by author and number, and `ContentMemory` by the
-hash of the payload, for iroh-gossip's wire (spec gossip 7.1).
+`Memory` has two implementations: `authors.AuthorMemory`, indexed by publisher and sequence number, and `ContentMemory`,
+indexed by payload hash for the iroh-gossip protocol (spec gossip 7.1).
 """
 
 from typing import Protocol, TypeVar
@@ -14,50 +14,50 @@ V = TypeVar("V")
 
 
 class Memory(Protocol):
-    """Messages of one topic."""
+    """Interface of a topic's deduplication state and payload cache."""
 
     def seen(self, key: MessageId) -> bool:
-        """Whether this message was received or sent before, or can be neither."""
+        """Return whether to drop a message: it was already received or sent, or its id is not acceptable."""
         ...
 
     def remember(self, message: Gossip, now_s: float) -> None:
-        """A message was received or sent; in the form in which it would be passed on."""
+        """Record a received or sent message as seen and cache it, in the form in which it is forwarded."""
         ...
 
     def held(self, key: MessageId) -> Gossip | None:
-        """The payload, if it is still kept."""
+        """Return the cached message with this id, or None."""
         ...
 
     def sweep(self, now_s: float) -> None:
-        """Forget what is too old."""
+        """Remove expired entries."""
         ...
 
 
 class TimeBound(dict[K, tuple[V, float]]):
-    """Entries with an expiry, which look-ups ignore: they go when swept. Inserting again moves it (spec gossip 7.1)."""
+    """A dict whose entries have an expiry time. Lookups ignore expiry; `sweep` removes entries (spec gossip 7.1)."""
 
     def insert(self, key: K, value: V, expires_s: float) -> None:
-        """Add or replace. All entries of one table live equally long, so that the order is that of their expiry."""
+        """Add or replace an entry. All entries must have the same TTL, so that insertion order is expiry order."""
         self.pop(key, None)
         self[key] = (value, expires_s)
 
     def old(self, now_s: float) -> list[K]:
-        """The entries with an expiry of `now_s` or before."""
+        """Return the keys of the entries that have expired by `now_s`."""
         old = []
-        for key, (_, expires_s) in self.items():  # oldest first, since all entries of one table live equally long
+        for key, (_, expires_s) in self.items():  # in expiry order
             if expires_s > now_s:
                 break
             old.append(key)
         return old
 
     def sweep(self, now_s: float) -> None:
-        """Drop these entries."""
+        """Delete the entries that have expired by `now_s`."""
         for key in self.old(now_s):
             del self[key]
 
 
 class ContentMemory(Memory):
-    """Two time-bound tables; when one is full its oldest entries go."""
+    """Seen ids and cached payloads, indexed by payload hash. Each table has a TTL and evicts its oldest when full."""
 
     def __init__(self, limits: Limits, config: BroadcastConfig) -> None:
         self._limits = limits
@@ -67,11 +67,11 @@ class ContentMemory(Memory):
         self.cache: TimeBound[MessageId, Gossip] = TimeBound()
 
     def seen(self, key: MessageId) -> bool:
-        """Whether the same bytes came within the retention."""
+        """Return whether a payload with this hash was seen within the retention time."""
         return key in self.received
 
     def remember(self, message: Gossip, now_s: float) -> None:
-        """Spec gossip 7.4, 7.5."""
+        """Record a message as seen and cache it, evicting the oldest entries if needed (spec gossip 7.4, 7.5)."""
         self.received.insert(message.id, None, now_s + self._config.id_retention_s)
         if len(self.received) > self._limits.content_ids:
             del self.received[next(iter(self.received))]
@@ -87,12 +87,12 @@ class ContentMemory(Memory):
             self._bytes -= len(found[0].content)
 
     def held(self, key: MessageId) -> Gossip | None:
-        """The payload, if it is still kept."""
+        """Return the cached message with this id, or None."""
         found = self.cache.get(key)
         return found[0] if found is not None else None
 
     def sweep(self, now_s: float) -> None:
-        """Spec gossip 7.10."""
+        """Remove expired payloads and message ids (spec gossip 7.10)."""
         for key in self.cache.old(now_s):
             self._drop(key)
         self.received.sweep(now_s)

@@ -1,8 +1,8 @@
-"""What peers say to each other about a topic (spec gossip 3, 4), as immutable values.
+"""The messages of the gossip protocol (spec gossip 3, 4), as immutable values.
 
-The ten messages of iroh-gossip, and seven that its nodes do not know and never get (`Profile.iroh_wire`): `Ping`,
-`Pong`, `NotHeld`, `Digest`, `Fetch`, `HistoryRequest`, `Summary`. All are named tuples, since a simulation makes
-millions of them. `codec` turns them into bytes.
+Ten are those of iroh-gossip. Seven are extensions that iroh-gossip nodes are never sent (`Profile.iroh_wire`): `Ping`,
+`Pong`, `NotHeld`, `Digest`, `Fetch`, `HistoryRequest` and `Summary`. All are named tuples, because a simulation creates
+millions of them. `codec` encodes them.
 """
 
 from enum import IntEnum
@@ -12,20 +12,20 @@ PeerId: TypeAlias = int
 """The numeric twin id (spec gossip 1)."""
 
 TopicId: TypeAlias = bytes
-"""32 opaque bytes."""
+"""A topic's identifier: 32 opaque bytes."""
 
 TOPIC_BYTES = 32
 ROUND_MAX = 65535
-"""Rounds and ttls are unsigned 16 bit numbers (spec gossip 3)."""
+"""Maximum hop count or ttl; both are unsigned 16-bit numbers (spec gossip 3)."""
 
 
 class Stamp(NamedTuple):
-    """Which message of which author: the identity of a message among gateways (W6).
+    """The id of a message among gateways: publisher, incarnation and sequence number (W6).
 
     Attributes:
-        author: who wrote it.
-        incarnation: grows with every start of the author's gateway, so that counting may begin anew.
-        number: counts the author's messages to this topic and scope, from 1, without gaps.
+        author: the publisher.
+        incarnation: increases with every start of the publisher's gateway, so that numbering can restart.
+        number: counts the publisher's messages in this topic and scope, from 1, without gaps.
     """
 
     author: PeerId
@@ -34,25 +34,25 @@ class Stamp(NamedTuple):
 
 
 MessageId: TypeAlias = Stamp | bytes
-"""A stamp; on iroh-gossip's wire the hash of the payload."""
+"""A message id: a `Stamp`, or the payload's hash in the iroh-gossip protocol."""
 
 
 class Priority(IntEnum):
-    """How urgently a link is asked for; a high one is never refused (spec gossip 6.7)."""
+    """Priority of a Neighbor request. A high-priority request is never rejected (spec gossip 6.7)."""
 
     HIGH = 0
     LOW = 1
 
 
 class Scope(IntEnum):
-    """How far a broadcast goes (spec gossip 10)."""
+    """The recipients of a broadcast: the whole swarm, or direct neighbors only (spec gossip 10)."""
 
     SWARM = 0
     NEIGHBORS = 1
 
 
 class PeerInfo(NamedTuple):
-    """A peer, and how to reach it if that is known (spec gossip 3)."""
+    """A peer's id and, if known, its address data (spec gossip 3)."""
 
     id: PeerId
     data: bytes | None = None
@@ -62,20 +62,20 @@ class PeerInfo(NamedTuple):
 
 
 class Join(NamedTuple):
-    """Asks a known peer to take the sender in."""
+    """HyParView request to join a topic, sent to a known peer."""
 
     data: bytes | None = None
 
 
 class ForwardJoin(NamedTuple):
-    """A random walk that introduces a newcomer."""
+    """HyParView message that introduces a joining peer to other members, on a random walk."""
 
     peer: PeerInfo
     ttl: int
 
 
 class Shuffle(NamedTuple):
-    """A random walk that exchanges samples of address books."""
+    """HyParView message that carries a sample of the origin's views on a random walk, to refresh passive views."""
 
     origin: PeerId
     nodes: tuple[PeerInfo, ...]
@@ -83,18 +83,18 @@ class Shuffle(NamedTuple):
 
 
 class ShuffleReply(NamedTuple):
-    """The answer to a shuffle; also a gift at parting, so that the other has somewhere to go."""
+    """The response to a Shuffle. Also sent before a Disconnect, to give the receiver other peers to try."""
 
     nodes: tuple[PeerInfo, ...]
 
 
 class Neighbor(NamedTuple):
-    """Asks for an active link, or accepts one.
+    """HyParView request to become neighbors, or the response that accepts one.
 
     Attributes:
-        priority: see `Priority`.
-        data: how to reach the sender.
-        answer: whether this accepts; None on iroh-gossip's wire, where the receiver infers it (W1).
+        priority: whether the request may evict a neighbor of the receiver.
+        data: the sender's address data.
+        answer: whether this is a response; None in the iroh-gossip protocol, where the receiver infers it (W1).
     """
 
     priority: Priority
@@ -103,7 +103,7 @@ class Neighbor(NamedTuple):
 
 
 class Reason(IntEnum):
-    """Why a link ended or was refused; iroh-gossip's wire does not carry it."""
+    """The reason why a link was closed or rejected. The iroh-gossip protocol does not transmit it."""
 
     UNSPECIFIED = 0
     EVICTED = 1
@@ -116,7 +116,10 @@ class Reason(IntEnum):
 
 
 class Disconnect(NamedTuple):
-    """Ends a link or refuses one. `alive`: keep me in the address book; otherwise the sender leaves the topic."""
+    """Message that closes or rejects a link.
+
+    `alive`: keep the sender in the passive view; else it has left the topic.
+    """
 
     alive: bool
     reason: Reason = Reason.UNSPECIFIED
@@ -126,14 +129,14 @@ class Disconnect(NamedTuple):
 
 
 class Gossip(NamedTuple):
-    """A payload: the only data message; all others are control messages.
+    """The message that carries a payload. All other messages are control messages.
 
     Attributes:
-        id: identity.
+        id: the message id.
         content: the payload.
-        round: hops travelled so far, 0 from the author; None in the scope of neighbors.
-        signature: of the author, over `identity.signed_bytes`; empty if topics are not signed.
-        repair: sent on request, outside the tree: says nothing about links and is not passed on eagerly.
+        round: hops travelled so far, 0 from the publisher; None for a neighbors-only message.
+        signature: the publisher's, over `identity.signed_bytes`; empty if topics are not signed.
+        repair: sent on request, outside the tree: it does not affect the state of links and is not forwarded eagerly.
     """
 
     id: MessageId
@@ -144,52 +147,52 @@ class Gossip(NamedTuple):
 
 
 class Prune(NamedTuple):
-    """Stop sending me payloads unasked."""
+    """PlumTree request to make a link lazy: the receiver then sends announcements instead of payloads."""
 
 
 class Graft(NamedTuple):
-    """Send me payloads at once from now on, and the one named if one is."""
+    """PlumTree request to make a link eager, and to send the payload `id` if one is given."""
 
     id: MessageId | None
     round: int
 
 
 class Announcement(NamedTuple):
-    """One entry of `IHave`. `round`: what the sender's copy would carry."""
+    """One entry of an `IHave`: a message id, and the hop count of the sender's copy."""
 
     id: MessageId
     round: int
 
 
 class IHave(NamedTuple):
-    """Payloads that the sender holds."""
+    """PlumTree announcement (lazy push) of messages that the sender has."""
 
     entries: tuple[Announcement, ...]
 
 
-# --- not on iroh-gossip's wire ----------------------------------------------------------------------------------------
+# --- extensions that iroh-gossip lacks ---------------------------------------------------------------------------
 
 
 class Ping(NamedTuple):
-    """Asks for a `Pong` with the same nonce: are you there, and is our link one for you, too (W3)?"""
+    """Liveness probe. The receiver returns a `Pong` with the same nonce if it also has the link (W3)."""
 
     nonce: int
 
 
 class Pong(NamedTuple):
-    """The answer to a ping."""
+    """The response to a `Ping`."""
 
     nonce: int
 
 
 class NotHeld(NamedTuple):
-    """The answer to a graft for a payload that is no longer kept (W13)."""
+    """The response to a `Graft` for a payload that is no longer cached (W13)."""
 
     id: MessageId
 
 
 class Held(NamedTuple):
-    """What somebody has of one incarnation of an author: everything up to `upto`, and from `first` on can send it."""
+    """Digest entry for one incarnation of a publisher: all is received up to `upto`, and cached from `first` on."""
 
     author: PeerId
     incarnation: int
@@ -198,14 +201,14 @@ class Held(NamedTuple):
 
 
 class Digest(NamedTuple):
-    """What the sender has, for comparison (W12). `answer`: this one answers another, do not answer again."""
+    """Anti-entropy summary of the messages that the sender has (W12). `answer` marks a reply, which gets no reply."""
 
     entries: tuple[Held, ...]
     answer: bool = False
 
 
 class Wanted(NamedTuple):
-    """Numbers `first` to `last` of one incarnation of an author."""
+    """A range of sequence numbers, `first` to `last` inclusive, of one incarnation of a publisher."""
 
     author: PeerId
     incarnation: int
@@ -214,19 +217,19 @@ class Wanted(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """Send me these, without changing the tree."""
+    """Request for ranges of missing messages. Unlike a `Graft`, it does not change the tree."""
 
     ranges: tuple[Wanted, ...]
 
 
 class HistoryRequest(NamedTuple):
-    """Send me the latest messages of this topic, so many: a late joiner asks."""
+    """A joining node's request for the `latest` most recent messages of a topic."""
 
     latest: int
 
 
 class Summary(NamedTuple):
-    """The end of the answer to a `HistoryRequest`: from which number on each author was sent."""
+    """Part of the response to a `HistoryRequest`: the first sequence number sent for each publisher."""
 
     entries: tuple[Held, ...]
 
@@ -237,7 +240,7 @@ Body: TypeAlias = MembershipBody | BroadcastBody
 
 
 class Message(NamedTuple):
-    """What travels between two peers."""
+    """A gossip message as exchanged by two peers: a topic id and a body."""
 
     topic: TopicId
     body: Body

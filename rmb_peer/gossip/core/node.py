@@ -1,6 +1,7 @@
-"""One gateway's part in all its topics (spec gossip 5): routes events to topics, and their outputs back.
+"""The gossip state machine of one gateway (spec gossip 5): dispatches events to topics and collects their outputs.
 
-No I/O, clock or randomness of its own: the driver reports events with the time and carries out the outputs in order.
+It has no I/O, clock or randomness of its own. The driver passes in events with the time, and executes the outputs in
+order.
 """
 
 from typing import NamedTuple
@@ -39,19 +40,19 @@ from rmb_peer.gossip.core.topic import Sign, Topic, Verify
 from rmb_peer.protocol.errors import MessageTooLarge
 
 LIVES_BITS = 20
-"""Every entry into a topic counts messages anew; so many of them fit between two incarnations."""
+"""Low bits of a stamp's incarnation that count topic joins, since each join restarts the message numbering."""
 
 _EXPECT_AN_ANSWER = (Join, Neighbor, Ping)
 
 
 class TopicView(NamedTuple):
-    """What an observer may see of a topic.
+    """A snapshot of a topic's peers, for inspection.
 
     Attributes:
-        active: peers we exchange broadcasts with, in the order of their arrival.
-        passive: the address book.
-        eager: active peers that get payloads at once, in ascending order.
-        lazy: active peers that get announcements, in ascending order.
+        active: neighbors, in the order in which they were added.
+        passive: backup peers.
+        eager: neighbors that are sent payloads immediately, in ascending order.
+        lazy: neighbors that are sent announcements, in ascending order.
     """
 
     active: tuple[PeerId, ...]
@@ -61,7 +62,7 @@ class TopicView(NamedTuple):
 
 
 class GossipNode:
-    """The state of one gateway."""
+    """The gossip state machine for all topics of one gateway, without I/O."""
 
     def __init__(
         self,
@@ -73,15 +74,15 @@ class GossipNode:
         sign: Sign | None = None,
         verify: Verify | None = None,
     ) -> None:
-        """Begin without topics.
+        """Create a node that has joined no topics.
 
         Args:
-            me: our own id.
-            profile: how to behave.
+            me: this node's id.
+            profile: the protocol parameters.
             rng: seeded source of randomness, for all topics.
             incarnation: greater than in any earlier run of this gateway, below 2**44; see also `reincarnate`.
-            sign: makes our signature of bytes; None: topics are not signed.
-            verify: whether (author, signed bytes, signature) fit; None: every author is believed.
+            sign: returns our signature of some bytes; None: messages are not signed.
+            verify: checks (publisher, signed bytes, signature); None: every publisher is trusted.
         """
         self.me = me
         self.profile = profile
@@ -93,17 +94,17 @@ class GossipNode:
         self._my_data: bytes | None = None
 
     def handle(self, event: Event, now_s: float) -> list[Output]:
-        """Take one event.
+        """Process one input event.
 
         Args:
-            event: what happened.
-            now_s: a monotonic clock.
+            event: a command, received message, timer or transport notification.
+            now_s: the monotonic time.
 
         Returns:
-            what the driver must do, in this order.
+            the outputs that the driver must execute, in this order.
 
         Raises:
-            MessageTooLarge: a broadcast or an address that cannot be sent; nothing has changed.
+            MessageTooLarge: a broadcast or the address data is too large; the state is unchanged.
         """
         out: list[Output] = []
         kind = type(event)
@@ -133,18 +134,18 @@ class GossipNode:
         return out
 
     def reincarnate(self, incarnation: int, topic: TopicId | None = None) -> None:
-        """Use at least this incarnation for topics that are joined from now on, and at once in `topic`."""
+        """Use at least this incarnation for topics that are joined from now on, and immediately in `topic`."""
         self._lives = max(self._lives, incarnation << LIVES_BITS)
         if topic in self._topics:
             self._lives += 1
             self._topics[topic].reincarnate(self._lives)
 
     def topics(self) -> list[TopicId]:
-        """The topics that this node takes part in."""
+        """Return the ids of the joined topics."""
         return list(self._topics)
 
     def view(self, topic: TopicId) -> TopicView | None:
-        """A look into a topic; None if this node takes no part in it."""
+        """Return a snapshot of a topic's peers, or None if the topic is not joined."""
         state = self._topics.get(topic)
         if state is None:
             return None
@@ -157,29 +158,29 @@ class GossipNode:
         )
 
     def latest(self, topic: TopicId) -> list[Gossip]:
-        """The messages that are still kept, our own among them, the last one at the end; each author's in order."""
+        """Return a topic's cached messages, including our own, oldest first and in order per publisher."""
         state = self._topics.get(topic)
         return [] if state is None else state.latest(self.profile.limits.payloads)
 
     def has_seen(self, topic: TopicId, key: MessageId) -> bool:
-        """Whether a message would be a duplicate."""
+        """Return whether a message with this id would be dropped as a duplicate."""
         return topic in self._topics and self._topics[topic].memory.seen(key)
 
     def is_too_old(self, topic: TopicId, key: MessageId) -> bool:
-        """Whether a message is dropped only because its incarnation is too old to tell."""
+        """Return whether a message would be dropped only because its incarnation may have been evicted."""
         return topic in self._topics and self._topics[topic].is_too_old(key)
 
     def lacks(self, topic: TopicId, author: PeerId) -> bool:
-        """Whether something of an author is still being looked for."""
+        """Return whether any message of a publisher is missing and still being fetched."""
         return topic in self._topics and self._topics[topic].lacks(author)
 
     def last_stamp(self, topic: TopicId) -> Stamp | None:
-        """The identity of our latest broadcast; None if this node takes no part in the topic."""
+        """Return the stamp of our latest broadcast, or None if the topic is not joined."""
         state = self._topics.get(topic)
         return None if state is None else state.last_stamp()
 
     def awaits_history(self, topic: TopicId) -> bool:
-        """Whether a neighbor is still to be asked for earlier messages."""
+        """Return whether the history requested for a topic is still outstanding."""
         state = self._topics.get(topic)
         return state is not None and state.repair is not None and state.repair.history > 0
 
@@ -214,7 +215,7 @@ class GossipNode:
         self._filter(out)
 
     def _filter(self, out: list[Output]) -> None:
-        """Disconnect a peer only when no topic uses it any more (spec gossip 5.1, rule 5; W9)."""
+        """Remove the `DisconnectPeer` outputs for peers that a topic still uses (spec gossip 5.1, rule 5; W9)."""
         for index in range(len(out) - 1, -1, -1):
             output = out[index]
             if type(output) is DisconnectPeer and self._in_use(output.peer):

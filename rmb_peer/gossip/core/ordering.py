@@ -1,7 +1,7 @@
-"""Gives the messages of each author to the application in the order of their numbers, for a subscriber who asked.
+"""Reorder buffer that delivers each publisher's messages in sequence order, for subscriptions that request it.
 
-What comes early waits until what is before it has come or is given up; `authors` decides when that is. Messages that
-were sent before our beginning are left out: they could only come out of order.
+An early message waits until its predecessors have arrived or `authors` has declared them lost. Messages from before the
+start of tracking are dropped, because they could only be delivered out of order.
 """
 
 from collections import Counter
@@ -11,23 +11,19 @@ from rmb_peer.gossip.core.events import Delivered
 from rmb_peer.gossip.core.messages import PeerId, Stamp
 
 EVENT_BYTES = 500
-"""What a waiting message costs in addition to its payload."""
+"""Memory overhead of a buffered message beyond its payload."""
 
 
 class Ordering:
-    """Messages that wait for earlier ones; as many per author as `authors` counts beyond a gap.
+    """Buffer of messages that wait for earlier ones; at most `Limits.ahead` per incarnation.
 
     Attributes:
-        held: nothing is delivered yet, since history may come first.
-        size_bytes: the memory of all waiting messages.
+        held: whether delivery is suspended because history may have to be delivered first.
+        size_bytes: memory used by all buffered messages.
     """
 
     def __init__(self, memory: AuthorMemory) -> None:
-        """Begin with nothing waiting.
-
-        Args:
-            memory: decides what is complete.
-        """
+        """Create an empty buffer; `memory` tracks which sequence numbers are complete."""
         self._memory = memory
         self._waiting: dict[Life, dict[int, Delivered]] = {}
         self._author_bytes: Counter[PeerId] = Counter()
@@ -35,7 +31,7 @@ class Ordering:
         self.held = False
 
     def take(self, event: Delivered) -> list[Delivered]:
-        """A message has been remembered. Returns what may be delivered now, in order."""
+        """Buffer a message that `memory` has recorded, and return the messages now ready for delivery, in order."""
         stamp = event.id
         assert isinstance(stamp, Stamp)
         life = stamp[:2]
@@ -46,27 +42,27 @@ class Ordering:
         if waiting.setdefault(stamp.number, event) is event:
             self._count(stamp.author, len(event.payload) + EVENT_BYTES)
         if len(self._waiting) > len(self._memory.logs):
-            return self.release_all()  # authors have been forgotten
+            return self.release_all()  # some publishers have been evicted
         return self.release(life)
 
     def release(self, life: Life, before: int | None = None) -> list[Delivered]:
-        """Something of an author came or was given up. Returns what may be delivered now, in order.
+        """Remove and return the buffered messages of an incarnation that no longer follow a gap, in order.
 
         Args:
-            life: the author.
-            before: only what comes before this number.
+            life: the publisher and its incarnation.
+            before: release only sequence numbers below this one.
         """
         waiting = self._waiting.get(life)
         log = self._memory.logs.get(life)
         if not waiting or self.held:
             return []
-        upto = max(waiting) if log is None else log.upto  # an author that is forgotten waits for nothing
+        upto = max(waiting) if log is None else log.upto  # an evicted publisher has no gaps to wait for
         if before is not None:
             upto = min(upto, before - 1)
         return self._pop(life, upto)
 
     def flush(self, life: Life) -> list[Delivered]:
-        """All waiting messages of a life, in order, whatever is missing between them."""
+        """Remove and return all buffered messages of an incarnation, in order, ignoring gaps."""
         return self._pop(life, max(self._waiting[life])) if life in self._waiting else []
 
     def _pop(self, life: Life, upto: int) -> list[Delivered]:
@@ -79,11 +75,11 @@ class Ordering:
         return ready
 
     def release_all(self) -> list[Delivered]:
-        """Whatever may be delivered of any author."""
+        """Remove and return the messages of all publishers that are ready for delivery."""
         return [event for life in list(self._waiting) for event in self.release(life)]
 
     def largest_author(self) -> list[Life]:
-        """The lives of the author whose waiting messages use the most memory, oldest first."""
+        """Return the incarnations of the publisher whose buffered messages use the most memory, oldest first."""
         ((author, _),) = self._author_bytes.most_common(1)
         return sorted(life for life in self._waiting if life[0] == author)
 

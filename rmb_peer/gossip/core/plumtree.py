@@ -1,10 +1,10 @@
-"""Broadcast in one topic: PlumTree (spec gossip 7).
+"""PlumTree broadcast protocol for one topic (spec gossip 7).
 
-Splits the neighbors into eager ones, which get payloads at once, and lazy ones, which get announcements. Duplicates
-make links lazy, missing payloads make them eager again: a spanning tree emerges.
+Eager neighbors are sent payloads immediately; lazy neighbors are sent announcements. A duplicate makes a link lazy and
+a missing payload makes it eager again, so the eager links converge to a spanning tree.
 
-`memory` and `authors` know what was seen and what can be served, `hyparview` who is a neighbor. What the tree does not
-bring, `repair` finds.
+`memory` and `authors` deduplicate and cache messages, `hyparview` chooses the neighbors, and `repair` recovers the
+messages that the tree fails to deliver.
 """
 
 import math
@@ -45,14 +45,14 @@ from rmb_peer.gossip.core.messages import (
 
 
 class Missing:
-    """A message that was announced and has not come.
+    """Recovery state of a message that was announced but has not arrived.
 
     Attributes:
-        announcers: (peer, round) not yet asked, oldest first.
-        asked: those that were asked, to be asked again when nobody is left.
-        since_s: when it was announced first.
-        tries: Grafts sent.
-        timed: whether its timer runs.
+        announcers: (peer, round) not yet tried, oldest first.
+        asked: announcers already tried, which are retried when no others are left.
+        since_s: time of the first announcement.
+        tries: number of Grafts sent.
+        timed: whether its graft timer is running.
     """
 
     __slots__ = ("announcers", "asked", "since_s", "timed", "tries")
@@ -66,13 +66,13 @@ class Missing:
 
 
 class Broadcaster:
-    """The tree of one topic, as far as it touches this node.
+    """PlumTree state machine: this node's part of one topic's broadcast tree.
 
     Attributes:
-        eager: neighbors that get payloads at once.
-        lazy: neighbors that get announcements.
-        missing: what was announced and has not come.
-        highest_round: the largest round at a first delivery (for statistics).
+        eager: neighbors that are sent payloads immediately.
+        lazy: neighbors that are sent announcements.
+        missing: messages that were announced but have not arrived.
+        highest_round: the highest hop count of any first delivery, for statistics.
     """
 
     def __init__(
@@ -84,15 +84,15 @@ class Broadcaster:
         links: Liveness,
         genuine: Callable[[PeerId, Gossip], bool],
     ) -> None:
-        """Begin without neighbors.
+        """Create the state machine with no neighbors.
 
         Args:
-            me: our own id.
-            topic: the topic.
-            profile: how to behave.
-            memory: what was seen.
-            links: the round trips.
-            genuine: whether a message from a sender is what its identity says.
+            me: this node's id.
+            topic: the topic id.
+            profile: the protocol parameters.
+            memory: deduplication state and payload cache.
+            links: provides round-trip times.
+            genuine: returns whether a message from a sender is authentic.
         """
         self._me = me
         self._topic = topic
@@ -116,10 +116,10 @@ class Broadcaster:
         self._quiet_until_s = 0.0
         self._fetched = 0
         self._graft_timers = 0
-        """Timers cannot be cancelled, so they can outnumber the entries of `missing`."""
+        """Number of running graft timers. Timers cannot be cancelled, so they can outnumber `missing`."""
         self._grafted_at_s = self._brought_at_s = -math.inf
         self._brought: dict[PeerId, float] = {}
-        """By author: when the tree has last brought a message, if that is recent."""
+        """When the tree last delivered a message of each recently active publisher."""
         self._latest_s = self._second_latest_s = -math.inf
         self._initialised = False
         self._evict_at_s = 0.0
@@ -133,20 +133,20 @@ class Broadcaster:
             NotHeld: self._on_not_held,
         }
 
-    # --- what comes in ------------------------------------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------------------------------
 
     def begin(self, now_s: float, out: list[Output]) -> None:
-        """The first event of any kind runs the sweep, which schedules the next (spec gossip 7.1)."""
+        """Start the periodic cache eviction, unless it is already running (spec gossip 7.1)."""
         if not self._initialised:
             self._initialised = True
             self.evict(now_s, out)
 
     def received(self, sender: PeerId, body: BroadcastBody, now_s: float, out: list[Output]) -> None:
-        """A message of the broadcast family came."""
+        """Dispatch a received PlumTree message to its handler."""
         self.handlers[type(body)](sender, body, now_s, out)
 
     def neighbor_up(self, peer: PeerId) -> None:
-        """Spec gossip 7.2; lazy if enough are eager, so that no duplicates follow (W11)."""
+        """Add a neighbor as eager, or as lazy if enough are eager, to avoid duplicates (spec gossip 7.2; W11)."""
         if len(self.eager) >= self._tree.eager_at_start:
             self.lazy[peer] = None
         else:
@@ -154,7 +154,7 @@ class Broadcaster:
             self.eager[peer] = None
 
     def neighbor_down(self, peer: PeerId) -> None:
-        """Spec gossip 7.3."""
+        """Remove a neighbor from the tree, with its announcements and pending state (spec gossip 7.3)."""
         for key, missing in list(self.missing.items()):
             missing.announcers = [entry for entry in missing.announcers if entry[0] != peer]
             missing.asked = [entry for entry in missing.asked if entry[0] != peer]
@@ -168,7 +168,7 @@ class Broadcaster:
         self._suspects.pop(peer, None)
 
     def broadcast(self, message: Gossip, now_s: float, out: list[Output]) -> None:
-        """Send a message of our own (spec gossip 7.4)."""
+        """Send our own message to eager neighbors and announce it to lazy ones (spec gossip 7.4)."""
         targets = self.eager
         if message.round is not None:
             self._memory.remember(message, now_s)
@@ -180,7 +180,7 @@ class Broadcaster:
         out += [Send(peer, wrapped) for peer in sorted(targets)]
 
     def graft_due(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """Something announced has not come (spec gossip 7.9)."""
+        """Request an announced message that has not arrived from its next announcer (spec gossip 7.9)."""
         self._graft_timers = max(0, self._graft_timers - 1)
         missing = self.missing.get(key)
         if missing is None or self._memory.seen(key):
@@ -191,7 +191,7 @@ class Broadcaster:
         missing.timed = False
         if not missing.announcers:
             if not missing.asked or missing.tries >= self._tree.graft_tries:
-                del self.missing[key]  # repair will find it
+                del self.missing[key]  # left to repair
                 return
             missing.announcers, missing.asked = missing.asked, []
         peer, hops = missing.announcers.pop(0)
@@ -208,9 +208,9 @@ class Broadcaster:
         self._graft_after(self._graft_next_s(peer), key, out)
 
     def is_queued(self, author: PeerId, since_s: float, now_s: float) -> bool:
-        """Whether what has been missing of an author since then probably waits in the tree, behind other messages.
+        """Return whether a publisher's message, missing since `since_s`, is probably just queued behind others.
 
-        Each node has another patience, so that one mends a cut tree and the others need not.
+        The timeout differs between nodes, so that one node repairs a broken tree and the others need not.
         """
         patience_s = self._tree.patience_s * (1 + self._me * 5 % 13 / 13)
         if now_s < self._brought.get(author, -math.inf) + patience_s:
@@ -218,10 +218,10 @@ class Broadcaster:
         return now_s < since_s + patience_s and now_s < self._brought_at_s + 2 * self._graft_first_s()
 
     def _only_slow(self, author: PeerId, now_s: float) -> bool:
-        """Whether what is missing is more likely late than cut off (W11): the tree works, for other messages.
+        """Return whether a missing message is probably just delayed, since the tree delivers other messages (W11).
 
-        Then it is fetched without a new link, which would bring every message twice. Now and then the link is still
-        made, in case that only a part of the tree works.
+        It is then fetched without grafting a link, which would duplicate every message. A link is still grafted
+        occasionally, in case only part of the tree works.
         """
         if self._tree.patience_s:
             return now_s < max(self._grafted_at_s, self._brought.get(author, -math.inf)) + self._tree.patience_s
@@ -229,7 +229,7 @@ class Broadcaster:
         return self._busy(now_s) and self._fetched % self._tree.graft_every != 0
 
     def announce_due(self, timer: AnnounceDue, out: list[Output]) -> None:
-        """Send what waits for announcement (spec gossip 7.7)."""
+        """Send the queued announcements as IHave messages (spec gossip 7.7)."""
         if timer.late:
             self._announcing_late = False
             unannounced, self._unannounced_late = self._unannounced_late, {}
@@ -243,9 +243,9 @@ class Broadcaster:
                 out.append(Send(peer, Message(self._topic, IHave(part))))
 
     def evict(self, now_s: float, out: list[Output]) -> None:
-        """Sweep, and again in a second (spec gossip 7.10)."""
+        """Remove expired payloads and ids, and schedule the next eviction (spec gossip 7.10)."""
         if now_s < self._evict_at_s:
-            return  # a timer from before we left this topic and came back
+            return  # stale timer from before the topic was rejoined
         self._evict_at_s = now_s + self._config.evict_interval_s
         self._memory.sweep(now_s)
         if self._brought:
@@ -256,17 +256,17 @@ class Broadcaster:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def _on_gossip(self, sender: PeerId, body: Gossip, now_s: float, out: list[Output]) -> None:
-        """Spec gossip 7.5."""
+        """Deliver and forward a new payload, or consider pruning the link if it is a duplicate (spec gossip 7.5)."""
         key = body.id
-        known = body.round is not None and self._memory.seen(key)  # before a signature is checked
+        known = body.round is not None and self._memory.seen(key)  # avoids verifying duplicates
         if not known and not self._genuine(sender, body):
             return
         if body.round is None:
-            out.append(Emit(self._topic, Delivered(body.content, sender, None, body.id)))  # never passed on
+            out.append(Emit(self._topic, Delivered(body.content, sender, None, body.id)))  # never forwarded
             return
         if known:
             first = self._memory.held(key)
-            if not (body.repair or (first is not None and first.repair)):  # else it shows no circle in the tree
+            if not (body.repair or (first is not None and first.repair)):  # a repair does not indicate a cycle
                 self._prune(sender, key, now_s, out)
             return
         forwarded = body._replace(
@@ -290,7 +290,7 @@ class Broadcaster:
         out.append(Emit(self._topic, Delivered(body.content, sender, body.round, key, body.repair)))
 
     def prune_due(self, now_s: float, out: list[Output]) -> None:
-        """Enough duplicates were watched: make the links lazy that brought the one that counts."""
+        """Prune the links that delivered duplicates of the reference message, at the end of the observation period."""
         suspects, self._suspects = self._suspects, {}
         self._reference = None
         self._quiet_until_s = now_s + self._tree.prune_quiet_rtts * self._links.longest_rtt_s
@@ -299,10 +299,10 @@ class Broadcaster:
                 self._prune_now(peer, now_s, out)
 
     def _prune(self, sender: PeerId, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """A duplicate came: make the link lazy at both ends (W11: which one depends on the message).
+        """Handle a duplicate by making its link lazy at both ends, immediately or after an observation period (W11).
 
-        In a burst every message has its own best tree, and pruning for all of them at once would leave none. So nodes
-        agree without a word: of the messages that come twice within a while, the one with the smallest identity counts.
+        In a burst each message has a different best tree, and pruning for all of them would disconnect the tree. So all
+        nodes prune for one reference message, without coordination: the one with the smallest id in the period.
         """
         self._spare(sender, key)
         if sender not in self.eager:
@@ -310,23 +310,23 @@ class Broadcaster:
                 self._prune_now(sender, now_s, out)  # the last Prune was lost
             return
         if self._reference is None and not self._busy(now_s):
-            self._prune_now(sender, now_s, out)  # one message at a time: nothing to weigh
+            self._prune_now(sender, now_s, out)  # no burst, so prune immediately
             return
         self._watch(key, now_s, out)
         if key == self._reference:
             self._suspects[sender] = None
 
     def _passed(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """A new message is passed on."""
+        """Record the time at which a new message is forwarded, and consider it as the reference for pruning."""
         self._second_latest_s, self._latest_s = self._latest_s, now_s
         self._watch(key, now_s, out)
 
     def _busy(self, now_s: float) -> bool:
-        """Whether several messages are on their way at once."""
+        """Return whether a burst is in progress: at least two new messages within the last few round trips."""
         return self._second_latest_s > now_s - self._tree.prune_watch_rtts * self._links.longest_rtt_s
 
     def _watch(self, key: MessageId, now_s: float, out: list[Output]) -> None:
-        """A message came, for the first time or again: it may be the one that counts."""
+        """Make a message the reference for pruning if it is the first of a burst or has the smallest id so far."""
         if self._reference is None:
             if now_s >= self._quiet_until_s and self._busy(now_s):
                 self._reference = key
@@ -344,7 +344,7 @@ class Broadcaster:
         self._to_lazy(sender)
 
     def _on_graft(self, sender: PeerId, body: Graft, now_s: float, out: list[Output]) -> None:
-        """Spec gossip 7.9."""
+        """Make the sender's link eager, and send the requested payload or `NotHeld` (spec gossip 7.9)."""
         self._to_eager(sender)
         if body.id is None:
             return
@@ -356,7 +356,7 @@ class Broadcaster:
             out.append(Send(sender, Message(self._topic, NotHeld(body.id))))  # W13
 
     def _on_not_held(self, sender: PeerId, body: NotHeld, now_s: float, out: list[Output]) -> None:
-        """The graft to this peer was in vain: do not ask it again, ask the next one now."""
+        """Stop requesting a missing message from a peer that no longer caches it."""
         missing = self.missing.get(body.id)
         if missing is not None:
             missing.asked = [entry for entry in missing.asked if entry[0] != sender]
@@ -365,7 +365,7 @@ class Broadcaster:
                 del self.missing[body.id]
 
     def _on_ihave(self, sender: PeerId, body: IHave, now_s: float, out: list[Output]) -> None:
-        """Spec gossip 7.6."""
+        """Record announced messages that we lack, and start their graft timers (spec gossip 7.6)."""
         for key, hops in body.entries:
             self._spare(sender, key)
             if self._memory.seen(key):
@@ -373,7 +373,7 @@ class Broadcaster:
             missing = self.missing.get(key)
             if missing is None:
                 if self._graft_timers >= 4 * self._limits.missing:
-                    continue  # repair will find it
+                    continue  # left to repair
                 if len(self.missing) >= self._limits.missing:
                     del self.missing[next(iter(self.missing))]
                 missing = self.missing[key] = Missing(now_s)
@@ -415,12 +415,16 @@ class Broadcaster:
             out.append(SetTimer(self._announce_late_s(), AnnounceDue(self._topic, late=True)))
 
     def _queue_for(self, peer: PeerId) -> dict[PeerId, dict[MessageId, int]]:
-        """Of the two ends of a lazy link one announces later, and finds that it need not. Both know which one (W31)."""
+        """Return the early or the late announcement queue for a peer (W31).
+
+        One end of each lazy link, determined by the two ids, announces later and can then usually skip the
+        announcement.
+        """
         late = (self._me < peer) == ((self._me + peer) % 2 == 0)
         return self._unannounced_late if late else self._unannounced
 
     def _spare(self, peer: PeerId, key: MessageId) -> None:
-        """A peer has this message: it need not be announced to it (W31)."""
+        """Cancel the queued announcement of a message to a peer that already has it (W31)."""
         queue = self._queue_for(peer)
         waiting = queue.get(peer)
         if waiting is not None and waiting.pop(key, None) is not None and not waiting:

@@ -1,6 +1,6 @@
-"""Messages as the bytes of iroh-gossip's wire: postcard, without the topic (spec gossip 4.3).
+"""The iroh-gossip wire format: postcard encoding of message bodies, without the topic (spec gossip 4.3).
 
-A peer id is the number that a public key makes, as in `rmb_peer/direct/core/peers.py`.
+A peer id is the public key read as an integer, as in `rmb_peer/direct/core/peers.py`.
 """
 
 from collections.abc import Callable
@@ -30,7 +30,7 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 
 KEY_BYTES = 32
 ENTRIES_MAX = 1024
-"""Entries of a list: several times what fits into a message."""
+"""Maximum number of entries in a decoded list: several times what fits into a message."""
 
 _SWARM, _GOSSIP = 0, 1
 _RELAY, _IP, _CUSTOM = 0, 1, 2
@@ -40,11 +40,11 @@ T = TypeVar("T")
 
 
 class Address(NamedTuple):
-    """What peer data holds.
+    """The address of an iroh node, as encoded in peer data.
 
     Attributes:
         relay: URL of an iroh relay.
-        sockets: IP addresses, packed, with their ports.
+        sockets: packed IP addresses with their ports.
     """
 
     relay: str | None
@@ -52,7 +52,7 @@ class Address(NamedTuple):
 
 
 class SwarmTicket(NamedTuple):
-    """A topic and nodes that take part, by their keys: what programs on iroh-gossip pass around to let others join."""
+    """An iroh-gossip ticket: a topic id, and the keys and addresses of nodes through which to join."""
 
     topic: bytes
     nodes: tuple[tuple[bytes, Address], ...]
@@ -62,10 +62,10 @@ class SwarmTicket(NamedTuple):
 
 
 def encode(body: Body) -> bytes:
-    """The bytes of a message.
+    """Encode a message body in the iroh-gossip wire format.
 
     Raises:
-        TypeError: nodes of iroh-gossip do not know it.
+        TypeError: iroh-gossip has no such message.
     """
     match body:
         case Join(data):
@@ -95,18 +95,18 @@ def encode(body: Body) -> bytes:
 
 
 def largest_size(message: Gossip) -> int:
-    """The limit that a payload needs on ways of up to 127 hops. Nodes of iroh-gossip stay below theirs."""
+    """Return the size limit that a payload needs for up to 127 hops; iroh-gossip nodes stay below their limit."""
     return len(encode(message)) + 1
 
 
 def encode_address(address: Address) -> bytes:
-    """Peer data."""
+    """Encode an address as iroh-gossip peer data."""
     url = b"\0" if address.relay is None else b"\x01" + varint(len(address.relay)) + address.relay.encode()
     return url + _list([_socket(*each) for each in address.sockets])
 
 
 def encode_ticket(ticket: SwarmTicket) -> bytes:
-    """The bytes of a ticket."""
+    """Encode an iroh-gossip ticket."""
     nodes = []
     for key, (relay, sockets) in ticket.nodes:
         ways = [] if relay is None else [bytes([_RELAY]) + varint(len(relay.encode())) + relay.encode()]
@@ -119,7 +119,7 @@ def _socket(ip: bytes, port: int) -> bytes:
 
 
 def varint(number: int) -> bytes:
-    """Seven bits in a byte, the lowest first."""
+    """Encode an unsigned integer as a varint: seven bits per byte, least significant first."""
     out = bytearray()
     while number > 0x7F:
         out.append(number & 0x7F | 0x80)
@@ -148,10 +148,10 @@ def _list(items: list[bytes]) -> bytes:
 
 
 def decode(frame: bytes) -> Body:
-    """Read a message.
+    """Decode a message body from the iroh-gossip wire format.
 
     Raises:
-        InvalidPayloadData: it is none.
+        InvalidPayloadData: the frame is malformed.
     """
     reader = _Reader(frame)
     family, kind = reader.take(2)
@@ -161,20 +161,20 @@ def decode(frame: bytes) -> Body:
 
 
 def decode_address(data: bytes) -> Address:
-    """Read peer data.
+    """Decode an address from iroh-gossip peer data.
 
     Raises:
-        InvalidPayloadData: it is none.
+        InvalidPayloadData: the data is malformed.
     """
     reader = _Reader(data)
     return Address(reader.url() if reader.flag() else None, reader.items(reader.socket))
 
 
 def decode_ticket(data: bytes) -> SwarmTicket:
-    """Read a ticket. Of several relays of a node the last one counts; transports other than IP are left out.
+    """Decode an iroh-gossip ticket. Only a node's last relay is kept, and non-IP transports are skipped.
 
     Raises:
-        InvalidPayloadData: it is none.
+        InvalidPayloadData: the ticket is malformed.
     """
     reader = _Reader(data)
 
@@ -197,7 +197,7 @@ def decode_ticket(data: bytes) -> SwarmTicket:
 
 
 class _Reader:
-    """Takes values from the front of some bytes."""
+    """Sequential reader of postcard values from a byte string."""
 
     def __init__(self, data: bytes) -> None:
         self._data, self._at = data, 0

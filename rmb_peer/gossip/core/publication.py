@@ -1,4 +1,4 @@
-"""What a program published to a topic, as the payload that travels among gateways, and how topics are named."""
+"""Encoding of publications as gossip payloads, and derivation of topic ids from names."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
@@ -12,16 +12,16 @@ from rmb_peer.protocol.names import check_topic
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 
 INLINE_BYTES_MAX = 12 * 1024
-"""Largest data that travels within a message."""
+"""Largest data sent inline in a gossip message. Larger data is replaced by a `Reference`."""
 
 SCHEMA_BYTES_MAX = 2048
-"""Longest content type: with the largest data it still fits into a message."""
+"""Longest content type, chosen so that it fits into one message with the largest inline data."""
 
 BATCH_COUNT_MAX, BATCH_BYTES_MAX = 256, 15 * 1024
-"""Publications that share a message, and so a signature."""
+"""Maximum count and size of the publications in one batch, which share a message and a signature."""
 
 NUMBER_MAX = 2**53
-"""Larger numbers are not exact in Redis scripts and in many JSON parsers."""
+"""Largest sequence number. Larger numbers are not exact in Redis scripts and in many JSON parsers."""
 
 _FIELDS_BYTES_MAX = 64
 _TOPIC_LABEL = b"rmb-topic-1\0"
@@ -29,24 +29,24 @@ _HASH_BYTES = 32
 
 
 class Reference(NamedTuple):
-    """Large data: its BLAKE3 hash and size."""
+    """The BLAKE3 hash and size of large data that receivers fetch separately."""
 
     blake3: bytes
     size_bytes: int
 
 
 class Publication(NamedTuple):
-    """One message to everybody who listens.
+    """One message that an application published to a topic.
 
     Attributes:
-        epoch: when the author began to count, in milliseconds; another one after it has lost its store.
-        number: counts the author's publications to this topic from 1, also over restarts of its gateway.
-        sent_at_ms: Unix time by the author's clock, in milliseconds.
+        epoch: when the publisher started numbering, in milliseconds; it changes if the publisher's Redis is lost.
+        number: the publisher's sequence number in this topic, from 1; it continues across gateway restarts.
+        sent_at_ms: Unix time by the publisher's clock, in milliseconds.
         schema: content type.
-        data: what the program gave; empty if there is a reference.
-        reference: in place of large data.
-        run: the run of the author's gateway that numbered it; 0 if the author does not say.
-        run_first: the first number of that run.
+        data: the application's data; empty if there is a reference.
+        reference: replaces large data.
+        run: the run of the publisher's gateway that assigned the number; 0 if not specified.
+        run_first: the first sequence number of that run.
     """
 
     epoch: int
@@ -60,20 +60,20 @@ class Publication(NamedTuple):
 
     @property
     def order(self) -> tuple[int, int, int]:
-        """Sorts the publications of one author."""
+        """Sort key for the publications of one publisher."""
         return self.run, self.epoch, self.number
 
     @property
     def sent_at_s(self) -> float:
-        """The same in seconds."""
+        """The send time in Unix seconds."""
         return self.sent_at_ms / 1000
 
 
 def topic_id(name: str) -> TopicId:
-    """The id of a topic among gateways that has no ticket.
+    """Return the id of a topic that has no ticket, derived from its name.
 
     Raises:
-        BadRequest: no name.
+        BadRequest: the topic name is invalid.
     """
     check_topic(name)
     return blake3.blake3(_TOPIC_LABEL + name.encode()).digest()
@@ -96,31 +96,31 @@ def batches(publications: Iterable[Publication]) -> Iterator[list[Publication]]:
 
 
 def encode(publication: Publication) -> bytes:
-    """Its bytes."""
+    """Encode one publication as protobuf."""
     return _to_wire(publication).SerializeToString()
 
 
 def encode_batch(batch: Sequence[Publication]) -> bytes:
-    """The bytes of one or more."""
+    """Encode one or more publications as a single payload."""
     wire = _to_wire(batch[0])
     wire.following.extend(map(_to_wire, batch[1:]))
     return wire.SerializeToString()
 
 
 def decode(content: bytes) -> Publication:
-    """Read one.
+    """Decode one publication.
 
     Raises:
-        InvalidPayloadData: it is none.
+        InvalidPayloadData: the content is malformed.
     """
     return decode_batch(content)[0]
 
 
 def decode_batch(content: bytes) -> list[Publication]:
-    """Read one or more.
+    """Decode a payload that contains one or more publications.
 
     Raises:
-        InvalidPayloadData: one of them is none, or they are too many.
+        InvalidPayloadData: a publication is malformed, or there are too many.
     """
     try:
         wire = pb.Publication.FromString(content)

@@ -1,10 +1,10 @@
-"""Finds what the tree has missed, by comparing with neighbors (W12, W13, W14).
+"""Anti-entropy: recovers the messages that the tree missed, by exchanging digests with neighbors (W12, W13, W14).
 
-After news a few neighbors are told, one per tick, how far the node is with the authors concerned; rarely, about all
-authors. A neighbor that lacks something waits a moment, for it may be on its way, and fetches it. A late joiner asks
-for the last messages.
+After new messages, a node sends a digest of their publishers to a few neighbors, one per tick; occasionally the digest
+covers all publishers. A neighbor that lacks a message waits briefly, in case it is in flight, and then fetches it. A
+joining node requests the most recent messages.
 
-Answers are `Gossip` with `repair` set and arrive like any other.
+Responses are `Gossip` messages with `repair` set, and are handled like any other.
 """
 
 from collections import deque
@@ -33,25 +33,25 @@ from rmb_peer.gossip.core.messages import (
 from rmb_peer.gossip.core.rng import Rng
 
 SYNC_WAIT_S = 2.0
-"""Without a word about older authors after this time with a neighbor, there are none. Estimate."""
+"""Time after the first neighbor appears until all existing publishers are assumed to be known. Estimate."""
 HISTORY_TRIES = 5
-"""Neighbors asked for history before there is none. Estimate."""
+"""Number of history requests after which a node assumes that there is no history. Estimate."""
 GREETINGS_BURST = 16
-"""New neighbors that get full digests at once; after that one per second, because a peer can rejoin at will."""
+"""Burst of new neighbors that get a full digest; then one per second, because a peer can rejoin at will."""
 
 
 class Gap:
-    """Something is missing of an author.
+    """Fetch state for the missing messages of one incarnation of a publisher.
 
     Attributes:
-        since_s: since when.
-        ask_at_s: when to ask next.
-        source: who said that it exists, if somebody did.
-        tries: how often we asked.
-        upto: what was complete when it was looked at last; progress begins the count anew.
-        kept_from: by neighbor, the first missing number that it has said it can send; 0 for none.
-        backoff: factor of the next wait.
-        beyond: how many later messages were there at the last try; many more show that fetching works.
+        since_s: when the gap was detected, or last shrank.
+        ask_at_s: time of the next fetch.
+        source: the neighbor that reported the missing messages, if any.
+        tries: number of fetches so far.
+        upto: `AuthorLog.upto` at the last check; progress resets `tries`.
+        kept_from: for each neighbor, the first missing number that it reported as cached; 0 for none.
+        backoff: multiplier of the next retry delay.
+        beyond: number of later messages held at the last fetch; a large increase shows that fetching works.
     """
 
     __slots__ = ("ask_at_s", "backoff", "beyond", "kept_from", "since_s", "source", "tries", "upto")
@@ -68,7 +68,7 @@ class Gap:
 
 
 class Allowance:
-    """How much a neighbor may still ask for: a bucket of tokens."""
+    """A token bucket that limits how much is sent to neighbors for repair."""
 
     __slots__ = ("at_s", "tokens")
 
@@ -77,7 +77,7 @@ class Allowance:
         self.at_s = now_s
 
     def take(self, wanted: int, per_s: float, burst: float, now_s: float) -> int:
-        """Take up to `wanted`; returns how many there were."""
+        """Refill the bucket, remove up to `wanted` tokens, and return the number removed."""
         self.tokens = min(burst, self.tokens + (now_s - self.at_s) * per_s)
         self.at_s = now_s
         taken = min(wanted, int(self.tokens))
@@ -86,10 +86,10 @@ class Allowance:
 
 
 class Repair:
-    """Comparison and requests of one topic.
+    """Anti-entropy state machine of one topic: exchanges digests, and fetches and serves missing messages.
 
     Attributes:
-        history: messages that the application wants from before its time, until they are granted.
+        history: number of earlier messages that the application requested; 0 once a neighbor has responded.
         entries_max: entries that fit into one Digest, Summary or Fetch.
         is_queued: see `Broadcaster.is_queued`.
     """
@@ -124,19 +124,19 @@ class Repair:
             Summary: self._on_summary,
         }
 
-    # --- what comes in ------------------------------------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------------------------------
 
     def received(self, sender: PeerId, body: BroadcastBody, now_s: float, out: list[Output]) -> None:
-        """A message of ours came."""
+        """Dispatch a received Digest, Fetch, HistoryRequest or Summary to its handler."""
         self.handlers[type(body)](sender, body, now_s, out)
 
     def alone(self) -> None:
-        """The topic begins here: there is nothing older to learn of."""
+        """Mark this node as the topic's first member, so that it does not wait for history."""
         self._memory.synced = True
         self.history = 0
 
     def neighbor_up(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """Tell a new neighbor what we have; ask it for history if that is wanted."""
+        """Send our digests to a new neighbor, and request history from it if needed."""
         self._allowances.setdefault(peer, Allowance(float(self._config.history_max), now_s))
         if self._first_neighbor_at_s is None:
             self._first_neighbor_at_s = now_s
@@ -150,7 +150,7 @@ class Repair:
         self._wake(now_s, self._config.tick_s, out)
 
     def neighbor_down(self, peer: PeerId) -> None:
-        """A neighbor went."""
+        """Discard the repair state of a removed neighbor."""
         self._allowances.pop(peer, None)
         if self._history_asked == peer:
             self._history_asked = None
@@ -160,12 +160,12 @@ class Repair:
                 gap.source = None
 
     def noticed(self, now_s: float, out: list[Output]) -> None:
-        """A message came or was sent, and was remembered."""
+        """Schedule a repair tick soon, because a new message was received or sent."""
         if self._next_at_s is None or self._next_at_s > now_s + self._config.tick_s:
             self._wake(now_s, self._config.tick_s, out)
 
     def due(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
-        """The timer fired."""
+        """Run one repair tick: fetch gaps, send a digest, retry the history request, and schedule the next tick."""
         if self._next_at_s is None or now_s < self._next_at_s:
             return
         self._next_at_s = None
@@ -186,11 +186,11 @@ class Repair:
         if self._next_at_s is None and active:
             self._wake(now_s, self._config.idle_s, out)
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _wake(self, now_s: float, after_s: float, out: list[Output]) -> None:
-        """See to it that `due` is called by then; a timer that was set for later finds that it is stale."""
-        after_s *= 0.8 + 0.4 * self._rng.random()  # neighbors shall not tick together
+        """Schedule `due` to run in about `after_s`, unless it runs sooner. A later timer becomes stale."""
+        after_s *= 0.8 + 0.4 * self._rng.random()  # jitter, so that neighbors do not tick together
         if self._next_at_s is None or self._next_at_s > now_s + after_s:
             self._next_at_s = now_s + after_s
             out.append(SetTimer(after_s, RepairDue(self._topic)))
@@ -199,7 +199,7 @@ class Repair:
         return max(self._config.wait_s, 3 * self._links.longest_rtt_s)
 
     def _ask(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
-        """Fetch what has been missing for long enough; give up what nobody has."""
+        """Fetch the messages that have been missing for long enough, and declare lost those that no neighbor has."""
         memory = self._memory
         self._forget_closed_gaps()
         wanted: dict[PeerId, list[Wanted]] = {}
@@ -228,14 +228,14 @@ class Repair:
             source = gap.source if gap.source in active else self._rng.choice(list(active))
             if self._config.persist_s and holders and source not in holders and gap.tries % 2 == 0:
                 source = self._rng.choice(holders)
-            gap.source = None  # if it has nothing, another one is asked
+            gap.source = None  # if this fetch fails, try another neighbor
             if len(log.beyond) > gap.beyond + self._config.fetch_max // 2:
                 gap.backoff = 1
             gap.tries += 1
             gap.ask_at_s = now_s + self._wait_s() * gap.backoff
             gap.beyond, gap.backoff = len(log.beyond), min(2 * gap.backoff, self._config.backoff_max)
             ranges = wanted.setdefault(source, [])
-            # What nobody keeps any more must not stand in the way of the rest.
+            # Skip messages that the source no longer caches, so that they do not block the rest.
             for first, last in log.missing(left, gap.kept_from.get(source, 0)):
                 if len(ranges) < self.entries_max:
                     ranges.append(Wanted(*life, first, last))
@@ -249,7 +249,7 @@ class Repair:
             del self._gaps[life]
 
     def _tell(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
-        """Tell one neighbor how far we are; each tick another one."""
+        """Send a digest to one neighbor, rotating through the neighbors on successive ticks."""
         memory = self._memory
         if not active:
             return

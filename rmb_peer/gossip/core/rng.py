@@ -1,4 +1,4 @@
-"""The part of `random.Random` that gossip uses. The core may not import a random source: one is passed in, seeded."""
+"""The subset of `random.Random` that gossip uses. The core imports no random source; the driver passes a seeded one."""
 
 from collections.abc import MutableSequence, Sequence
 from typing import Any, Protocol, TypeVar
@@ -10,22 +10,22 @@ class Rng(Protocol):
     """A source of randomness."""
 
     def random(self) -> float:
-        """A number from [0, 1)."""
+        """Return a random number in [0, 1)."""
         ...
 
     def shuffle(self, x: MutableSequence[Any]) -> None:
-        """Bring into random order."""
+        """Shuffle a sequence in place."""
         ...
 
     def sample(self, population: Sequence[T], k: int) -> list[T]:
-        """Choose `k` different members."""
+        """Return `k` distinct random elements."""
         ...
 
     def choice(self, seq: Sequence[T]) -> T:
-        """Choose one member."""
+        """Return one random element."""
         ...
 
 
 def up_to(rng: Rng, population: Sequence[T], k: int) -> list[T]:
-    """A random sample of `k` members, or all of them in random order."""
+    """Return a random sample of `k` elements, or all elements in random order if there are fewer."""
     return rng.sample(population, min(k, len(population)))

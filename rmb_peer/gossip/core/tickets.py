@@ -1,4 +1,4 @@
-"""The ticket of a closed topic, and what its holders derive from it (spec gossip 21)."""
+"""Tickets of closed topics, and the keys derived from them (spec gossip 21)."""
 
 import base64
 import struct
@@ -18,23 +18,23 @@ SECRET_BYTES = 32
 PEERS_MAX = 32
 
 HINT_BYTES = 16
-"""The part of a topic's id that is sent. The proof of the sender takes the place of the rest."""
+"""Length of the prefix of a closed topic's id that is sent. The sender's proof of the ticket replaces the rest."""
 
 NONCE_BYTES = 24
 SEAL_BYTES = NONCE_BYTES + 16
-"""What sealing adds."""
+"""Bytes that encryption adds to the content: the nonce and the authentication tag."""
 
 _CHECKSUM_BYTES = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Ticket:
-    """What lets a gateway into a closed topic.
+    """The shared secret that admits a gateway to a closed topic.
 
     Attributes:
-        name: what programs call the topic.
-        secret: random.
-        peers: twins that take part.
+        name: the topic name that applications use.
+        secret: random bytes.
+        peers: bootstrap peers.
     """
 
     name: str
@@ -42,10 +42,10 @@ class Ticket:
     peers: tuple[PeerId, ...] = ()
 
     def to_text(self) -> str:
-        """As one word.
+        """Encode the ticket as one base32 word with a prefix and a checksum.
 
         Raises:
-            BadRequest: the name is none, or there are too many peers.
+            BadRequest: the topic name is invalid, or there are too many peers.
         """
         check_topic(self.name)
         count = len(self.peers)
@@ -56,10 +56,10 @@ class Ticket:
 
     @classmethod
     def from_text(cls, text: str) -> "Ticket":
-        """Read the one in a pasted text.
+        """Find and parse the ticket in pasted text.
 
         Raises:
-            BadRequest: it is none. The error shows nothing of the text.
+            BadRequest: the text does not contain exactly one valid ticket. The error includes none of the text.
         """
         found = set(find_tokens(text, PREFIX, cls._parse))
         if not found:
@@ -82,32 +82,32 @@ class Ticket:
 
 
 class TopicKeys:
-    """What the members of a closed topic share.
+    """The id and keys of a closed topic, derived from its ticket.
 
     Attributes:
-        topic: its id, which authors sign. It is never sent.
+        topic: the topic id, which publishers sign. It is never sent in full.
     """
 
     def __init__(self, ticket: Ticket) -> None:
-        """Derive a key for each purpose."""
+        """Derive the topic id, the proof key and the encryption key from a ticket."""
         derived = blake3.blake3(ticket.secret + ticket.name.encode(), derive_key_context="rmb-topic-ticket-1")
         self.topic, self._proof_key, content_key = struct.unpack("32s32s32s", derived.digest(96))
         self._cipher = Aead(content_key)
 
     def alias(self, sender: PeerId, receiver: PeerId) -> TopicId:
-        """The topic's id on the way from one twin to another. It proves the ticket, and is of no use to others."""
+        """Return the topic id to use from `sender` to `receiver`. It proves the ticket, for these two twins only."""
         proof = blake3.blake3(sender.to_bytes(8) + receiver.to_bytes(8), key=self._proof_key).digest(HINT_BYTES)
         return bytes(self.topic[:HINT_BYTES]) + proof
 
     def seal(self, content: bytes, nonce: bytes) -> bytes:
-        """Encrypt for all members; the nonce is random."""
+        """Encrypt content with the topic's shared key. The nonce must be random."""
         return bytes(self._cipher.encrypt(content, nonce=nonce))
 
     def open(self, sealed: bytes) -> bytes:
-        """Decrypt.
+        """Decrypt content with the topic's shared key.
 
         Raises:
-            InvalidPayloadData: it was not sealed with this ticket.
+            InvalidPayloadData: the content was not encrypted with this ticket's key.
         """
         try:
             return self._cipher.decrypt(sealed)
@@ -116,15 +116,15 @@ class TopicKeys:
 
 
 def to_base32(data: bytes) -> str:
-    """In small letters and without padding, so that a double click selects it."""
+    """Encode as lowercase base32 without padding, so that a double click selects the whole string."""
     return base64.b32encode(data).decode().rstrip("=").lower()
 
 
 def from_base32(text: str) -> bytes:
-    """The inverse, in any case.
+    """Decode unpadded base32, ignoring case.
 
     Raises:
-        ValueError: it is no base32.
+        ValueError: the text is not valid base32.
     """
     return base64.b32decode(text + "=" * (-len(text) % 8), casefold=True)
 

@@ -1,7 +1,7 @@
-"""One topic of one node: connects membership, broadcast, liveness, contacts and repair (spec gossip 5.4).
+"""Coordinator of one topic's components: membership, broadcast, liveness, contacts and repair (spec gossip 5.4).
 
-Each part decides for itself. `Topic` carries between them what one must know of the other: neighbors that came and
-went, retries that become joins, silent links that become lost neighbors. It also admits, numbers and orders messages.
+The components are independent. `Topic` passes events between them: neighbor changes, retries that become joins, and
+dead links that become lost neighbors. It also validates, numbers and orders messages.
 """
 
 from collections.abc import Callable
@@ -55,18 +55,18 @@ from rmb_peer.gossip.core.rng import Rng
 from rmb_peer.protocol.errors import MessageTooLarge
 
 BUSY_FOR_S = 10.0
-"""After a change of neighbors, places are filled at the busy pace for this long. Estimate."""
+"""Time after a neighbor change during which maintenance runs at the faster interval. Estimate."""
 DIRECT_AUTHORS_MAX = 64
-"""Authors of neighbors-scope messages remembered for repeats; only neighbors can be."""
+"""Number of publishers tracked to deduplicate neighbors-only messages, which only neighbors can send."""
 FRAMING_BYTES_MAX = 256
-"""Upper bound of what an encoded payload message has in addition to its content."""
+"""Upper bound of the encoding overhead of a payload message."""
 
 Sign = Callable[[bytes], bytes]
 Verify = Callable[[PeerId, bytes, bytes], bool]
 
 
 class Topic:
-    """The state of one topic."""
+    """The gossip state machine of one topic on one node."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class Topic:
     # --- commands -----------------------------------------------------------------------------------------------------
 
     def join(self, command: JoinTopic, now_s: float, out: list[Output]) -> None:
-        """Ask every bootstrap peer (spec gossip 5.4, 6.4)."""
+        """Apply the subscription options, and send a Join to every bootstrap peer (spec gossip 5.4, 6.4)."""
         self._begin(now_s, out)
         if self.repair is not None and self._authors is not None:
             self.repair.history = max(self.repair.history, command.history)
@@ -134,10 +134,10 @@ class Topic:
             self.membership.request_join(peer, now_s, out)
 
     def broadcast(self, command: Broadcast, now_s: float, out: list[Output]) -> None:
-        """Send something of our own (spec gossip 7.4).
+        """Number, sign and broadcast a payload from this node (spec gossip 7.4).
 
         Raises:
-            MessageTooLarge: it does not fit; nothing has changed (W15).
+            MessageTooLarge: the payload does not fit into a message; the state is unchanged (W15).
         """
         hops = 0 if command.scope is Scope.SWARM else None
         number = self._numbers[command.scope] + 1
@@ -161,32 +161,32 @@ class Topic:
             self.repair.noticed(now_s, out)
 
     def quit(self, out: list[Output]) -> None:
-        """Say goodbye."""
+        """Leave the topic by disconnecting from all neighbors."""
         self.membership.quit(out)
 
     def update_my_data(self, data: bytes) -> None:
-        """How we can be reached has changed."""
+        """Set the address data that this node advertises."""
         self.membership.update_my_data(data)
 
     def lacks(self, author: PeerId) -> bool:
-        """Whether something of an author is still being looked for."""
+        """Return whether any message of a publisher is missing and still being fetched."""
         return self._authors is not None and any(life[0] == author for life in self._authors.holes)
 
     def is_too_old(self, key: MessageId) -> bool:
-        """See `AuthorMemory.is_too_old`."""
+        """Return whether a message belongs to an incarnation that may have been evicted."""
         return self._authors is not None and self._authors.is_too_old(key)
 
     def reincarnate(self, incarnation: int) -> None:
-        """Count our messages from 1 again, in a later incarnation."""
+        """Switch to a later incarnation, and restart the numbering of our messages at 1."""
         self._incarnation = incarnation
         self._numbers = dict.fromkeys(Scope, 0)
 
     def last_stamp(self) -> Stamp:
-        """The identity of our latest broadcast to everybody."""
+        """Return the stamp of our latest broadcast to the whole swarm."""
         return Stamp(self._me, self._incarnation, self._numbers[Scope.SWARM])
 
     def latest(self, count: int) -> list[Gossip]:
-        """The messages that came last, each author's in order and up to its first gap; none on iroh's wire."""
+        """Return up to `count` recent messages, in order per publisher and up to its first gap; none in iroh mode."""
         if self._authors is None:
             return []
         messages = [each for each in self._authors.latest(count) if not self._authors.follows_a_gap(each.id)]
@@ -198,7 +198,7 @@ class Topic:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def received(self, sender: PeerId, body: Body, now_s: float, out: list[Output]) -> None:
-        """A message came."""
+        """Dispatch a received message to the responsible component."""
         kind = type(body)
         self.links.heard(sender, now_s)
         self.contacts.found(sender)
@@ -217,7 +217,7 @@ class Topic:
                     self._in_order(before, now_s, out)
         elif kind in self._membership_types:
             self._begin(now_s, out)
-            is_back = kind is Join and sender in self.membership.active  # started anew before we missed it
+            is_back = kind is Join and sender in self.membership.active  # it restarted before we noticed
             self.membership.received(sender, body, now_s, out)  # type: ignore[arg-type]
             if is_back and self.repair is not None:
                 self.repair.neighbor_up(sender, now_s, out)
@@ -235,13 +235,13 @@ class Topic:
             self._end_of_hold(out)
 
     def peer_disconnected(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
-        """The transport lost a peer."""
+        """Handle the transport's report that a peer is disconnected or unreachable."""
         self._begin(now_s, out)
         self.membership.peer_disconnected(peer, now_s, out)
         self._settle(now_s, out)
 
     def timer(self, timer: Timer, now_s: float, out: list[Output]) -> None:
-        """A timer fired."""
+        """Dispatch an expired timer to the component that set it."""
         kind = type(timer)
         if kind is GraftDue:
             self.broadcaster.graft_due(timer.id, now_s, out)  # type: ignore[union-attr]
@@ -264,7 +264,7 @@ class Topic:
             self.membership.neighbor_timeout(timer, now_s, out)  # type: ignore[arg-type]
             self._settle(now_s, out)
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _begin(self, now_s: float, out: list[Output]) -> None:
         self.membership.begin(now_s, out)
@@ -275,7 +275,7 @@ class Topic:
             out.append(SetTimer(after_s, MaintainDue(self._topic)))
 
     def _settle(self, now_s: float, out: list[Output]) -> None:
-        """Tell everybody who came and who went, and remember who failed."""
+        """Pass the pending neighbor changes and peer failures from membership to the other components."""
         membership = self.membership
         if membership.failed:
             failed, membership.failed = membership.failed, []
@@ -301,9 +301,9 @@ class Topic:
                     self.repair.neighbor_down(peer)
 
     def _maintain(self, now_s: float, out: list[Output]) -> None:
-        """Look after links, places and contacts (W2, W3, W4)."""
+        """Ping silent neighbors, remove dead ones, refill the active view and retry contacts (W2, W3, W4)."""
         if now_s < self._maintain_at_s:
-            return  # a timer from before we left this topic and came back
+            return  # stale timer from before the topic was rejoined
         membership, contacts = self.membership, self.contacts
         pings, dead = self.links.due(now_s)
         for peer, nonce in pings:
@@ -339,14 +339,14 @@ class Topic:
         return codec.largest_size(Message(self._topic, message))
 
     def _is_well_formed(self, message: Gossip) -> bool:
-        """Whether it has this wire's kind of id, and will still fit the size limit when we forward it."""
+        """Return whether a payload has the id type of this wire protocol, and fits the size limit when forwarded."""
         if (type(message.id) is Stamp) == self._profile.iroh_wire:
             return False
         limit = self._profile.limits.message_bytes_max
         return len(message.content) + FRAMING_BYTES_MAX <= limit or self._largest_size(message) <= limit
 
     def _genuine(self, sender: PeerId, message: Gossip) -> bool:
-        """Whether a message is what its identity says (spec gossip 7.5; W35)."""
+        """Return whether a message is authentic: its signature or content hash is valid (spec gossip 7.5; W35)."""
         key = message.id
         if self._authors is None:
             return key == content_id(message.content)
@@ -363,7 +363,7 @@ class Topic:
         return True
 
     def _is_new_direct(self, key: Stamp) -> bool:
-        """Whether a neighbors-scope message is no repeat; nothing is asked for, so gaps are closed."""
+        """Return whether a neighbors-only message is new. Such messages are never fetched, so old gaps are dropped."""
         log = self._direct.get(key[:2])
         if log is None:
             if any(author == key.author and life > key.incarnation for author, life in self._direct):
@@ -376,7 +376,7 @@ class Topic:
         return not log.has(key.number)
 
     def _in_order(self, before: int, now_s: float, out: list[Output]) -> None:
-        """After a message: report what it made certain to be lost, and bring deliveries into order if wanted."""
+        """Reorder the deliveries in `out[before:]` if ordering is enabled, and report newly lost messages."""
         if self._ordering is not None:
             rest = out[before:]
             del out[before:]
@@ -389,7 +389,7 @@ class Topic:
         self._limit_held_back(out)
 
     def _limit_held_back(self, out: list[Output]) -> None:
-        """Over the limit, stop waiting for the gaps of the largest author: report them, and deliver what follows."""
+        """Enforce the reorder buffer's limit: report the largest publisher's gaps as lost, and deliver its messages."""
         ordering, authors = self._ordering, self._authors
         if ordering is None or authors is None:
             return
@@ -404,7 +404,7 @@ class Topic:
             out += [Emit(self._topic, event) for event in ordering.release_all()]
 
     def _end_of_hold(self, out: list[Output]) -> None:
-        """Where history begins is known, or there is none: deliveries in order may begin."""
+        """Start ordered delivery once the history request has been answered or abandoned."""
         if self._ordering is not None and self._ordering.held and self.repair is not None and not self.repair.history:
             self._ordering.held = False
             out += [Emit(self._topic, event) for event in self._ordering.release_all()]
@@ -416,7 +416,7 @@ class Topic:
         lost, authors.lost = authors.lost, []
         for wanted in lost:
             if self._ordering is not None:
-                # What comes before the hole goes first.
+                # Deliver the messages before the gap first.
                 out += [Emit(self._topic, event) for event in self._ordering.release(wanted[:2], wanted.first)]
             out.append(Emit(self._topic, Missed(*wanted)))
         if self._ordering is not None:
