@@ -1,4 +1,4 @@
-"""Verified streaming with BLAKE3. `core` computes, `files` reads and writes, `kernel` holds the built WebAssembly."""
+"""Bao: verified streaming with BLAKE3. `core` has the algorithms, `files` the I/O, `kernel` the WebAssembly module."""
 
 from rmb_peer.bao.core.engines.choosing import provide_wasm
 from rmb_peer.bao.kernel import wasm

@@ -1,6 +1,8 @@
-"""Verified streaming with BLAKE3: trees, outboards, encodings, slices, checks. Rules: docs/protocol/bao.md.
+"""Bao algorithms, without I/O: hash trees, outboards, encodings, slices and verification (docs/protocol/bao.md).
 
-Pure: bytes in, values out. The root of every tree is the ordinary BLAKE3 hash of the content.
+The root of every tree is the ordinary BLAKE3 hash of the content. A CV (chaining value) is the hash of a subtree, and a
+pair is a parent node: the CVs of its two children. A group is a leaf of `2^chunk_log` chunks of 1 KiB. An outboard
+stores the pairs separately from the content.
 """
 
 from rmb_peer.bao.core.check import BadRange, Check, Finding, Report, Subtree, check_store

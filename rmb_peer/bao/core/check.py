@@ -1,7 +1,7 @@
-"""Checking stored content against its outboard: which ranges are proven, which are damaged, and how (spec bao C9).
+"""Verification of stored content against its outboard: finds the intact and the damaged ranges (spec bao C9).
 
-The check walks down from the root. It is cut into units of one batch each, which may run in any thread, in any order:
-a unit knows what its CV must be.
+The check descends from the root. It is split into work units of one batch each. Each unit carries its expected chaining
+value (CV), so units can run in any thread and in any order.
 """
 
 from bisect import insort
@@ -26,17 +26,17 @@ from rmb_peer.bao.core.selection import ChunkRanges
 from rmb_peer.bao.core.store import Store
 
 BAD_RANGES_MAX = 2**16
-"""Damaged ranges in one report, so that memory does not grow with the damage. Estimate."""
+"""Maximum number of damaged ranges in one report, so that memory does not grow with the damage. Estimate."""
 
 
 @dataclass(frozen=True, slots=True)
 class Subtree:
-    """A subtree whose CV is known.
+    """A subtree of the hash tree, with its expected chaining value (CV).
 
     Attributes:
-        first: its first group.
-        end: the group behind its last one.
-        cv: what its CV must be.
+        first: index of its first chunk group.
+        end: index after its last group.
+        cv: its expected CV.
     """
 
     first: int
@@ -46,11 +46,11 @@ class Subtree:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What is known of a subtree now.
+    """The verification result for one subtree.
 
     Attributes:
-        subtree: which.
-        damage: `None` if all of it is proven; else what failed: its pair, or its content if it is a group.
+        subtree: the subtree that was checked.
+        damage: `None` if it is intact; otherwise the item that failed: its parent node, or the content of a leaf.
     """
 
     subtree: Subtree
@@ -58,15 +58,15 @@ class Finding:
 
 
 class Check:
-    """Checks a store.
+    """Verifier of stored content and its hash tree against a root hash.
 
     Args:
-        store: content and pairs.
-        root: trusted hash.
-        engine: computes; the fastest one by default.
+        store: the content and the parent nodes.
+        root: the trusted root hash.
+        engine: the BLAKE3 engine; the fastest one by default.
 
     Raises:
-        WrongArgument: the root hash has a wrong length.
+        WrongArgument: the root hash has the wrong length.
     """
 
     def __init__(self, store: Store, root: bytes, engine: Engine | None = None) -> None:
@@ -76,13 +76,13 @@ class Check:
         self.batch_groups = max(1, self.engine.levels_chunks_max >> store.chunk_log)
 
     def units(self, start: Subtree | None = None) -> Iterator[Subtree | Finding]:
-        """The pieces of work, in the order of content.
+        """Split the tree into work units of at most one batch, in content order.
 
         Args:
-            start: where to begin, the whole tree by default.
+            start: the subtree to split; the whole tree by default.
 
         Yields:
-            a subtree for `run`, or a finding about a pair above all units.
+            a subtree to pass to `run`, or a finding for a damaged parent node above the units.
         """
         stack = [start or self.whole]
         while stack:
@@ -97,10 +97,10 @@ class Check:
                 stack += reversed(children(subtree, pair))
 
     def run(self, unit: Subtree) -> list[Finding]:
-        """Check a subtree of at most one batch.
+        """Verify a subtree of at most one batch.
 
         Returns:
-            findings in the order of content; neighbours that are proven are joined as long as they are a subtree.
+            findings in content order. Intact siblings are merged into one finding for their parent.
         """
         groups = unit.end - unit.first
         if groups == 1:
@@ -115,7 +115,7 @@ class Check:
         return [Finding(unit, None)] if all(finding.damage is None for finding in findings) else findings
 
     def findings(self, start: Subtree | None = None) -> Iterator[Finding]:
-        """All findings, in the order of content."""
+        """Verify the tree, or the subtree `start`, and yield the findings in content order."""
         for unit in self.units(start):
             if isinstance(unit, Finding):
                 yield unit
@@ -123,7 +123,7 @@ class Check:
                 yield from self.run(unit)
 
     def edge(self, last: bool) -> Damage | None:
-        """What is wrong on the way from the root to the first or the last group; the last one proves the size."""
+        """Verify the path from the root to the first or last leaf, and return any damage. The last proves the size."""
         subtree = self.whole
         while subtree.end - subtree.first > 1:
             pair = self.right_pair(subtree)
@@ -133,11 +133,11 @@ class Check:
         return self._leaf_damage(subtree)
 
     def is_root(self, subtree: Subtree) -> bool:
-        """Whether this is the whole tree."""
+        """Return whether a subtree is the whole tree."""
         return subtree.end - subtree.first == self.store.groups
 
     def span(self, subtree: Subtree) -> tuple[int, int]:
-        """Start and length of its content."""
+        """Return the byte offset and length of a subtree's content."""
         first, count = self._chunks(subtree)
         return span(first, count, self.store.size)
 
@@ -147,7 +147,7 @@ class Check:
         return first, end - first
 
     def right_pair(self, subtree: Subtree) -> bytes | Damage:
-        """The stored pair of a subtree if it is right, else what is wrong with it."""
+        """Return a subtree's stored parent node if it matches the expected hash, otherwise the damage."""
         pair = self.store.pair(subtree.first, subtree.end)
         if len(pair) == PAIR_BYTES and self.engine.parent(pair, self.is_root(subtree)) == subtree.cv:
             return pair
@@ -167,7 +167,7 @@ class Check:
         return None
 
     def _is_proven_at_once(self, unit: Subtree) -> bool:
-        """Whether content and pairs of a complete subtree are right; `False` if that is not so, or not known."""
+        """Verify a complete subtree in one engine call; return False if it is damaged or not eligible."""
         groups, log = unit.end - unit.first, self.store.chunk_log
         size = group_bytes(log)
         if self.is_root(unit) or not is_complete(groups) or unit.end * size > self.store.size:
@@ -180,19 +180,19 @@ class Check:
 
 
 def children(subtree: Subtree, pair: bytes) -> tuple[Subtree, Subtree]:
-    """The two subtrees below one whose pair is right."""
+    """Return the left and right children of a subtree, with the hashes from its parent node `pair`."""
     middle = subtree.first + left_count(subtree.end - subtree.first)
     return Subtree(subtree.first, middle, pair[:CV_BYTES]), Subtree(middle, subtree.end, pair[CV_BYTES:])
 
 
 @dataclass(frozen=True, slots=True)
 class BadRange:
-    """Neighbouring chunks that are not proven.
+    """A range of consecutive chunks that failed verification.
 
     Attributes:
-        first: first chunk.
-        end: the chunk behind the last one.
-        damage: the first thing found wrong there.
+        first: index of the first chunk.
+        end: index after the last chunk.
+        damage: the first failure found in the range.
     """
 
     first: int
@@ -201,11 +201,11 @@ class BadRange:
 
 
 class Report:
-    """Findings, put together. They may come in any order.
+    """Summary of a check's findings as intact and damaged ranges. Findings may be added in any order.
 
     Args:
-        check: whose findings.
-        bad_ranges_max: when there are more, the report is full, and further findings are not taken.
+        check: the check that produces the findings.
+        bad_ranges_max: number of damaged ranges at which the report is full and ignores further findings.
     """
 
     def __init__(self, check: Check, bad_ranges_max: int = BAD_RANGES_MAX) -> None:
@@ -215,7 +215,7 @@ class Report:
         self._taken = 0
 
     def add(self, finding: Finding) -> None:
-        """Take one more, unless the report is full."""
+        """Add a finding, unless the report is full."""
         if self.is_full:
             return
         start, length = self._check.span(finding.subtree)
@@ -232,29 +232,29 @@ class Report:
 
     @property
     def is_full(self) -> bool:
-        """Whether there is too much damage to list."""
+        """Whether the report has reached its maximum number of damaged ranges."""
         return len(self._bad) >= self._limit
 
     @property
     def is_good(self) -> bool:
-        """Whether everything is proven, the size included (the last chunk is part of everything)."""
+        """Whether all content has been verified, including the last chunk and therefore the size."""
         return not self._bad and self._taken == self._check.store.size
 
     @property
     def bad(self) -> list[BadRange]:
-        """What is damaged, in order."""
+        """The damaged ranges, in content order."""
         return list(self._bad)
 
     @property
     def good(self) -> ChunkRanges:
-        """The chunks that are proven; meaningful when all findings were taken (C9)."""
+        """The verified chunks. Valid only after all findings have been added (spec bao C9)."""
         chunks = chunk_count(self._check.store.size)
         edges = [0, *(edge for bad in self._bad for edge in (bad.first, bad.end)), chunks]
         return ChunkRanges.of(zip(edges[::2], edges[1::2], strict=True))
 
 
 def check_store(store: Store, root: bytes, engine: Engine | None = None) -> Report:
-    """Check everything, in this thread."""
+    """Verify all of a store against a root hash in the calling thread, and return the report."""
     check = Check(store, root, engine)
     report = Report(check)
     for finding in check.findings():

@@ -1,7 +1,7 @@
-"""The incremental verifying decoder: bytes of an encoding in, proven content out (spec bao B3, B5, C8).
+"""Incremental decoder that verifies a Bao encoding and yields its content (spec bao B3, B5, C8).
 
-It decodes combined encodings, slices and encoded selections, with groups of any size. Nothing is released before it is
-checked; what was released before a failure is right. Memory: one item that has not arrived completely.
+It decodes combined encodings, slices and encoded selections, with any group size. Content is yielded only after
+verification, so everything yielded before a failure is correct. It buffers at most one incomplete item.
 """
 
 from collections.abc import Iterator
@@ -19,10 +19,10 @@ from rmb_peer.bao.core.walk import Node, Walk
 
 @dataclass(frozen=True, slots=True)
 class Proven:
-    """Content that is right.
+    """A piece of verified content.
 
     Attributes:
-        start: where it stands in the whole content.
+        start: its byte offset in the whole content.
         data: the bytes.
     """
 
@@ -31,16 +31,16 @@ class Proven:
 
 
 class Decoder:
-    """Verifies an encoding that arrives in pieces of any size.
+    """Streaming verifier and decoder of a Bao encoding that arrives in pieces of any size.
 
     Args:
-        root: trusted hash of the whole content.
-        chunk_log: group exponent of the encoding.
-        selection: which chunks were asked for.
-        size: claimed size of the content, when it does not stand in a header at the front of the encoding.
-        window: release only bytes `[start, end)` of the content; whole chunks are still checked.
-        with_pairs: hand out proven pairs of whole groups, too, for an outboard.
-        engine: computes; the fastest one by default.
+        root: the trusted hash of the whole content.
+        chunk_log: log2 of the chunks per group in the encoding.
+        selection: the chunks that were requested.
+        size: the claimed content size, if the encoding has no size header.
+        window: yield only bytes `[start, end)` of the content; whole chunks are still verified.
+        with_pairs: also yield the verified parent nodes above group level, for an outboard.
+        engine: the BLAKE3 engine; the fastest one by default.
 
     Raises:
         WrongArgument: an argument is out of range.
@@ -73,10 +73,10 @@ class Decoder:
     def of_slice(
         cls, root: bytes, start: int, length: int, *, chunk_log: int = 0, engine: Engine | None = None
     ) -> "Decoder":
-        """A decoder for the slice that covers `length` bytes from `start` (B5).
+        """Create a decoder for the slice that covers `length` bytes from `start` (spec bao B5).
 
         Raises:
-            WrongArgument: start or length is negative, or another argument out of range.
+            WrongArgument: start or length is negative, or another argument is out of range.
         """
         selection = ChunkRanges.of_bytes(start, length)
         return cls(root, chunk_log=chunk_log, selection=selection, window=(start, start + length), engine=engine)
@@ -86,22 +86,22 @@ class Decoder:
 
     @property
     def done(self) -> bool:
-        """Whether the last item was checked. What follows it is ignored (B3, rule 6)."""
+        """Whether the last item has been verified. Any further input is ignored (spec bao B3, rule 6)."""
         return self._walk is not None and self._walk.node is None
 
     @property
     def size(self) -> int | None:
-        """Size of the content, once it is proven: before, it is only a claim (B3, rule 5)."""
+        """The content size, or None until the last chunk has verified it (spec bao B3, rule 5)."""
         return self._walk.size if self._walk is not None and self._walk.last_chunk_seen else None
 
     def feed(self, data: Bytes) -> Iterator[Proven | PairBlock]:
-        """Take more of the encoding. The answer must be consumed before the next call.
+        """Decode the next bytes of the encoding. Exhaust the iterator before the next call.
 
         Yields:
-            what is proven now, in order.
+            newly verified content, and parent nodes if requested, in order.
 
         Raises:
-            HashMismatch: an item is wrong. Everything yielded before is right; nothing follows.
+            HashMismatch: an item is corrupt. Everything yielded before it is correct, and decoding cannot continue.
         """
         if self._failed is not None:
             raise self._failed
@@ -136,11 +136,11 @@ class Decoder:
             yield from self._item(self._walk, node, self._take())
 
     def finish(self) -> None:
-        """The source has ended.
+        """Signal the end of the input, and check that the encoding was complete.
 
         Raises:
             Truncated: items are missing.
-            HashMismatch: decoding had failed before, or the empty content is not that of the root hash.
+            HashMismatch: decoding failed earlier, or empty content does not match the root hash.
         """
         for _ in self.feed(b""):  # an empty leaf needs no bytes, and must still be checked (B3, rule 4)
             raise AssertionError("content out of nothing")
@@ -150,7 +150,7 @@ class Decoder:
             raise self._failed
 
     def _fill(self, view: memoryview, position: int, wanted: int) -> int:
-        """Keep as much of an item as has arrived; the answer is the position behind it."""
+        """Buffer input until `wanted` bytes are held, and return the new position in `view`."""
         end = min(len(view), position + wanted - len(self._held))
         self._held += view[position:end]
         return end
@@ -173,10 +173,10 @@ class Decoder:
             yield PairBlock(node.first // group, -(-(node.first + node.chunks) // group), bytes(item))
 
     def _batch(self, node: Node, encoding: memoryview) -> list[Proven | PairBlock] | None:
-        """Check a whole subtree at once: its pairs must be those that its content has.
+        """Verify a complete subtree in one engine call, by recomputing its parent nodes from its content.
 
         Returns:
-            what is proven; `None` if anything is wrong, for the caller to find out what.
+            the verified output; `None` on any mismatch, which the caller then locates item by item.
         """
         groups = node.chunks >> self._chunk_log
         pairs, content = parted(encoding, groups, group_bytes(self._chunk_log))
@@ -190,7 +190,7 @@ class Decoder:
         return proven + list(self._released(node.start, content))
 
     def _released(self, start: int, data: Bytes) -> Iterator[Proven]:
-        """The part of right content that was asked for."""
+        """Yield the part of verified content that lies within the requested window."""
         end = start + len(data)
         low, high = (start, end) if self._window is None else (max(start, self._window[0]), min(end, self._window[1]))
         if low < high:

@@ -1,8 +1,8 @@
-"""Building an outboard while content passes by (spec bao A6, C5).
+"""Streaming computation of an outboard and the root hash (spec bao A6, C5).
 
-Fed with pieces of any size, it holds one batch of content and one CV for each level of the tree, and hands out the
-pairs as they become known: post-order is their natural order, and each block says where it stands in pre-order.
-Batches may be hashed in other threads (`Engine.levels`) and handed in.
+The encoder accepts pieces of any size, and holds one batch of content and one chaining value (CV) per tree level. It
+yields parent nodes as soon as they are known, which is in post-order; each block can compute its pre-order position.
+Batches may be hashed in other threads (`Engine.levels`) and then added.
 """
 
 from collections.abc import Iterator
@@ -18,12 +18,12 @@ from rmb_peer.bao.core.layout import Order, PairBlock, converted
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """The end of an encoding.
+    """The result of finishing an encoding.
 
     Attributes:
-        root: the BLAKE3 hash of the content; the CV, if the content is a part that is not the root.
-        size: bytes of content.
-        blocks: the pairs that were not known before.
+        root: the BLAKE3 hash of the content, or its chaining value if the content is a non-root subtree.
+        size: the content size in bytes.
+        blocks: the parent nodes that were not yielded earlier.
     """
 
     root: bytes
@@ -39,16 +39,16 @@ class _Part:
 
 
 class OutboardEncoder:
-    """Hashes content of unknown length, in order.
+    """Streaming hasher that computes the root hash and outboard of content of unknown length.
 
     Args:
-        chunk_log: group exponent, 0 to 10.
-        engine: computes; the fastest one by default.
-        first_chunk: index of the first chunk, when the content is a part of something larger: a multiple of the batch
-            size, or of the whole subtree that is fed.
+        chunk_log: log2 of the chunks per group, 0 to 10.
+        engine: the BLAKE3 engine; the fastest one by default.
+        first_chunk: index of the first chunk, if the content is part of a larger blob: a multiple of the batch size, or
+            of the size of the subtree being hashed.
 
     Raises:
-        WrongArgument: the exponent is out of range.
+        WrongArgument: `chunk_log` is out of range.
     """
 
     def __init__(self, chunk_log: int = CHUNK_LOG_DEFAULT, engine: Engine | None = None, first_chunk: int = 0) -> None:
@@ -56,7 +56,7 @@ class OutboardEncoder:
         self._engine = engine or best_engine()
         self._group_bytes = group_bytes(chunk_log)
         self.batch_bytes = self._engine.levels_chunks_max * CHUNK_BYTES
-        """Content that is hashed at once."""
+        """Bytes of content hashed in one engine call."""
         self._held = bytearray()
         self._stack: list[_Part] = []
         self._first = first_chunk >> chunk_log
@@ -65,17 +65,17 @@ class OutboardEncoder:
 
     @property
     def size(self) -> int:
-        """Bytes fed so far."""
+        """The number of content bytes added so far."""
         return (self._next - self._first) * self._group_bytes + len(self._held)
 
     def update(self, data: Bytes) -> Iterator[PairBlock]:
-        """Take more content. The answer must be consumed before the next call.
+        """Hash the next piece of content. Exhaust the iterator before the next call.
 
         Yields:
-            pairs that are known now, in post-order.
+            newly completed parent nodes, in post-order.
 
         Raises:
-            WrongArgument: after `finish`, or more than 2^64 - 1 bytes.
+            WrongArgument: `finish` was already called, or the content exceeds 2^64 - 1 bytes.
         """
         view = memoryview(data).cast("B")
         if self._finished:
@@ -98,34 +98,34 @@ class OutboardEncoder:
         self._held += view[position:]
 
     def batch_levels(self, batch: Bytes, index: int = 0) -> bytes:
-        """Hash a whole batch without adding it; may run in any thread.
+        """Hash a full batch and return its chaining values, without adding it. Safe to call from any thread.
 
         Args:
             batch: `batch_bytes` of content.
-            index: how many batches lie between what was added and this one.
+            index: number of batches between the content already added and this batch.
         """
         first_chunk = (self._next << self._chunk_log) + index * self._engine.levels_chunks_max
         return self._engine.levels(batch, first_chunk, self._chunk_log)
 
     def add_batch(self, levels: bytes) -> Iterator[PairBlock]:
-        """Add the next batch, hashed by `batch_levels`; more content must follow.
+        """Add the next batch, hashed by `batch_levels`, and yield new parent nodes. More content must follow.
 
         Raises:
-            WrongArgument: bytes that were fed by `update` wait for their batch.
+            WrongArgument: a partial batch from `update` is still buffered.
         """
         if self._held:
             raise WrongArgument("whole batches cannot follow a part of one")
         yield from self._push(levels, self.batch_bytes // self._group_bytes)
 
     def add_subtree(self, cv: bytes, groups: int) -> Iterator[PairBlock]:
-        """Add a complete subtree that was encoded before, by an encoder of its own; more content must follow.
+        """Add a complete subtree that a separate encoder has hashed. More content must follow.
 
         Args:
-            cv: of the subtree.
-            groups: how many it covers: a power of two that divides those before it.
+            cv: the subtree's chaining value.
+            groups: its number of groups: a power of two that divides the number of groups before it.
 
         Raises:
-            WrongArgument: bytes that were fed by `update` wait for their batch.
+            WrongArgument: a partial batch from `update` is still buffered.
         """
         if self._held:
             raise WrongArgument("whole subtrees cannot follow a part of one")
@@ -134,12 +134,12 @@ class OutboardEncoder:
         self._next += groups
 
     def _join_equals(self) -> Iterator[PairBlock]:
-        # Equal neighbours are joined only now: the last join of all must know that it makes the root.
+        # Siblings are merged lazily, because the final merge must set the root flag.
         while len(self._stack) > 1 and _width(self._stack[-1]) == _width(self._stack[-2]):
             yield self._join(root=False)
 
     def _push(self, levels: bytes, groups: int) -> Iterator[PairBlock]:
-        """Put a complete subtree onto the stack, after joining what is complete below it."""
+        """Merge the completed siblings on the stack, then push a complete subtree; yield the new parent nodes."""
         yield from self._join_equals()
         first = self._next
         self._next += groups
@@ -155,13 +155,13 @@ class OutboardEncoder:
         return PairBlock(left.first, right.end, pair)
 
     def finish(self, root: bool = True) -> Encoded:
-        """The content is complete.
+        """Hash the buffered content, and return the root hash, the size and the remaining parent nodes.
 
         Args:
-            root: whether it was all there is, and not a part of something larger.
+            root: whether this is the whole content, rather than a subtree of a larger blob.
 
         Raises:
-            WrongArgument: it was finished before, or ends with a batch that `add_batch` added.
+            WrongArgument: `finish` was already called, or the last input was a batch from `add_batch`.
         """
         if self._finished:
             raise WrongArgument("this encoding is finished")
@@ -184,7 +184,7 @@ class OutboardEncoder:
         if position < len(rest):
             cv = subtree_cv(self._engine, rest[position:], self._next << self._chunk_log, root=False)
             found += self._push(cv, 1)
-        if len(self._stack) == 1:  # one complete subtree: its top was computed as if it were not the root
+        if len(self._stack) == 1:  # one complete subtree, whose top was hashed without the root flag
             cv = self._engine.parent(found[-1].pairs[-PAIR_BYTES:], root)
             return Encoded(cv, size, found)
         while len(self._stack) > 1:
@@ -204,14 +204,14 @@ def encode_outboard(
     with_size: bool = False,
     engine: Engine | None = None,
 ) -> tuple[bytes, bytes]:
-    """Root hash and outboard of content in memory.
+    """Compute the root hash and outboard of content in memory.
 
     Args:
         content: the content.
-        chunk_log: group exponent.
-        order: of the pairs.
-        with_size: put the size, in eight bytes, before a pre-order outboard (B2) or behind a post-order one (C4).
-        engine: computes; the fastest one by default.
+        chunk_log: log2 of the chunks per group.
+        order: the order of the parent nodes.
+        with_size: add the size, in eight bytes, before a pre-order outboard (B2) or after a post-order one (C4).
+        engine: the BLAKE3 engine; the fastest one by default.
 
     Returns:
         root hash, outboard.

@@ -1,7 +1,7 @@
-"""What can go wrong with verified data, and how it is reported (spec bao D).
+"""Errors of Bao verification (spec bao D).
 
-Two kinds of failure that the data can cause, and a third for mistakes of the caller. Errors of the functions that read
-the bytes pass through unchanged.
+Bad data causes two kinds of failure, a hash mismatch or truncation; a third error is for invalid arguments. Errors from
+the functions that read the bytes propagate unchanged.
 """
 
 from dataclasses import dataclass
@@ -15,14 +15,14 @@ Kind = Literal["hash mismatch", "truncated"]
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """The first item that failed.
+    """Description of the first item that failed verification.
 
     Attributes:
-        kind: an item was complete and wrong, or the source ended before it was complete.
-        item: a header, a pair of CVs, or content.
-        start: where the subtree of the item begins in the content, under the claimed size; `None` for a header.
-        length: how many bytes of content it covers; `None` for a header.
-        number: node number of a parent (C2), index of the first chunk of a leaf; `None` for a header.
+        kind: whether the item was complete but corrupt, or the source ended before it was complete.
+        item: the size header, a parent node, or leaf content.
+        start: byte offset of the item's subtree in the content, assuming the claimed size; `None` for a header.
+        length: bytes of content that the subtree covers; `None` for a header.
+        number: node number of a parent (C2), or index of a leaf's first chunk; `None` for a header.
     """
 
     kind: Kind
@@ -42,10 +42,10 @@ class Damage:
 
 
 class VerificationFailed(PeerError):
-    """Data is not what the root hash promises.
+    """Error for data that does not match the root hash.
 
     Attributes:
-        damage: what failed, and where.
+        damage: the item that failed, and its position.
     """
 
     code = 422
@@ -56,23 +56,23 @@ class VerificationFailed(PeerError):
 
 
 class HashMismatch(VerificationFailed):
-    """An item was read completely, and its CV differs from the expected one."""
+    """Error for an item that was read completely but does not have the expected hash."""
 
 
 class Truncated(VerificationFailed):
-    """The source ended before an item was complete."""
+    """Error for a source that ended before an item was complete."""
 
 
 class BadRangeSpec(PeerError):
-    """The bytes are no range spec or request (C10)."""
+    """Error for bytes that are not a valid range spec or blob request (spec bao C10)."""
 
     code = 400
 
 
 class WrongArgument(BadRequest):
-    """A mistake of the caller: reported before anything is read; the text says what is allowed."""
+    """Error for an invalid argument, raised before any data is read. The message states the valid values."""
 
 
 def failure(damage: Damage) -> VerificationFailed:
-    """The exception for a report."""
+    """Return the exception that corresponds to `damage`: `HashMismatch` or `Truncated`."""
     return (HashMismatch if damage.kind == "hash mismatch" else Truncated)(damage)

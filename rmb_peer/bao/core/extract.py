@@ -1,7 +1,7 @@
-"""Encodings out of a store: combined encodings, slices, any selection (spec bao B1, B5, C7, the validated form).
+"""Extraction of combined encodings, slices and selections from stored content (spec bao B1, B5, C7, validated form).
 
-Every item is checked before it is handed out. The encoding of damaged content therefore ends early and never holds
-wrong data, and the sender gets an exception that names the damage.
+Every item is verified before it is yielded. So the encoding of damaged content ends early and never contains corrupt
+data, and the sender gets an exception that identifies the damage.
 """
 
 from collections.abc import Iterator
@@ -28,22 +28,22 @@ def extract(
     header: bool = True,
     engine: Engine | None = None,
 ) -> Iterator[bytes]:
-    """The encoding of a selection.
+    """Yield the verified Bao encoding of the selected chunks of stored content.
 
     Args:
-        store: content and pairs.
-        root: trusted hash.
-        selection: chunks that are wanted.
-        chunk_log: group exponent of the encoding; that of the store by default. With 0 and the chunks of one range of
-            bytes the result is a slice (B5), with everything a combined encoding (B1).
-        header: put the size before it.
-        engine: computes; the fastest one by default.
+        store: the content and the parent nodes.
+        root: the trusted root hash.
+        selection: the chunks to include.
+        chunk_log: log2 of the chunks per group in the encoding; the store's by default. With 0, the chunks of one byte
+            range give a slice (B5), and all chunks give a combined encoding (B1).
+        header: whether to start with the size.
+        engine: the BLAKE3 engine; the fastest one by default.
 
     Yields:
         pieces of the encoding.
 
     Raises:
-        HashMismatch: the next item in the store is wrong.
+        HashMismatch: the next item in the store is corrupt.
         Truncated: the next item in the store is incomplete.
         WrongArgument: an argument is out of range.
     """
@@ -68,14 +68,14 @@ def extract(
 
 
 def encode_combined(content: Bytes, chunk_log: int = 0, engine: Engine | None = None) -> tuple[bytes, bytes]:
-    """Root hash and combined encoding of content in memory (B1)."""
+    """Return the root hash and the combined encoding of content in memory (spec bao B1)."""
     root, outboard = encode_outboard(content, chunk_log, engine=engine)
     store = OutboardStore(bytes_reader(content), bytes_reader(outboard), len(content), chunk_log)
     return root, b"".join(extract(store, root, engine=engine))
 
 
 class _Extractor:
-    """Reads items from a store and checks them."""
+    """Reader that verifies each parent node and leaf that it reads from a store."""
 
     def __init__(self, store: Store, engine: Engine) -> None:
         self._store = store
@@ -85,7 +85,7 @@ class _Extractor:
         self._rows: list[bytes] = []
 
     def batch(self, node: Node) -> bytes | None:
-        """The encoding of a complete subtree, or `None` if anything in it is wrong."""
+        """Return the verified encoding of a complete subtree, or `None` if any part of it is damaged."""
         groups = node.chunks // self._group
         pairs, content = self._store.block(node.first // self._group, groups)
         if len(content) < node.length:
@@ -96,7 +96,7 @@ class _Extractor:
         return interleaved(pairs, content, groups, group_bytes(self._store.chunk_log))
 
     def item(self, node: Node) -> Bytes:
-        """The next item, which is right."""
+        """Read and verify a node's item: the content of a leaf, or the child hashes of a parent."""
         if node.is_leaf:
             item: Bytes = self._content(node.start, node.length)
         elif node.chunks > self._group:
@@ -110,7 +110,7 @@ class _Extractor:
         return item
 
     def _content(self, start: int, length: int) -> bytes:
-        """Content that may reach over several groups of the store."""
+        """Read a byte range of the content, which may span several chunk groups."""
         size, pieces, position = group_bytes(self._store.chunk_log), [], start
         while position < start + length:
             end = min((position // size + 1) * size, start + length)
@@ -119,7 +119,7 @@ class _Extractor:
         return b"".join(pieces)
 
     def _inner_pair(self, node: Node) -> bytes:
-        """A pair inside a group of the store, which keeps none: computed from the content of the group."""
+        """Compute and verify a parent node inside a chunk group from the content; such nodes are not stored."""
         first = node.first // self._group * self._group
         chunks = min(self._group, chunk_count(self._store.size) - first)
         start, length = span(first, chunks, self._store.size)

@@ -1,6 +1,6 @@
-"""Where everything is: arithmetic on sizes, chunks, groups and nodes (spec bao A5, B1, C1 to C4).
+"""Hash tree arithmetic: sizes and positions of chunks, groups and nodes (spec bao A5, B1, C1 to C4).
 
-Subtrees are named by their first chunk and their number of chunks, or by groups `[first, end)`, as each function says.
+Depending on the function, a subtree is given by its first chunk and chunk count, or by its groups `[first, end)`.
 """
 
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES
@@ -9,20 +9,20 @@ from rmb_peer.bao.core.errors import WrongArgument
 HEADER_BYTES = 8
 
 SIZE_MAX = 2**64 - 1
-"""What a header can say (B1)."""
+"""Largest content size that the 8-byte header can represent (spec bao B1)."""
 
 CHUNK_LOG_MAX = 10
-"""Groups of 1 MiB: beyond them an outboard is no longer worth its name (the issue's limit)."""
+"""Largest supported `chunk_log`, which gives chunk groups of 1 MiB."""
 
 CHUNK_LOG_DEFAULT = 4
-"""iroh-blobs and rhio use groups of 16 KiB everywhere (C1)."""
+"""Default `chunk_log`: groups of 16 KiB, as in iroh-blobs and rhio (spec bao C1)."""
 
 
 def checked_size(size: int) -> int:
-    """The size itself.
+    """Validate a content size and return it.
 
     Raises:
-        WrongArgument: no content can have it.
+        WrongArgument: the size is not between 0 and 2^64 - 1.
     """
     if not 0 <= size <= SIZE_MAX:
         raise WrongArgument(f"size {size} is not between 0 and 2^64 - 1")
@@ -30,10 +30,10 @@ def checked_size(size: int) -> int:
 
 
 def checked_chunk_log(chunk_log: int) -> int:
-    """The group exponent itself.
+    """Validate a `chunk_log` (log2 of the chunks per group) and return it.
 
     Raises:
-        WrongArgument: outside of 0 to 10.
+        WrongArgument: it is not between 0 and 10.
     """
     if not 0 <= chunk_log <= CHUNK_LOG_MAX:
         raise WrongArgument(f"chunk log {chunk_log} is not between 0 and {CHUNK_LOG_MAX}")
@@ -41,10 +41,10 @@ def checked_chunk_log(chunk_log: int) -> int:
 
 
 def checked_root(root: bytes) -> bytes:
-    """The root hash itself.
+    """Validate a root hash and return it as `bytes`.
 
     Raises:
-        WrongArgument: it has another length than 32 bytes.
+        WrongArgument: it is not 32 bytes long.
     """
     if len(root) != CV_BYTES:
         raise WrongArgument(f"a root hash has {CV_BYTES} bytes, not {len(root)}")
@@ -52,61 +52,61 @@ def checked_root(root: bytes) -> bytes:
 
 
 def chunk_count(size: int) -> int:
-    """Number of chunks; empty content has one empty chunk (A3)."""
+    """Return the number of chunks in `size` bytes; empty content has one empty chunk (spec bao A3)."""
     return max(1, -(-size // CHUNK_BYTES))
 
 
 def group_bytes(chunk_log: int) -> int:
-    """Bytes of a whole group (C1)."""
+    """Return the size in bytes of a full chunk group (spec bao C1)."""
     return CHUNK_BYTES << chunk_log
 
 
 def group_count(size: int, chunk_log: int) -> int:
-    """Number of groups, at least one (C1)."""
+    """Return the number of chunk groups in `size` bytes, at least one (spec bao C1)."""
     return max(1, -(-size // group_bytes(chunk_log)))
 
 
 def pairs_bytes(size: int, chunk_log: int) -> int:
-    """Length of an outboard without header (C1)."""
+    """Return the length of the outboard for `size` bytes of content, without the header (spec bao C1)."""
     return PAIR_BYTES * (group_count(size, chunk_log) - 1)
 
 
 def combined_bytes(size: int, chunk_log: int = 0) -> int:
-    """Length of a combined encoding with header (B1)."""
+    """Return the length of the combined encoding of `size` bytes, including the header (spec bao B1)."""
     return HEADER_BYTES + subtree_bytes(size, chunk_log)
 
 
 def subtree_bytes(length: int, chunk_log: int) -> int:
-    """Length of the encoding of a fully selected subtree over so many bytes of content, without header (B1)."""
+    """Return the encoded length of a fully selected subtree of `length` content bytes, without header (spec bao B1)."""
     return length + pairs_bytes(length, chunk_log)
 
 
 def left_count(count: int) -> int:
-    """How many of two or more chunks, or groups, the left child covers (A5)."""
+    """Return how many of a node's `count` chunks or groups (at least two) are in its left child (spec bao A5)."""
     return 1 << ((count - 1).bit_length() - 1)
 
 
 def is_complete(count: int) -> bool:
-    """Whether a subtree over so many chunks, or groups, is a complete binary tree."""
+    """Return whether a subtree of `count` chunks or groups is a complete binary tree, that is, a power of two."""
     return count & (count - 1) == 0
 
 
 def span(first_chunk: int, count: int, size: int) -> tuple[int, int]:
-    """Start and length in bytes of the content below a subtree."""
+    """Return the byte offset and length of the content in `count` chunks from `first_chunk`."""
     start = first_chunk * CHUNK_BYTES
     return start, min(count * CHUNK_BYTES, size - start)
 
 
 def node_number(first_chunk: int, count: int) -> int:
-    """bao-tree's number of the node over these two or more chunks (C2)."""
+    """Return the node number that bao-tree gives to the parent of these two or more chunks (spec bao C2)."""
     return first_chunk + left_count(count) - 1
 
 
 def depth(first: int, end: int, groups: int) -> int:
-    """How many nodes stand above the node over groups `[first, end)` of so many (C3).
+    """Return the number of ancestors of the node over groups `[first, end)` in a tree of `groups` (spec bao C3).
 
-    A tree over `groups` is a row of complete subtrees, one for each one bit of that number, the largest first; nodes
-    of the right edge join them. So depth follows from bits, without a walk.
+    The tree is a sequence of complete subtrees, one for each set bit of `groups` with the largest first, joined by the
+    nodes of the right edge. So the depth follows from the bits, without a traversal.
 
     Raises:
         WrongArgument: the tree has no such node.
@@ -124,15 +124,15 @@ def depth(first: int, end: int, groups: int) -> int:
 
 
 def pre_position(first: int, end: int, groups: int) -> int:
-    """Index of a node's pair in the pre-order outboard (C3)."""
+    """Return the index, in a pre-order outboard, of the node over groups `[first, end)` (spec bao C3)."""
     return first - first.bit_count() + depth(first, end, groups)
 
 
 def post_position(first: int, end: int) -> int:
-    """Index of a node's pair in the post-order outboard (C4)."""
+    """Return the index, in a post-order outboard, of the node over groups `[first, end)` (spec bao C4)."""
     return end - 2 - first.bit_count()
 
 
 def is_stable(first: int, end: int, size: int, chunk_log: int) -> bool:
-    """Whether the pair of this node stays as it is when content is appended (C4)."""
+    """Return whether the node over groups `[first, end)` stays unchanged when content is appended (spec bao C4)."""
     return is_complete(end - first) and end * group_bytes(chunk_log) <= size

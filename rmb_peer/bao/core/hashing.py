@@ -1,4 +1,4 @@
-"""CVs of subtrees of any size up to a batch, from their content (spec bao A5, A6)."""
+"""Computation of the chaining values (CVs) of subtrees of up to one batch from their content (spec bao A5, A6)."""
 
 from rmb_peer.bao.core.engines import Bytes, Engine
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES
@@ -6,7 +6,7 @@ from rmb_peer.bao.core.geometry import is_complete
 
 
 def subtree_cv(engine: Engine, content: Bytes, first_chunk: int, root: bool) -> bytes:
-    """The CV of the subtree over this content, which is the root hash if the content is all there is."""
+    """Return the chaining value of the subtree over `content`; with `root`, the root hash."""
     if len(content) <= CHUNK_BYTES:
         return engine.chunk(content, first_chunk, root)
     chunks = len(content) // CHUNK_BYTES
@@ -18,11 +18,13 @@ def subtree_cv(engine: Engine, content: Bytes, first_chunk: int, root: bool) -> 
 
 
 def subtree_rows(engine: Engine, content: Bytes, first_chunk: int) -> list[bytes]:
-    """CVs of the chunks, then of the level above, and so on up to one; a last unpaired CV is carried upwards (A5).
+    """Return a subtree's chaining values, one row per level from the chunks to the top (spec bao A5).
+
+    An unpaired last value is carried up to the next level.
 
     Args:
-        engine: computes.
-        content: bytes of the subtree; only the last chunk of all content may be short.
+        engine: the BLAKE3 engine.
+        content: the subtree's bytes; only the last chunk of the whole content may be short.
         first_chunk: index of its first chunk.
     """
     view = memoryview(content)
@@ -39,12 +41,12 @@ def subtree_rows(engine: Engine, content: Bytes, first_chunk: int) -> list[bytes
 
 
 def inner_pair(rows: list[bytes], first: int, count: int) -> bytes:
-    """The pair of a node within a subtree.
+    """Return the two child hashes of a node inside a subtree.
 
     Args:
-        rows: as `subtree_rows` gives them.
-        first: first chunk of the node, counted from that of the subtree.
-        count: its chunks, two or more.
+        rows: the result of `subtree_rows`.
+        first: the node's first chunk, relative to the start of the subtree.
+        count: its number of chunks, at least two.
     """
     level = (count - 1).bit_length() - 1
     start = (first >> level) * CV_BYTES

@@ -1,4 +1,4 @@
-"""Pairs and groups of a complete subtree in the order of a combined encoding, and apart (spec bao B1, C7)."""
+"""Conversion between a complete subtree's combined encoding and its parent nodes and content (spec bao B1, C7)."""
 
 from functools import cache
 
@@ -8,7 +8,7 @@ from rmb_peer.bao.core.engines.constants import PAIR_BYTES
 
 @cache
 def _kinds(groups: int) -> tuple[bool, ...]:
-    """For each item, in pre-order, whether it is a pair."""
+    """Return, for each item of a complete subtree in pre-order, whether it is a parent node rather than a leaf."""
     if groups == 1:
         return (False,)
     half = _kinds(groups // 2)
@@ -17,7 +17,7 @@ def _kinds(groups: int) -> tuple[bool, ...]:
 
 @cache
 def _cuts(groups: int, group_bytes: int) -> tuple[tuple[slice, ...], tuple[slice, ...]]:
-    """Where the pairs, and where the groups, stand in the encoding."""
+    """Return the byte slices of the parent nodes, and of the leaves, in a complete subtree's encoding."""
     pairs: list[slice] = []
     leaves: list[slice] = []
     position = 0
@@ -29,19 +29,19 @@ def _cuts(groups: int, group_bytes: int) -> tuple[tuple[slice, ...], tuple[slice
 
 
 def parted(encoding: memoryview, groups: int, group_bytes: int) -> tuple[bytes, bytes]:
-    """The pairs, in pre-order, and the content of an encoded complete subtree."""
+    """Split the encoding of a complete subtree into its parent nodes (in pre-order) and its content."""
     pairs, leaves = _cuts(groups, group_bytes)
     return b"".join([encoding[cut] for cut in pairs]), b"".join([encoding[cut] for cut in leaves])
 
 
 def interleaved(pairs: Bytes, content: Bytes, groups: int, group_bytes: int) -> bytes:
-    """The encoding of a complete subtree.
+    """Interleave the parent nodes and content of a complete subtree into its combined encoding.
 
     Args:
-        pairs: in pre-order.
-        content: all of it.
-        groups: how many, a power of two.
-        group_bytes: length of each.
+        pairs: the parent nodes, in pre-order.
+        content: the subtree's whole content.
+        groups: number of chunk groups, a power of two.
+        group_bytes: size of each group.
     """
     pair_view, content_view = memoryview(pairs), memoryview(content)
     items, pair_at, leaf_at = [], 0, 0

@@ -1,6 +1,6 @@
-"""Orders of pairs: level by level as an engine computes them, and in pre-order or post-order as outboards keep them.
+"""Reordering of parent nodes (pairs) between level order, which engines produce, and an outboard's pre- or post-order.
 
-The pairs of a complete subtree stand together in either order, so whole blocks of them move at once (spec bao C3, C4).
+The nodes of a complete subtree are contiguous in both outboard orders, so they are moved as a block (spec bao C3, C4).
 """
 
 from collections.abc import Callable, Iterator
@@ -19,7 +19,7 @@ Order = Literal["pre", "post"]
 Layout = Literal["level", "pre", "post"]
 
 BLOCK_GROUPS_MAX = 1024
-"""Of a block that is moved at once (estimate; more of them save nothing)."""
+"""Maximum number of groups in a subtree whose nodes are reordered as one block. Estimate; more saves nothing."""
 
 
 @cache
@@ -29,7 +29,7 @@ def _split(count: int) -> Struct:
 
 @cache
 def _sequence(groups: int, layout: Layout) -> tuple[int, ...]:
-    """For each pair of a complete subtree in this layout, its index in the layout level by level."""
+    """Return the level-order index of each parent node of a complete subtree, in the order of `layout`."""
     if layout == "level" or groups == 1:
         return tuple(range(groups - 1))
     found: list[int] = []
@@ -37,7 +37,7 @@ def _sequence(groups: int, layout: Layout) -> tuple[int, ...]:
     def visit(first: int, count: int) -> None:
         if count == 1:
             return
-        # Level by level: pairs over two groups first. Those over `count` groups begin where narrower ones end.
+        # In level order, the nodes over two groups come first; those over `count` groups follow all narrower ones.
         own = groups - 2 * groups // count + first // count
         if layout == "pre":
             found.append(own)
@@ -57,12 +57,12 @@ def _mover(groups: int, source: Layout, target: Layout) -> Callable[[tuple[bytes
 
 
 def reordered(pairs: Bytes, source: Layout, target: Layout) -> bytes:
-    """The pairs of a complete subtree in another order.
+    """Return the parent nodes of a complete subtree in another order.
 
     Args:
-        pairs: `2^n - 1` pairs.
-        source: their order.
-        target: the order wanted.
+        pairs: `2^n - 1` parent nodes.
+        source: their current order.
+        target: the required order.
     """
     count = len(pairs) // PAIR_BYTES
     if count < 2 or source == target:
@@ -72,12 +72,12 @@ def reordered(pairs: Bytes, source: Layout, target: Layout) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class PairBlock:
-    """Pairs with their place: all of a complete subtree, or the one on top of any.
+    """Parent nodes with their position in the tree: all nodes of a complete subtree, or the top node of any subtree.
 
     Attributes:
-        first: first group of the subtree.
-        end: the group behind its last one.
-        pairs: level by level if there are several.
+        first: index of the subtree's first chunk group.
+        end: index after its last group.
+        pairs: the nodes, in level order if there are several.
     """
 
     first: int
@@ -85,21 +85,21 @@ class PairBlock:
     pairs: bytes
 
     def in_order(self, order: Order) -> bytes:
-        """The pairs as an outboard of this order keeps them."""
+        """Return the parent nodes as an outboard of this order stores them."""
         return reordered(self.pairs, "level", order)
 
     def offset(self, order: Order, groups: int) -> int:
-        """Where they begin in an outboard without header over so many groups."""
+        """Return the block's byte offset in a headerless outboard for a tree of `groups` chunk groups."""
         if order == "pre":
             return PAIR_BYTES * pre_position(self.first, self.end, groups)
         return PAIR_BYTES * (post_position(self.first, self.end) + 1) - len(self.pairs)
 
 
 def blocks(groups: int) -> Iterator[tuple[int, int, bool]]:
-    """A tree over so many groups cut into blocks, in pre-order.
+    """Split a tree of `groups` chunk groups into blocks of parent nodes, in pre-order.
 
     Yields:
-        first group, end group, and whether it is a complete subtree as a whole; else only the pair on top is meant.
+        first group, end group, and whether the block is a whole complete subtree rather than only its top node.
     """
     stack = [(0, groups)]
     while stack:
@@ -114,20 +114,20 @@ def blocks(groups: int) -> Iterator[tuple[int, int, bool]]:
 
 
 def converted(pairs: Bytes, size: int, chunk_log: int, source: Order, target: Order) -> bytearray:
-    """An outboard without header in the other order.
+    """Convert a headerless outboard between pre-order and post-order.
 
     Args:
         pairs: the outboard.
-        size: bytes of the content.
-        chunk_log: group exponent.
-        source: its order.
-        target: the order wanted.
+        size: the content size in bytes.
+        chunk_log: log2 of the chunks per group.
+        source: its current order.
+        target: the required order.
 
     Returns:
-        a new outboard; not copied into `bytes` again, because it can be large.
+        a new outboard, which is not copied to `bytes` because it can be large.
 
     Raises:
-        WrongArgument: an outboard for content of this size has another length.
+        WrongArgument: the outboard's length does not match the content size.
     """
     if len(pairs) != pairs_bytes(size, chunk_log):
         raise WrongArgument(f"an outboard for {size} bytes has {pairs_bytes(size, chunk_log)} bytes, not {len(pairs)}")

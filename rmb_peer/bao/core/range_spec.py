@@ -1,7 +1,7 @@
-"""Selections on the wire, in the form that iroh-blobs 0.34 uses (spec bao C10).
+"""Wire format of chunk selections and blob requests, as in iroh-blobs 0.34 (spec bao C10).
 
-A range spec is the first boundary of a selection and the distance of each further one from the one before; numbers are
-variable-length integers of seven bits per byte.
+A range spec is the first boundary of a selection, followed by the distance from each boundary to the next. Numbers are
+varints with seven bits per byte.
 """
 
 from dataclasses import dataclass
@@ -13,28 +13,28 @@ from rmb_peer.bao.core.selection import BOUNDARY_MAX, ChunkRanges
 from rmb_peer.protocol.leb128 import unsigned
 
 NUMBERS_MAX = 2**16
-"""Of one message; no honest request needs more. Estimate."""
+"""Maximum number of integers in one decoded message; no legitimate request needs more. Estimate."""
 
 _VARINT_BYTES_MAX = 10  # 64 bits in groups of seven
 
 
 def spans_of(selection: ChunkRanges) -> list[int]:
-    """The run-length form of a selection."""
+    """Return a selection in run-length form: its first boundary, then the distances between boundaries."""
     boundaries = selection.boundaries
     return [*boundaries[:1], *(high - low for low, high in pairwise(boundaries))]
 
 
 def encode_range_spec(selection: ChunkRanges) -> bytes:
-    """The serialised form: the count of numbers, then the numbers."""
+    """Encode a selection as a range spec: a count, then the run lengths, all as varints."""
     spans = spans_of(selection)
     return b"".join(map(unsigned, (len(spans), *spans)))
 
 
 def decode_range_spec(data: bytes) -> ChunkRanges:
-    """Read one range spec and nothing behind it.
+    """Decode one range spec into a selection.
 
     Raises:
-        BadRangeSpec: it is none.
+        BadRangeSpec: the data is malformed or has trailing bytes.
     """
     reader = _Reader(data)
     selection = reader.range_spec()
@@ -44,12 +44,12 @@ def decode_range_spec(data: bytes) -> ChunkRanges:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request for one or several blobs that belong together.
+    """An iroh-blobs request for chunks of one blob, or of a sequence of related blobs.
 
     Attributes:
         root: hash of the first blob.
-        specs: pairs of (count, selection): so many positions after the previous change the selection takes effect; the
-            last one holds for ever.
+        specs: (count, selection) entries. Each selection takes effect `count` blobs after the previous one, and the
+            last applies to all remaining blobs.
     """
 
     root: bytes
@@ -57,11 +57,11 @@ class Request:
 
     @classmethod
     def single(cls, root: bytes, selection: ChunkRanges) -> "Request":
-        """A request for one blob and nothing of further ones."""
+        """Create a request for the selected chunks of a single blob."""
         return cls(root, ((0, selection), (1, ChunkRanges())))
 
     def selection(self, position: int) -> ChunkRanges:
-        """What is asked of the blob at this position."""
+        """Return the chunks requested from the blob at this position in the sequence."""
         current = ChunkRanges()
         starts = accumulate(count for count, _ in self.specs)
         for start, (_, selection) in zip(starts, self.specs, strict=True):
@@ -71,7 +71,7 @@ class Request:
         return current
 
     def encoded(self) -> bytes:
-        """The request as a message."""
+        """Encode the request in the iroh-blobs wire format."""
         parts = [b"\0", self.root, unsigned(len(self.specs))]
         for count, selection in self.specs:
             parts += [unsigned(count), encode_range_spec(selection)]
@@ -79,10 +79,10 @@ class Request:
 
     @classmethod
     def decoded(cls, data: bytes) -> "Request":
-        """Read a request and nothing behind it.
+        """Decode a request from the iroh-blobs wire format.
 
         Raises:
-            BadRangeSpec: it is none.
+            BadRangeSpec: the data is malformed or has trailing bytes.
         """
         reader = _Reader(data)
         if reader.take(1) != b"\0":
@@ -94,7 +94,7 @@ class Request:
 
 
 class _Reader:
-    """Takes numbers from the front of a message."""
+    """Sequential reader of varints and range specs from a message."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data

@@ -1,6 +1,6 @@
-"""Reading and seeking in content that is proven while it is read (spec bao B4).
+"""Random access to stored content, which is verified as it is read (spec bao B4).
 
-Only what lies on the path to the wanted bytes is read and checked.
+Only the nodes on the path to the requested bytes are read and verified.
 """
 
 from rmb_peer.bao.core.check import Check, Subtree, children
@@ -12,15 +12,15 @@ from rmb_peer.bao.core.store import Store
 
 
 class VerifiedReader:
-    """Random access to proven content.
+    """Seekable reader that verifies content against a root hash as it reads.
 
     Args:
-        store: content and pairs.
-        root: trusted hash.
-        engine: computes; the fastest one by default.
+        store: the content and the parent nodes.
+        root: the trusted root hash.
+        engine: the BLAKE3 engine; the fastest one by default.
 
     Raises:
-        WrongArgument: the root hash has a wrong length.
+        WrongArgument: the root hash has the wrong length.
     """
 
     def __init__(self, store: Store, root: bytes, engine: Engine | None = None) -> None:
@@ -34,43 +34,43 @@ class VerifiedReader:
 
     @property
     def size(self) -> int | None:
-        """Size of the content, once the last chunk was checked (B3, rule 5)."""
+        """The content size, or None until the last chunk has verified it (spec bao B3, rule 5)."""
         return self._store.size if self._size_is_proven else None
 
     def tell(self) -> int:
-        """Where the next read begins."""
+        """Return the current read position."""
         return self._position
 
     def seek(self, position: int) -> None:
-        """Go to a position, which may lie beyond the end. Nothing is read yet.
+        """Set the read position, which may be beyond the end. Nothing is read yet.
 
         Raises:
-            WrongArgument: it is negative.
+            WrongArgument: the position is negative.
         """
         if position < 0:
             raise WrongArgument("a position must not be negative")
         self._position = position
 
     def seek_from_end(self, distance: int) -> None:
-        """Go to a position relative to the end, which is proven first.
+        """Verify the content size, and set the read position relative to the end.
 
         Args:
-            distance: from the end; negative for positions before it.
+            distance: offset from the end; negative for positions before it.
 
         Raises:
-            HashMismatch: the last chunk, or a pair on the way to it, is wrong.
-            Truncated: it is incomplete.
+            HashMismatch: the last chunk, or a parent node on the path to it, is corrupt.
+            Truncated: one of them is incomplete.
             WrongArgument: the position would be negative.
         """
         self._prove_size()
         self.seek(self._store.size + distance)
 
     def read(self, length: int) -> bytes:
-        """Proven content from the position on; less than asked for at the end only.
+        """Read and verify `length` bytes from the current position; fewer only at the end of the content.
 
         Raises:
-            HashMismatch: something needed is wrong. The position stays where it was.
-            Truncated: something needed is incomplete.
+            HashMismatch: a required item is corrupt. The position is unchanged.
+            Truncated: a required item is incomplete.
             WrongArgument: the length is negative.
         """
         if length < 0:
@@ -89,7 +89,7 @@ class VerifiedReader:
             pieces.append(piece)
             position += len(piece)
         if self._position + length > self._store.size:
-            self._prove_size()  # a read that ends early tells the end
+            self._prove_size()  # a short read reveals the size
         self._position = position
         return b"".join(pieces)
 
@@ -98,7 +98,7 @@ class VerifiedReader:
             self._group(self._store.groups - 1)
 
     def _group(self, group: int) -> bytes:
-        """Content of one group, after checking everything on the way to it."""
+        """Return the content of one chunk group, after verifying the path from the root to it."""
         if self._failed is not None:  # a walk that failed must not be continued (B4)
             raise self._failed
         while not self._path[-1].first <= group < self._path[-1].end:

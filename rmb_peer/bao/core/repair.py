@@ -1,8 +1,8 @@
-"""What to do about damage: pairs that can be computed again, and content that must be fetched again.
+"""Repair planning: determines which parent nodes can be recomputed and which content must be fetched again.
 
-An outboard is redundant: a pair is also what its children's pairs hash to, and what its content hashes to. So a damaged
-pair mostly heals without any help; only content has to come from elsewhere. Everything that the plan calls right was
-proven against the root hash.
+An outboard is redundant: a parent node can be recomputed from its children's nodes or from its content. So most damaged
+nodes can be repaired locally, and only content must come from elsewhere. Every node in a plan has been verified against
+the root hash.
 """
 
 from dataclasses import dataclass, field
@@ -18,23 +18,23 @@ from rmb_peer.bao.core.selection import ChunkRanges
 from rmb_peer.bao.core.store import Read
 
 _FIT = 2**20
-"""Content of a damaged subtree is read in pieces of this size."""
+"""Size of the pieces in which the content of a damaged subtree is read."""
 
 
 @dataclass(slots=True)
 class Plan:
-    """What a repair has to do.
+    """The steps needed to repair stored content and its outboard.
 
     Attributes:
-        pairs: right pairs to write into the outboard.
-        missing: subtrees whose content must be fetched again, with their right CVs.
+        pairs: verified parent nodes to write into the outboard.
+        missing: subtrees whose content must be fetched again, with their expected hashes.
     """
 
     pairs: list[PairBlock] = field(default_factory=list)
     missing: list[Subtree] = field(default_factory=list)
 
     def selection(self, check: Check) -> ChunkRanges:
-        """The chunks to fetch."""
+        """Return the chunks that must be fetched."""
         ranges = []
         for subtree in self.missing:
             start, length = check.span(subtree)
@@ -42,15 +42,15 @@ class Plan:
         return ChunkRanges.of(ranges)
 
     def fetch_bytes(self, check: Check) -> int:
-        """How much content that is."""
+        """Return the number of content bytes that must be fetched."""
         return sum(check.span(subtree)[1] for subtree in self.missing)
 
 
 class Planner:
-    """Turns findings into a plan.
+    """Builder of a repair plan from the findings of a check.
 
     Args:
-        check: whose findings; its store is read again where something is damaged.
+        check: the check that produced the findings; its store is read again where it is damaged.
     """
 
     def __init__(self, check: Check) -> None:
@@ -58,7 +58,7 @@ class Planner:
         self.plan = Plan()
 
     def add(self, finding: Finding) -> None:
-        """Take one finding, in any order."""
+        """Add the repair steps for one finding to the plan. Findings may be added in any order."""
         todo = [finding]
         while todo:
             found = todo.pop()
@@ -70,7 +70,7 @@ class Planner:
                 todo += reversed(self._heal(found.subtree))
 
     def _heal(self, subtree: Subtree) -> list[Finding]:
-        """Find the right pair of a subtree; the answer is what is known of its children then."""
+        """Plan the repair of a subtree's damaged parent node, and return the findings that remain for its children."""
         pair = self._guessed_pair(subtree)
         if pair is not None:
             self.plan.pairs.append(PairBlock(subtree.first, subtree.end, pair))
@@ -83,7 +83,7 @@ class Planner:
         return []
 
     def _guessed_pair(self, subtree: Subtree) -> bytes | None:
-        """The pair, if each half is either as stored or what the child's own pair, or content, says."""
+        """Try to reconstruct a parent node from its stored and recomputed child hashes; return None if none match."""
         stored = self._check.store.pair(subtree.first, subtree.end)
         if len(stored) < PAIR_BYTES:
             stored = bytes(PAIR_BYTES)
@@ -94,7 +94,7 @@ class Planner:
         return None
 
     def _own_cv(self, child: Subtree) -> bytes | None:
-        """The CV of a subtree by what is stored right below it, right or wrong."""
+        """Compute a subtree's hash from its stored top node or leaf content, unverified; None if that is truncated."""
         store, engine = self._check.store, self._check.engine
         if child.end - child.first > 1:
             pair = store.pair(child.first, child.end)
@@ -104,7 +104,7 @@ class Planner:
         return subtree_cv(engine, content, start // CHUNK_BYTES, root=False) if len(content) == length else None
 
     def _differs(self, block: PairBlock) -> bool:
-        """Whether the store has other pairs there."""
+        """Return whether the stored parent nodes differ from those in `block`."""
         store = self._check.store
         if len(block.pairs) == PAIR_BYTES:
             return store.pair(block.first, block.end) != block.pairs
@@ -112,15 +112,15 @@ class Planner:
 
 
 def proven_blocks(check: Check, subtree: Subtree, content: Read) -> list[PairBlock] | None:
-    """All pairs of a subtree computed from content, if that content is right.
+    """Recompute all parent nodes of a subtree from content, and verify them against the subtree's expected hash.
 
     Args:
-        check: knows store and engine.
-        subtree: which, with its right CV.
-        content: reads the content, at its place in the whole.
+        check: provides the store and the engine.
+        subtree: the subtree, with its expected hash.
+        content: reads the content, at offsets relative to the whole blob.
 
     Returns:
-        the pairs; `None` if this is not the content of the subtree.
+        the parent nodes; `None` if the content is incomplete or does not match.
     """
     start, length = check.span(subtree)
     encoder = OutboardEncoder(check.store.chunk_log, check.engine, start // CHUNK_BYTES)

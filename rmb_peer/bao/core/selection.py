@@ -1,4 +1,4 @@
-"""Selections: sets of chunk indices given by boundaries (spec bao C6)."""
+"""Selections: sets of chunk indices, represented by the boundaries of their ranges (spec bao C6)."""
 
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -10,15 +10,15 @@ from rmb_peer.bao.core.errors import WrongArgument
 from rmb_peer.bao.core.geometry import chunk_count
 
 BOUNDARY_MAX = 2**64 - 1
-"""Boundaries are 64-bit numbers on the wire (C10)."""
+"""Largest boundary of a chunk range; boundaries are 64-bit numbers on the wire (spec bao C10)."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChunkRanges:
-    """A set of chunk indices. Each boundary toggles between unselected, the state before the first, and selected.
+    """A set of chunk indices, stored as boundaries that alternately start and end a selected range.
 
     Attributes:
-        boundaries: strictly increasing; a list of odd length ends in an unbounded range.
+        boundaries: strictly increasing; with an odd number of them, the last range is unbounded.
 
     Raises:
         WrongArgument: the boundaries are not strictly increasing, or do not fit into 64 bits.
@@ -34,7 +34,10 @@ class ChunkRanges:
 
     @classmethod
     def of(cls, ranges: Iterable[tuple[int, int | None]]) -> "ChunkRanges":
-        """The union of ranges `[start, end)` in any order; an end of `None` is unbounded, empty ranges are ignored."""
+        """Return the union of `[start, end)` ranges in any order.
+
+        `None` is an unbounded end; empty ones are ignored.
+        """
         merged: list[tuple[int, int | None]] = []
         for start, end in sorted((r for r in ranges if r[1] is None or r[0] < r[1]), key=lambda r: r[0]):
             if merged and (merged[-1][1] is None or start <= merged[-1][1]):
@@ -47,7 +50,7 @@ class ChunkRanges:
 
     @classmethod
     def of_bytes(cls, start: int, length: int) -> "ChunkRanges":
-        """The chunks that a slice of content covers; no bytes at all are treated as one (B5).
+        """Return the chunks that cover a byte range. A length of 0 is treated as 1 (spec bao B5).
 
         Raises:
             WrongArgument: start or length is negative.
@@ -58,7 +61,7 @@ class ChunkRanges:
         return cls.of([(start // CHUNK_BYTES, end)])
 
     def ranges(self) -> list[tuple[int, int | None]]:
-        """The ranges `[start, end)`; only the last end can be `None`, for unbounded."""
+        """Return the selected `[start, end)` ranges. The last end is `None` if that range is unbounded."""
         b = self.boundaries
         return [(b[i], b[i + 1] if i + 1 < len(b) else None) for i in range(0, len(b), 2)]
 
@@ -69,17 +72,17 @@ class ChunkRanges:
         return bool(bisect_right(self.boundaries, chunk) % 2)
 
     def touches(self, start: int, end: int) -> bool:
-        """Whether any chunk of the non-empty range `[start, end)` is selected."""
+        """Return whether any chunk of the non-empty range `[start, end)` is selected."""
         place = bisect_right(self.boundaries, start)
         return bool(place % 2) or (place < len(self.boundaries) and self.boundaries[place] < end)
 
     def covers(self, start: int, end: int) -> bool:
-        """Whether every chunk of the non-empty range `[start, end)` is selected."""
+        """Return whether every chunk of the non-empty range `[start, end)` is selected."""
         place = bisect_right(self.boundaries, start)
         return bool(place % 2) and (place == len(self.boundaries) or self.boundaries[place] >= end)
 
     def clipped(self, size: int) -> "ChunkRanges":
-        """What is selected of content of this size: a selection beyond the end selects the last chunk (C6)."""
+        """Clip the selection to `size` bytes of content. A range past the end selects the last chunk (spec bao C6)."""
         chunks = chunk_count(size)
         if not self.touches(chunks, BOUNDARY_MAX + 1):
             return self
@@ -87,18 +90,18 @@ class ChunkRanges:
         return ChunkRanges.of([*below, (chunks - 1, chunks)])
 
     def union(self, other: "ChunkRanges") -> "ChunkRanges":
-        """What either of two selections selects."""
+        """Return the union of two selections."""
         return ChunkRanges.of([*self.ranges(), *other.ranges()])
 
     def covering_groups(self, chunk_log: int) -> "ChunkRanges":
-        """Rounded outwards to whole groups (C6)."""
+        """Return the selection rounded outwards to whole chunk groups (spec bao C6)."""
         group = 1 << chunk_log
         return ChunkRanges.of(
             (start // group * group, None if end is None else -(-end // group) * group) for start, end in self.ranges()
         )
 
     def contained_groups(self, chunk_log: int) -> "ChunkRanges":
-        """Rounded inwards to whole groups: those that who holds these chunks can prove (C6)."""
+        """Return the selection rounded inwards to whole groups, which these chunks can prove (spec bao C6)."""
         group = 1 << chunk_log
         return ChunkRanges.of(
             (-(-start // group) * group, None if end is None else end // group * group) for start, end in self.ranges()

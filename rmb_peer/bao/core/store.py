@@ -1,9 +1,10 @@
-"""Where the items of stored content are: in a file with its outboard, or in a combined encoding (spec bao B4).
+"""Access to stored content and its hash tree, as a file with an outboard or as a combined encoding (spec bao B4).
 
-A store answers three questions: the pair of a node, a piece of content, and all of a complete subtree at once. It reads
-through functions that are handed in; `check` and `extract` verify what it returns.
+A store reads three things: one parent node, a piece of content, or a whole complete subtree. It does not verify them;
+`check` and `extract` do.
 
-A reading function takes offset and length and returns that many bytes, fewer only at the end.
+It reads through functions supplied by the caller. Such a function takes an offset and a length, and returns that many
+bytes, or fewer only at the end.
 """
 
 from abc import ABC, abstractmethod
@@ -28,12 +29,12 @@ Read = Callable[[int, int], Bytes]
 
 
 class Store(ABC):
-    """Content and pairs under a claimed size.
+    """Unverified random access to content and the parent nodes of its hash tree.
 
     Attributes:
-        size: claimed size of the content.
-        chunk_log: group exponent of the pairs that are kept.
-        groups: number of groups, under the claimed size.
+        size: the claimed content size.
+        chunk_log: log2 of the chunks per group in the stored tree.
+        groups: number of groups, assuming the claimed size.
     """
 
     def __init__(self, size: int, chunk_log: int) -> None:
@@ -43,31 +44,31 @@ class Store(ABC):
 
     @abstractmethod
     def pair(self, first: int, end: int) -> bytes:
-        """The pair of the node over groups `[first, end)`; less than 64 bytes if it is missing."""
+        """Read the parent node over groups `[first, end)`; fewer than 64 bytes if the data is truncated."""
 
     @abstractmethod
     def content(self, start: int, length: int) -> Bytes:
-        """Content within one group, less than that many bytes if some are missing."""
+        """Read a range of content within one chunk group; fewer bytes if the data is truncated."""
 
     @abstractmethod
     def block(self, first: int, groups: int) -> tuple[bytes, Bytes]:
-        """Pairs in pre-order and content of a complete subtree of whole groups; fewer bytes if some are missing."""
+        """Read the parent nodes (in pre-order) and content of a complete subtree of full groups; short if truncated."""
 
     def block_pairs(self, first: int, groups: int) -> bytes:
-        """Pairs in pre-order of a complete subtree of whole groups; fewer bytes if some are missing."""
+        """Read the parent nodes of a complete subtree of full groups, in pre-order; short if truncated."""
         return self.block(first, groups)[0]
 
 
 class OutboardStore(Store):
-    """Content and its outboard.
+    """A store whose content and outboard (hash tree) are separate.
 
     Args:
         content: reads the content.
         outboard: reads the outboard.
-        size: claimed size of the content.
-        chunk_log: group exponent of the outboard.
-        order: of its pairs.
-        pairs_at: where the pairs begin in it: 8 if it has a header.
+        size: the claimed content size.
+        chunk_log: log2 of the chunks per group in the outboard.
+        order: the order of its parent nodes.
+        pairs_at: byte offset of the first parent node: 8 if the outboard has a header.
     """
 
     def __init__(
@@ -80,7 +81,7 @@ class OutboardStore(Store):
         self.pairs_at = pairs_at
 
     def position(self, block: PairBlock) -> int:
-        """Where the pairs of a block begin in the outboard."""
+        """Return the byte offset of a block of parent nodes in the outboard."""
         return self.pairs_at + block.offset(self.order, self.groups)
 
     def pair(self, first: int, end: int) -> bytes:
@@ -102,23 +103,23 @@ class OutboardStore(Store):
 
 
 def store_with_header(content: Read, outboard: Read, chunk_log: int = 0) -> OutboardStore:
-    """Content and a pre-order outboard that begins with the size (B2).
+    """Create a store from content and a pre-order outboard that starts with a size header (spec bao B2).
 
     Raises:
-        Truncated: the header is not complete.
+        Truncated: the header is incomplete.
     """
     return OutboardStore(content, outboard, _header(outboard), chunk_log, "pre", HEADER_BYTES)
 
 
 class CombinedStore(Store):
-    """A combined encoding.
+    """A store backed by a combined encoding, in which parent nodes and content are interleaved.
 
     Args:
-        encoding: reads it.
-        chunk_log: its group exponent.
+        encoding: reads the encoding.
+        chunk_log: log2 of its chunks per group.
 
     Raises:
-        Truncated: the header is not complete.
+        Truncated: the header is incomplete.
     """
 
     def __init__(self, encoding: Read, chunk_log: int = 0) -> None:
@@ -126,11 +127,11 @@ class CombinedStore(Store):
         self._encoding = encoding
 
     def _position(self, first: int, end: int) -> int:
-        """Where the encoding of the subtree over these groups begins (B4)."""
+        """Return the byte offset in the encoding of the subtree over groups `[first, end)` (spec bao B4)."""
         size = group_bytes(self.chunk_log)
         low, high, position = 0, self.groups, HEADER_BYTES
         while (low, high) != (first, end):
-            middle = low + left_count(high - low)  # the caller asks for nodes of this tree only
+            middle = low + left_count(high - low)  # callers request only nodes that exist
             position += PAIR_BYTES
             if first < middle:
                 high = middle
@@ -161,6 +162,6 @@ def _header(read: Read) -> int:
 
 
 def bytes_reader(data: Bytes) -> Read:
-    """A reading function over bytes in memory."""
+    """Return a `read(offset, length)` function over bytes in memory."""
     view = memoryview(data).cast("B")
     return lambda offset, length: view[offset : offset + length]

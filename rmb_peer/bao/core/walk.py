@@ -1,7 +1,7 @@
-"""The walk over a selection: which pairs and which pieces of content follow each other (spec bao B5, C7).
+"""Pre-order traversal of the hash tree over a selection, which defines the order of an encoding (spec bao B5, C7).
 
-Encoder and decoder take the same walk, one writing and the other reading, and both check: every node carries the CV
-that its parent promised.
+The extractor and the decoder share this traversal, and both verify it: every node carries the chaining value (CV) that
+its parent specifies.
 """
 
 from typing import NamedTuple
@@ -18,13 +18,13 @@ class Node(NamedTuple):
     """A subtree that contains selected chunks.
 
     Attributes:
-        first: its first chunk.
-        chunks: how many.
-        cv: what its CV must be.
+        first: index of its first chunk.
+        chunks: its number of chunks.
+        cv: its expected chaining value.
         is_root: whether it is the whole tree.
-        is_leaf: whether its content is the next item; else its pair is.
-        start: first byte of content below it.
-        length: bytes of content below it, under the claimed size.
+        is_leaf: whether the next item is its content, rather than its parent node.
+        start: byte offset of its content.
+        length: bytes of its content, assuming the claimed size.
     """
 
     first: int
@@ -37,29 +37,29 @@ class Node(NamedTuple):
 
     @property
     def item_bytes(self) -> int:
-        """Length of the next item."""
+        """The encoded size of this node's item: the content of a leaf, or 64 bytes for a parent."""
         return self.length if self.is_leaf else PAIR_BYTES
 
     def damage(self, kind: Kind) -> Damage:
-        """The report when its item fails (part D)."""
+        """Return the `Damage` that describes a failure of this node's item (spec bao D)."""
         number = self.first if self.is_leaf else node_number(self.first, self.chunks)
         return Damage(kind, "leaf" if self.is_leaf else "parent", self.start, self.length, number)
 
     def matches(self, engine: Engine, item: Bytes) -> bool:
-        """Whether its item is what the CV promises."""
+        """Return whether `item` (leaf content or a parent node) hashes to this node's expected chaining value."""
         if self.is_leaf:
             return subtree_cv(engine, item, self.first, self.is_root) == self.cv
         return engine.parent(item, self.is_root) == self.cv
 
 
 class Walk:
-    """The state of a walk: the subtrees still to visit.
+    """State of a pre-order traversal of the selected part of a hash tree.
 
     Args:
-        root: trusted hash.
-        size: claimed size of the content.
-        chunk_log: group exponent.
-        selection: what is wanted, not clipped.
+        root: the trusted root hash.
+        size: the claimed content size.
+        chunk_log: log2 of the chunks per group.
+        selection: the requested chunks, not yet clipped to the size.
     """
 
     def __init__(self, root: bytes, size: int, chunk_log: int, selection: ChunkRanges) -> None:
@@ -70,13 +70,13 @@ class Walk:
         chunks = chunk_count(size)
         self._chunks = chunks
         self.last_chunk_seen = False
-        """Whether an item with the last chunk was passed: then the size is proven (B3, rule 5)."""
+        """Whether the last chunk has been verified, which proves the size (spec bao B3, rule 5)."""
         if self._selection:
             self._stack.append((0, chunks, root))
 
     @property
     def node(self) -> Node | None:
-        """The next subtree, or `None` at the end."""
+        """The next subtree to visit, or `None` when the traversal is complete."""
         while self._stack:
             first, count, cv = self._stack[-1]
             if self._selection.touches(first, first + count):
@@ -87,21 +87,21 @@ class Walk:
         return None
 
     def passed_pair(self, node: Node, pair: Bytes) -> None:
-        """The pair of the next node is right: its children come next."""
+        """Descend into the children of the current node, whose child hashes `pair` have been verified."""
         self._stack.pop()
         left = left_count(node.chunks)
         self._stack.append((node.first + left, node.chunks - left, bytes(pair[CV_BYTES:])))
         self._stack.append((node.first, left, bytes(pair[:CV_BYTES])))
 
     def passed_whole(self, node: Node) -> None:
-        """Everything below the next node is right."""
+        """Advance past the current node, whose whole subtree has been verified."""
         self._stack.pop()
         self.last_chunk_seen |= node.first + node.chunks == self._chunks
 
     def batch_bytes(self, node: Node, chunks_max: int) -> int | None:
-        """Length of the encoding of a subtree that can be checked at once, or `None` if it is not such a subtree.
+        """Return the encoded length of a subtree that can be verified in one engine call, otherwise `None`.
 
-        That is a complete tree of several whole groups, selected as a whole, which is not the root.
+        Such a subtree is a complete tree of several full groups that is fully selected and is not the root.
         """
         if (
             node.is_leaf

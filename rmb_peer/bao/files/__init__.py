@@ -1,1 +1,1 @@
-"""Files and streams around `rmb_peer.bao.core`: reading, writing, threads, progress. No rule of Bao is here."""
+"""File and stream I/O, threading and progress reporting for the algorithms in `rmb_peer.bao.core`."""

@@ -1,4 +1,4 @@
-"""Checking files in several threads."""
+"""Multi-threaded verification of files against their outboards."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -9,13 +9,13 @@ from rmb_peer.bao.files.parallel import in_order
 
 
 def findings(check: Check, threads: int, advance: Advance, start: Subtree | None = None) -> Iterator[Finding]:
-    """All findings about a store, in the order of content.
+    """Verify a store with several threads, and yield the findings in content order.
 
     Args:
-        check: what is checked; its store is read by several threads at once.
-        threads: how many.
-        advance: told about progress.
-        start: only this subtree.
+        check: the check to run; several threads read its store at once.
+        threads: number of threads.
+        advance: progress callback.
+        start: verify only this subtree.
 
     Raises:
         OSError: reading failed.

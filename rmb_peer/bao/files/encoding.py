@@ -1,6 +1,6 @@
-"""Outboards of files and streams.
+"""Multi-threaded computation of outboards for files and streams.
 
-Threads hash whole batches; the core puts them together.
+Threads hash whole batches, and the core combines the results.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -15,24 +15,24 @@ from rmb_peer.bao.files.parallel import in_order
 from rmb_peer.bao.files.reading import FileBytes
 
 Advance = Callable[[int], None]
-"""Told how many more bytes of content are done."""
+"""Progress callback, called with the number of additional content bytes processed."""
 
 
 class PairSink(Protocol):
-    """Keeps pairs."""
+    """Destination for the parent nodes (pairs) that an encoder produces."""
 
     def put(self, block: PairBlock) -> None:
-        """Keep some."""
+        """Store a block of parent nodes."""
 
 
 class PlacedPairs:
-    """Pairs of content of known size, each put to its place: in memory, or through a function that writes at an offset.
+    """Sink for content of known size, which writes each block of parent nodes at its final offset in the outboard.
 
     Args:
-        size: bytes of the content.
-        chunk_log: group exponent.
-        order: of the outboard.
-        write: takes offset and bytes.
+        size: the content size in bytes.
+        chunk_log: log2 of the chunks per group.
+        order: the order of the outboard.
+        write: called with an offset and the bytes to write there.
     """
 
     def __init__(self, size: int, chunk_log: int, order: Order, write: Callable[[int, bytes], None]) -> None:
@@ -45,7 +45,7 @@ class PlacedPairs:
 
 
 class CollectedPairs:
-    """Pairs of content whose size is known only at its end."""
+    """Sink for content of unknown size, which collects the parent nodes in memory in post-order."""
 
     def __init__(self) -> None:
         self._pairs = bytearray()
@@ -54,12 +54,12 @@ class CollectedPairs:
         self._pairs += block.in_order("post")
 
     def outboard(self, size: int, chunk_log: int, order: Order) -> bytearray:
-        """All of them, in this order."""
+        """Return the collected parent nodes as an outboard in the given order."""
         return self._pairs if order == "post" else converted(self._pairs, size, chunk_log, "post", order)
 
 
 def outboard_buffer(size: int, chunk_log: int, order: Order) -> tuple[bytearray, PlacedPairs]:
-    """Room for an outboard in memory, and a sink that fills it."""
+    """Allocate an in-memory outboard, and return it with a sink that fills it."""
     buffer = bytearray(pairs_bytes(size, chunk_log))
 
     def write(offset: int, pairs: bytes) -> None:
@@ -71,18 +71,18 @@ def outboard_buffer(size: int, chunk_log: int, order: Order) -> tuple[bytearray,
 def encode_file(
     file: FileBytes, size: int, chunk_log: int, sink: PairSink, engine: Engine, threads: int, advance: Advance
 ) -> Encoded:
-    """Hash the first `size` bytes of a file, and keep their pairs.
+    """Hash the first `size` bytes of a file, and write their parent nodes to `sink`.
 
     Returns:
-        root and size; `blocks` is empty, as all pairs went to the sink.
+        the root hash and size. `blocks` is empty, because all nodes went to the sink.
 
     Raises:
-        ContentChanged: the file is shorter.
+        ContentChanged: the file is shorter than `size`.
         OSError: reading or writing failed.
     """
     encoder = OutboardEncoder(chunk_log, engine)
     batch = encoder.batch_bytes
-    whole = max(0, size - 1) // batch  # batches that more content follows
+    whole = max(0, size - 1) // batch  # all batches except the last
 
     def hashed(index: int) -> bytes:
         content = file.read_exactly_at(index * batch, batch)
@@ -98,15 +98,15 @@ def encode_file(
 def encode_pieces(
     pieces: Iterable[bytes], chunk_log: int, sink: PairSink, engine: Engine, threads: int, advance: Advance
 ) -> Encoded:
-    """Hash a stream, and keep its pairs.
+    """Hash a stream, write its parent nodes to `sink`, and return the root hash and size.
 
     Args:
-        pieces: of one batch each, `engine.levels_chunks_max` chunks; only the last one may be shorter.
-        chunk_log: group exponent.
-        sink: keeps the pairs.
-        engine: computes.
-        threads: how many work at once.
-        advance: told about progress.
+        pieces: one batch each, of `engine.levels_chunks_max` chunks; only the last may be shorter.
+        chunk_log: log2 of the chunks per group.
+        sink: receives the parent nodes.
+        engine: the BLAKE3 engine.
+        threads: number of threads.
+        advance: progress callback.
 
     Raises:
         OSError: reading or writing failed.

@@ -1,6 +1,6 @@
-"""Work in several threads with results in order.
+"""Thread pool helper that returns results in submission order.
 
-Engines release the interpreter lock while they compute, so threads are enough.
+Engines release the GIL while they compute, so threads are enough.
 """
 
 import os
@@ -12,17 +12,17 @@ from typing import TypeVar
 T = TypeVar("T")
 
 THREADS_DEFAULT = min(4, os.cpu_count() or 1)
-"""More than four are faster than most disks (estimate)."""
+"""Default number of hashing threads. More than four would outrun most disks (estimate)."""
 
-_AHEAD = 2  # jobs under way or finished for each thread: enough that none waits, and memory stays bounded
+_AHEAD = 2  # jobs submitted per thread and not yet consumed: keeps threads busy and memory bounded
 
 
 def in_order(jobs: Iterable[Callable[[], T]], threads: int) -> Iterator[T]:
-    """The results of jobs, in their order.
+    """Run jobs in a thread pool, and yield their results in the order of the jobs.
 
     Args:
-        jobs: taken one by one, not far ahead of the results that were consumed.
-        threads: how many work at once; 1 works in the caller's thread.
+        jobs: consumed lazily, only slightly ahead of the results.
+        threads: number of threads; with 1, the jobs run in the caller's thread.
     """
     if threads == 1:
         for job in jobs:

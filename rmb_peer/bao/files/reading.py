@@ -1,4 +1,4 @@
-"""Content from files and streams, in pieces."""
+"""Positional file I/O, and reading of streams in pieces."""
 
 import os
 from collections.abc import Iterator
@@ -8,18 +8,18 @@ from typing import BinaryIO, Self
 
 
 class ContentChanged(Exception):
-    """A file became shorter while it was read."""
+    """Error raised when a file shrinks while it is being read."""
 
 
 class FileBytes:
-    """A regular file that several threads read at any offset.
+    """A regular file with positional reads and writes, which several threads can use at once.
 
     Args:
-        path: where it is.
+        path: the file's path.
         writable: whether `write_at` will be used.
 
     Raises:
-        OSError: it cannot be opened, or is no regular file.
+        OSError: the file cannot be opened, or is not a regular file.
     """
 
     def __init__(self, path: Path, writable: bool = False) -> None:
@@ -29,11 +29,11 @@ class FileBytes:
 
     @property
     def size(self) -> int:
-        """Its length now."""
+        """The file's current size in bytes."""
         return os.fstat(self._descriptor).st_size
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """Bytes from an offset on, fewer than asked for at the end only.
+        """Read `length` bytes at an offset; fewer only at the end of the file.
 
         Raises:
             OSError: reading failed.
@@ -49,10 +49,10 @@ class FileBytes:
         return b"".join(pieces)
 
     def read_exactly_at(self, offset: int, length: int) -> bytes:
-        """Bytes from an offset on, all of them.
+        """Read exactly `length` bytes at an offset.
 
         Raises:
-            ContentChanged: the file ends before.
+            ContentChanged: the file is too short.
             OSError: reading failed.
         """
         data = self.read_at(offset, length)
@@ -61,7 +61,7 @@ class FileBytes:
         return data
 
     def write_at(self, offset: int, data: bytes) -> None:
-        """Replace bytes.
+        """Write all of `data` at an offset.
 
         Raises:
             OSError: writing failed.
@@ -72,23 +72,23 @@ class FileBytes:
             view, offset = view[written:], offset + written
 
     def resize(self, size: int) -> None:
-        """Cut the file, or lengthen it with zero bytes.
+        """Truncate the file to `size`, or extend it with zero bytes.
 
         Raises:
-            OSError: it is not possible.
+            OSError: resizing failed.
         """
         os.ftruncate(self._descriptor, size)
 
     def sync(self) -> None:
-        """Wait until what was written is on the disk.
+        """Flush written data to the disk (fsync).
 
         Raises:
-            OSError: it cannot be.
+            OSError: flushing failed.
         """
         os.fsync(self._descriptor)
 
     def close(self) -> None:
-        """Give the file back."""
+        """Close the file."""
         self._file.close()
 
     def __enter__(self) -> Self:
@@ -98,11 +98,11 @@ class FileBytes:
         self.close()
 
 
-_OFFSET_END = 2**63  # what the system's file offsets can say; a damaged header can claim more
+_OFFSET_END = 2**63  # limit of the system's file offsets; a damaged header can claim more
 
 
 def stream_pieces(stream: BinaryIO, piece_bytes: int) -> Iterator[bytes]:
-    """A stream in pieces of equal length; only the last one may be shorter.
+    """Yield a stream in pieces of `piece_bytes`; only the last may be shorter.
 
     Raises:
         OSError: reading failed.
@@ -122,7 +122,7 @@ def _read_fully(stream: BinaryIO, length: int) -> bytes:
 
 
 def stream_as_it_comes(stream: BinaryIO, piece_bytes_max: int) -> Iterator[bytes]:
-    """A stream in pieces as they arrive, so that nobody waits for a full one.
+    """Yield a stream's data as soon as it arrives, in pieces of at most `piece_bytes_max`.
 
     Raises:
         OSError: reading failed.

@@ -1,6 +1,6 @@
-"""Carrying out a repair plan on files: pairs are written, content is taken from another copy or from an encoding.
+"""Execution of a repair plan on files: writes parent nodes, and restores content from another copy or an encoding.
 
-Nothing is written that was not proven against the root hash.
+Only data that has been verified against the root hash is written.
 """
 
 from collections.abc import Iterable
@@ -27,13 +27,13 @@ from rmb_peer.bao.files.reading import FileBytes
 
 @dataclass(slots=True)
 class Repaired:
-    """What a repair did.
+    """The result of a repair.
 
     Attributes:
-        pairs: how many pairs were written.
-        content_bytes: how many bytes of content were written.
-        fetched_bytes: how many bytes were read from the other copy, or taken from the encoding.
-        missing: subtrees that stay damaged.
+        pairs: number of parent nodes written.
+        content_bytes: bytes of content written.
+        fetched_bytes: bytes read from the other copy or from the encoding.
+        missing: subtrees that remain damaged.
     """
 
     pairs: int
@@ -43,14 +43,14 @@ class Repaired:
 
 
 class Repair:
-    """Writes into a file and its outboard.
+    """Executor of a repair plan, which writes verified data into a file and its outboard.
 
     Args:
-        check: of the two files.
-        store: where the outboard's pairs are.
-        content: the file.
-        outboard: the file with the pairs.
-        plan: what to do.
+        check: the check of the two files.
+        store: gives the positions of the parent nodes in the outboard.
+        content: the content file.
+        outboard: the outboard file.
+        plan: the repair plan.
     """
 
     def __init__(self, check: Check, store: OutboardStore, content: FileBytes, outboard: FileBytes, plan: Plan) -> None:
@@ -62,7 +62,7 @@ class Repair:
         self.done = Repaired(0, 0, 0, list(plan.missing))
 
     def write_pairs(self) -> None:
-        """Write the pairs that are known without any help.
+        """Write the parent nodes that the planner recomputed locally into the outboard.
 
         Raises:
             OSError: writing failed.
@@ -80,7 +80,7 @@ class Repair:
         self.done.content_bytes += len(data)
 
     def take_from_copy(self, copy: FileBytes) -> None:
-        """Take what is missing from another copy of the content, which need not be right everywhere.
+        """Restore the missing content from another copy, skipping subtrees that are damaged there too.
 
         Raises:
             OSError: reading or writing failed.
@@ -89,8 +89,8 @@ class Repair:
 
     def _take_subtree(self, subtree: Subtree, read: Read) -> bool:
         start, length = self._check.span(subtree)
-        if length > self._check.engine.levels_chunks_max * CHUNK_BYTES:  # more than a unit of the check
-            # Too much to hold: it is proven as a whole first, which gives its pairs; under them piece after piece.
+        if length > self._check.engine.levels_chunks_max * CHUNK_BYTES:  # larger than one work unit
+            # Too large for memory: verify it as a whole to get its parent nodes, then copy it unit by unit.
             blocks = proven_blocks(self._check, subtree, self._counted(read))
             for block in blocks or ():
                 self._put(block)
@@ -114,15 +114,15 @@ class Repair:
         return counted
 
     def take_from_encoding(self, pieces: Iterable[bytes]) -> None:
-        """Take what is missing from an encoding of exactly the planned selection, with its header.
+        """Restore the missing content from an encoding of exactly the planned selection, including its header.
 
         Args:
             pieces: the encoding.
 
         Raises:
-            HashMismatch: an item is wrong. What came before it was written.
-            Truncated: it ends too early. What came before was written.
-            WrongArgument: it is for content of another size.
+            HashMismatch: an item is corrupt. The items before it have been written.
+            Truncated: the encoding ends early. The complete items have been written.
+            WrongArgument: the encoding is for content of a different size.
             OSError: reading or writing failed.
         """
         size, header = self._store.size, bytearray()
@@ -140,7 +140,7 @@ class Repair:
             header += piece[:missing]
             if len(header) < HEADER_BYTES:
                 continue
-            # Another size would be another tree, and its pairs would have no place in this outboard.
+            # A different size means a different tree, whose nodes do not belong in this outboard.
             if missing > 0 and int.from_bytes(header, "little") != size:
                 raise WrongArgument(f"the encoding is for content of another size than {size} bytes")
             for proven in decoder.feed(piece[missing:] if missing > 0 else piece):
@@ -161,10 +161,10 @@ class Repair:
             self._put(block)
 
     def sync(self) -> None:
-        """Wait until everything is on the disk.
+        """Flush the content file and the outboard to the disk (fsync).
 
         Raises:
-            OSError: it cannot be.
+            OSError: flushing failed.
         """
         self._content.sync()
         self._outboard.sync()

@@ -4,5 +4,5 @@ from importlib.resources import files
 
 
 def wasm() -> bytes:
-    """The built module."""
+    """Return the bytes of the WebAssembly module `blake3.wasm`."""
     return files(__name__).joinpath("blake3.wasm").read_bytes()

@@ -1,10 +1,10 @@
-"""Writes the source of the BLAKE3 kernel, `blake3.wat`, and builds `blake3.wasm` from it.
+"""Generator of the BLAKE3 kernel's source, `blake3.wat`, and of `blake3.wasm`, which is built from it.
 
-Run from the repository root: ``python -m rmb_peer.bao.kernel.generate [OUTPUT_FOLDER]``. A test runs the same function
-into a temporary folder and compares, so the committed files cannot drift.
+Run from the repository root: ``python -m rmb_peer.bao.kernel.generate [OUTPUT_FOLDER]``. A test generates both files in
+a temporary directory and compares them, so the committed files cannot drift.
 
-WebAssembly text has no macros, and the seven rounds are the same few lines 224 times: that is why a script writes it.
-The rules of the hash are spec bao A2 to A4; `core/engines/wasm_layout.py` says what the functions do.
+The source is generated because WebAssembly text has no macros, and the seven rounds repeat the same few lines 224
+times. The hash is specified in spec bao A2 to A4; `core/engines/wasm_layout.py` documents the exported functions.
 """
 
 import sys
@@ -25,11 +25,11 @@ from rmb_peer.bao.core.engines.wasm_layout import INPUT, LANES, MEMORY_PAGES, OU
 FOLDER = Path(__file__).parent
 
 STEPS_APART = 2
-"""Distance between the beginnings of independent quarter steps. Measured: 1 to 3 are alike; 0 and over 4 are slower."""
+"""Instructions between the starts of interleaved quarter rounds. Measured: 1 to 3 are alike; 0 and over 4 slower."""
 
 HALF_TURN = "2 3 0 1 6 7 4 5 10 11 8 9 14 15 12 13"
 EIGHTH_TURN = "1 2 3 0 5 6 7 4 9 10 11 8 13 14 15 12"
-"""Rotations by 16 and 8 bits move whole bytes: one shuffle instead of two shifts and a union."""
+"""Byte shuffle masks for rotating by 16 and by 8 bits, which replace two shifts and an OR."""
 
 
 def _constant(word: int) -> str:
@@ -37,9 +37,9 @@ def _constant(word: int) -> str:
 
 
 def _quarter_step(a: int, b: int, c: int, d: int, x: int, y: int) -> Iterator[str]:
-    """The eight assignments of one quarter step on state words a to d with message words x and y (A2, step 3)."""
+    """Yield the eight assignments of a quarter round on state words a to d and message words x, y (spec bao A2)."""
     for word, first, second in ((x, 16, 12), (y, 8, 7)):
-        # First the word, which is there long before `b`.
+        # Add the message word first: it is available long before `b`.
         yield f"(local.set $v{a} (i32x4.add (i32x4.add (local.get $v{a}) (local.get $m{word})) (local.get $v{b})))"
         yield _xor_rotate(d, a, first)
         yield f"(local.set $v{c} (i32x4.add (local.get $v{c}) (local.get $v{d})))"
@@ -60,10 +60,10 @@ def _xor_rotate(target: int, other: int, bits: int) -> str:
 
 
 def _rounds() -> Iterator[str]:
-    """The seven rounds on the state `$v` and the message `$m`.
+    """Yield the instructions of the seven rounds on the state `$v` and the message `$m`.
 
-    The four quarter steps of a half are independent. Each begins `STEPS_APART` assignments after the one before: there
-    is always one that need not wait, and few values are under way at once (they have to fit into sixteen registers).
+    The four quarter rounds of each half are independent, and each starts `STEPS_APART` assignments after the previous
+    one. So one is always ready to run, and few values are live at once (they must fit into sixteen registers).
     """
     for number, order in enumerate(SCHEDULE, 1):
         for half, places in enumerate((COLUMNS, DIAGONALS)):
@@ -77,7 +77,7 @@ def _rounds() -> Iterator[str]:
 
 
 def _transposed(rows: Sequence[str]) -> Iterator[str]:
-    """Exchange rows and columns of four vectors in place."""
+    """Yield instructions that transpose the 4x4 matrix in four vector locals, in place."""
     a, b, c, d = rows
     for target, words, first, second in (
         ("$low_ab", (0, 4, 1, 5), a, b),
@@ -94,7 +94,7 @@ def _transposed(rows: Sequence[str]) -> Iterator[str]:
 
 
 def _begin_lanes() -> Iterator[str]:
-    """Address and counter of the input of each lane."""
+    """Yield instructions that set each lane's input address and chunk counter."""
     for lane in range(LANES):
         yield f"(local.set $at{lane} (i32.add (local.get $in) (i32.mul (local.get $stride) (i32.const {lane}))))"
         yield (
@@ -107,7 +107,7 @@ def _begin_lanes() -> Iterator[str]:
 
 
 def _load_message() -> Iterator[str]:
-    """The sixteen words of a block of every lane, as sixteen vectors."""
+    """Yield instructions that load the 16 words of each lane's block into 16 vectors."""
     for quarter in range(4):
         words = [f"$m{4 * quarter + lane}" for lane in range(LANES)]
         for lane, word in enumerate(words):
@@ -116,7 +116,7 @@ def _load_message() -> Iterator[str]:
 
 
 def _begin_state() -> Iterator[str]:
-    """The state before the first round (A2, step 1)."""
+    """Yield instructions that initialise the compression state before the first round (spec bao A2, step 1)."""
     yield from (f"(local.set $v{i} (local.get $h{i}))" for i in range(8))
     yield from (f"(local.set $v{8 + i} {_constant(IV[i])})" for i in range(4))
     yield "(local.set $v12 (local.get $counter_low))"
@@ -126,7 +126,7 @@ def _begin_state() -> Iterator[str]:
 
 
 def _store() -> Iterator[str]:
-    """Eight vectors of words become a CV for each lane."""
+    """Yield instructions that store the eight result vectors as one chaining value per lane."""
     for half in range(2):
         words = [f"$h{4 * half + lane}" for lane in range(LANES)]
         yield from _transposed(words)
@@ -143,7 +143,7 @@ def _locals() -> str:
 
 
 def source() -> str:
-    """The text of the module."""
+    """Return the WebAssembly text of the kernel."""
 
     def lines(parts: Iterator[str], depth: int) -> str:
         return ("\n" + "  " * depth).join(parts)
@@ -212,7 +212,7 @@ def source() -> str:
 
 
 def generate(output: Path) -> None:
-    """Write `blake3.wat` and `blake3.wasm` into an existing folder."""
+    """Write `blake3.wat` and `blake3.wasm` into an existing directory."""
     from wasmtime import wat2wasm
 
     text = source()

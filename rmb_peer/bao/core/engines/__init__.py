@@ -1,4 +1,4 @@
-"""Engines: ways to compute many BLAKE3 compressions at once, behind one small interface."""
+"""BLAKE3 engines: interchangeable implementations that compute many compressions per call."""
 
 from rmb_peer.bao.core.engines.base import Bytes, Engine
 from rmb_peer.bao.core.engines.choosing import (

@@ -1,6 +1,6 @@
-"""What an engine offers: the compressions of BLAKE3, many at a time (spec bao A3, A4).
+"""The interface of a BLAKE3 engine, which computes many compressions per call (spec bao A3, A4).
 
-Trees are built above this interface. Several threads may use an engine at once.
+Trees are built on top of this interface. An engine may be used by several threads at once.
 """
 
 from abc import ABC, abstractmethod
@@ -9,15 +9,15 @@ from typing import ClassVar
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES
 
 Bytes = bytes | bytearray | memoryview
-"""Bytes that are only read; a `memoryview` is one-dimensional, contiguous and of format `B`."""
+"""Read-only input bytes. A `memoryview` must be one-dimensional, contiguous and of format `B`."""
 
 
 class Engine(ABC):
-    """Chaining values (CVs) of chunks and parents.
+    """A BLAKE3 implementation that computes the chaining values (CVs) of chunks and parent nodes.
 
     Attributes:
-        name: what users see and choose.
-        levels_chunks_max: how many chunks `levels` takes at most; a power of two, and not less than the largest group.
+        name: the name by which users select the engine.
+        levels_chunks_max: maximum chunks per call of `levels`; a power of two, at least the largest group size.
     """
 
     name: ClassVar[str]
@@ -25,11 +25,11 @@ class Engine(ABC):
 
     @abstractmethod
     def chunks(self, data: Bytes, first_chunk: int) -> bytes:
-        """The CVs of whole chunks that are not the root.
+        """Return the non-root chaining values of consecutive full chunks.
 
         Args:
-            data: a whole number of chunks of 1024 bytes, of any length.
-            first_chunk: index of the first one in the content, below 2^54.
+            data: any number of 1024-byte chunks.
+            first_chunk: index of the first chunk in the content, below 2^54.
 
         Returns:
             32 bytes for each chunk.
@@ -37,35 +37,35 @@ class Engine(ABC):
 
     @abstractmethod
     def parents(self, pairs: Bytes) -> bytes:
-        """The CVs of parents that are not the root.
+        """Return the non-root chaining values of parent nodes.
 
         Args:
-            pairs: 64 bytes for each.
+            pairs: 64 bytes for each node.
 
         Returns:
-            32 bytes for each.
+            32 bytes for each node.
         """
 
     @abstractmethod
     def chunk(self, data: Bytes, index: int, root: bool) -> bytes:
-        """The CV of one chunk of 0 to 1024 bytes, which is the root if it is all there is (A3)."""
+        """Return the chaining value of one chunk of 0 to 1024 bytes; with `root`, the root hash (spec bao A3)."""
 
     @abstractmethod
     def parent(self, pair: Bytes, root: bool) -> bytes:
-        """The CV of one parent (A4)."""
+        """Return the chaining value of one parent node; with `root`, the root hash (spec bao A4)."""
 
     def levels(self, data: Bytes, first_chunk: int, chunk_log: int) -> bytes:
-        """All CVs of a complete subtree, from the groups upwards; none of them is the root.
+        """Return all non-root chaining values (CVs) of a complete subtree, level by level from the groups upwards.
 
-        Read as pairs, all but the last CV are the pairs that an outboard stores for this subtree, level by level.
+        All but the last CV, taken in pairs, are the parent nodes that an outboard stores for this subtree.
 
         Args:
-            data: `2^n` whole chunks, at most `levels_chunks_max` of them.
-            first_chunk: index of the first one, divisible by `2^n`.
-            chunk_log: exponent of the group size, not above `n`.
+            data: `2^n` full chunks, at most `levels_chunks_max`.
+            first_chunk: index of the first chunk, divisible by `2^n`.
+            chunk_log: log2 of the chunks per group, at most `n`.
 
         Returns:
-            the CVs of the groups, of their parents, and so on; the last 32 bytes are the CV of the whole.
+            the CVs of the groups, then of their parents, and so on; the last 32 bytes are the CV of the subtree.
         """
         row = self.chunks(data, first_chunk)
         for _ in range(chunk_log):
@@ -78,6 +78,6 @@ class Engine(ABC):
 
 
 def levels_offset(data_bytes: int, chunk_log: int) -> int:
-    """Where the CVs of groups begin in the CVs of all levels, chunks included, of a complete subtree."""
+    """Return the byte offset of the group level in a complete subtree's chaining values, listed from the chunks up."""
     chunks = data_bytes // CHUNK_BYTES
     return 2 * CV_BYTES * (chunks - (chunks >> chunk_log))

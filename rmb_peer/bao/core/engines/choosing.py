@@ -1,7 +1,7 @@
-"""Which engine is used: the fastest one that is installed and computes right.
+"""Engine selection: uses the fastest BLAKE3 engine that is installed and passes a self-test.
 
-An engine is compared with known values of another implementation before it is used (spec bao E). One that cannot be
-made, or computes wrong, is passed over.
+Before use, an engine is checked against test vectors from another implementation (spec bao E). An engine that cannot be
+created or fails the check is skipped.
 """
 
 from collections.abc import Callable
@@ -16,13 +16,13 @@ _CHUNKS = (
     (65, 2**32, "0df9d8ae27e1a2516abee27dd019df735e1c1b81ed6ac0cd82d41d0378470200"),
     (1024, 2**54 - 1, "fe12dd509447134b6b7ec8de655a609c55bc7b7cb316fba39da93cd037f02367"),
 )
-"""Length, index and CV of chunks that are not the root."""
+"""Test vectors for non-root chunks: length, index and expected chaining value."""
 
 _SUBTREES = (
     (2**32 - 16, "4dd314d8ee247fe99dc9d7885c6e77464e6454baff0e3a2ebd1e93c315bc4c9a"),
     (2**32, "a0eb8ea636707a6f0e5f10b012648374065e5c15341f5d891144e72bdcb9dc7f"),
 )
-"""First index and CV of subtrees of sixteen chunks: on both sides of the place where 32 bits end."""
+"""Test vectors for 16-chunk subtrees on both sides of index 2^32: first index and expected chaining value."""
 
 _EMPTY_ROOT = "af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262"
 
@@ -35,7 +35,7 @@ _PAIR_ROOT = "0b1e4dd0c5da9fbf9e1303a3c9b38d71cdf3a335062ae2a472a7e17d6b791870"
 
 
 class EngineUnavailable(LocalError):
-    """This engine cannot be used here; the text says why and what to do."""
+    """Error for an engine that is unknown, not installed or faulty. The message gives the cause and the remedy."""
 
 
 def _without_kernel() -> Engine:
@@ -49,7 +49,7 @@ def _llvmlite() -> Engine:
 
 
 _MAKERS: dict[str, Callable[[], Engine]] = {"llvmlite": _llvmlite, "wasmtime": _without_kernel, "pure": PureEngine}
-"""The fastest first."""
+"""Engine factories by name, fastest first."""
 
 ENGINE_NAMES = tuple(_MAKERS)
 
@@ -60,7 +60,7 @@ _chosen: list[Engine] = []
 
 
 def provide_wasm(load: Callable[[], bytes]) -> None:
-    """Say where the bytes of the WebAssembly kernel come from; they are loaded when its engine is first made."""
+    """Register the loader of the WebAssembly kernel. It is called when the wasmtime engine is first created."""
 
     def make() -> Engine:
         from rmb_peer.bao.core.engines.wasmtime_engine import WasmtimeEngine
@@ -71,10 +71,10 @@ def provide_wasm(load: Callable[[], bytes]) -> None:
 
 
 def check_engine(engine: Engine) -> None:
-    """Compare an engine with known values.
+    """Check an engine against the BLAKE3 test vectors.
 
     Raises:
-        EngineUnavailable: it computes something else.
+        EngineUnavailable: the engine computes a wrong value.
     """
     content = bytes((7 * i + 13 * (i >> 8) + 5) % 256 for i in range(16 * CHUNK_BYTES))
     right = (
@@ -95,10 +95,10 @@ def check_engine(engine: Engine) -> None:
 
 
 def engine_named(name: str) -> Engine:
-    """The engine of this name, made and checked at most once.
+    """Return the engine with this name, creating and self-testing it on first use.
 
     Raises:
-        EngineUnavailable: there is no such engine, it is not installed, or it does not work here.
+        EngineUnavailable: the engine is unknown, is not installed, or does not work on this machine.
     """
     if name not in _MAKERS:
         raise EngineUnavailable(f"unknown BLAKE3 engine '{name}': choose one of {', '.join(ENGINE_NAMES)}")
@@ -114,10 +114,10 @@ def engine_named(name: str) -> Engine:
 
 
 def best_engine() -> Engine:
-    """The fastest engine that works here; chosen when it is asked for the first time.
+    """Return the fastest engine that works on this machine. The choice is made on the first call.
 
     Raises:
-        EngineUnavailable: not even plain Python computes right.
+        EngineUnavailable: even the pure Python engine fails its self-test.
     """
     if _chosen:
         return _chosen[0]
@@ -125,7 +125,7 @@ def best_engine() -> Engine:
         try:
             engine = engine_named(name)
         except EngineUnavailable:
-            continue  # the next one is slower, and right
+            continue  # fall back to the next slower engine
         _chosen[:] = [engine]
         return engine
     _chosen[:] = [engine_named(ENGINE_NAMES[-1])]
@@ -133,5 +133,5 @@ def best_engine() -> Engine:
 
 
 def chosen_engine_name() -> str | None:
-    """What `best_engine` has chosen, for a status report; `None` as long as nothing was hashed."""
+    """Return the name of the engine that `best_engine` chose, or `None` if it has not been called."""
     return _chosen[0].name if _chosen else None

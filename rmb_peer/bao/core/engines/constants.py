@@ -1,4 +1,4 @@
-"""The numbers of BLAKE3 that every engine shares (spec bao A1), and what follows from them before any data is known."""
+"""BLAKE3 constants shared by all engines (spec bao A1), and the tables derived from them."""
 
 BLOCK_BYTES = 64
 CHUNK_BYTES = 1024
@@ -17,7 +17,7 @@ _PERMUTATION = (2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8)
 
 
 def _schedule() -> tuple[tuple[int, ...], ...]:
-    """For each of the seven rounds, which word of the block stands at each of the sixteen places (A2, step 2)."""
+    """Return the message schedule: the order of the 16 block words in each of the 7 rounds (spec bao A2, step 2)."""
     order = tuple(range(16))
     rounds = [order]
     for _ in range(6):
@@ -30,4 +30,4 @@ SCHEDULE = _schedule()
 
 COLUMNS = ((0, 4, 8, 12), (1, 5, 9, 13), (2, 6, 10, 14), (3, 7, 11, 15))
 DIAGONALS = ((0, 5, 10, 15), (1, 6, 11, 12), (2, 7, 8, 13), (3, 4, 9, 14))
-"""The state words of the quarter steps (A2, table). The four of a line are independent of each other."""
+"""State word indices of the quarter rounds (spec bao A2). The four in each tuple are independent of each other."""

@@ -1,4 +1,4 @@
-"""What the engines share that run one kernel over many equal inputs: the single chunk and the single parent."""
+"""Base class of the engines that run one SIMD kernel over many inputs of equal length."""
 
 from abc import abstractmethod
 
@@ -7,19 +7,19 @@ from rmb_peer.bao.core.engines.constants import BLOCK_BYTES, CHUNK_END, CHUNK_ST
 
 
 class KernelEngine(Engine):
-    """An engine made of one function, `_many`."""
+    """An engine that implements single chunks and parent nodes in terms of one batch function, `_many`."""
 
     @abstractmethod
     def _many(self, data: Bytes, count: int, blocks: int, counter: int, step: int, *flags_and_length: int) -> bytes:
-        """The CVs of `count` inputs of `blocks` blocks each.
+        """Return the chaining values of `count` inputs of `blocks` blocks each.
 
         Args:
-            data: the inputs, one after another.
-            count: how many.
-            blocks: of 64 bytes in each.
-            counter: of the first input.
-            step: from one counter to the next.
-            flags_and_length: flags of every, the first and the last block; length of the last block in bytes.
+            data: the concatenated inputs.
+            count: number of inputs.
+            blocks: number of 64-byte blocks per input.
+            counter: chunk counter of the first input.
+            step: increment of the counter from one input to the next.
+            flags_and_length: flags of every block, of the first and of the last; the last block's length in bytes.
         """
 
     def chunk(self, data: Bytes, index: int, root: bool) -> bytes:

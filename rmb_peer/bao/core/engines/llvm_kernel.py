@@ -1,13 +1,13 @@
-"""The BLAKE3 kernel as LLVM IR (spec bao A2 to A4): an input for each 32-bit lane of a vector of the machine.
+"""Generator of the BLAKE3 kernel as LLVM IR (spec bao A2 to A4). Each 32-bit SIMD lane hashes one input.
 
-The text has two functions, with the meaning that `wasm_layout` documents:
+The IR defines two functions, whose meaning `wasm_layout` documents:
 
     void many(ptr in, i64 count, i64 blocks, i64 counter, i64 step, i32 flags, i32 first_flags, i32 last_flags,
               i32 last_length, ptr out)
     void levels(ptr in, i64 count, i64 counter, ptr out)
 
-Nothing is read beyond the inputs: lanes without an input repeat the last one. Up to `lanes - 1` CVs are written behind
-the output.
+Nothing is read beyond the inputs: lanes without an input repeat the last one. Up to `lanes - 1` chaining values are
+written past the end of the output.
 """
 
 from collections.abc import Sequence
@@ -30,7 +30,7 @@ Lanes = Literal[4, 8, 16]
 
 
 def build(lanes: Lanes) -> str:
-    """The text of the module for vectors of so many lanes."""
+    """Return the LLVM IR of the kernel for vectors with this number of lanes."""
     bits = 32 * lanes
     return "\n".join(
         (
@@ -38,14 +38,14 @@ def build(lanes: Lanes) -> str:
             "declare void @llvm.prefetch.p0(ptr, i32, i32, i32)",
             _Many(lanes).text(),
             _LEVELS,
-            # Some machines prefer narrower vectors for fear of a lower clock; a long run of them is worth it.
+            # Some CPUs default to narrower vectors to avoid a lower clock; long runs still gain from full width.
             f'attributes #0 = {{ nounwind "prefer-vector-width"="{bits}" "min-legal-vector-width"="{bits}" }}',
         )
     )
 
 
 class _Many:
-    """Writes the text of `many`, line by line, in static single assignment."""
+    """Generator of the LLVM IR of the function `many`, in static single assignment form."""
 
     def __init__(self, lanes: Lanes) -> None:
         self._lanes = lanes
@@ -76,7 +76,7 @@ class _Many:
         )
 
     def _transposed(self, rows: list[str]) -> list[str]:
-        """Rows and columns exchanged: halves, quarters, … of neighbouring rows change places."""
+        """Emit a transpose of a square matrix of vectors, by swapping ever smaller blocks; return the new rows."""
         lanes = self._lanes
         distance = lanes // 2
         while distance:
@@ -104,7 +104,7 @@ class _Many:
         return self._let(f"call {vector} {function}({vector} {a}, {vector} {a}, {vector} {self._splat(bits)})")
 
     def _compressed(self, h: list[str], m: list[str], tail: list[str]) -> list[str]:
-        """The compression function in every lane (A2)."""
+        """Emit the BLAKE3 compression function for all lanes, and return the eight result vectors (spec bao A2)."""
         v = [*h, *(self._splat(value) for value in IV[:4]), *tail]
         for order in SCHEDULE:
             for half, places in enumerate((COLUMNS, DIAGONALS)):
@@ -121,7 +121,7 @@ class _Many:
         return [self._xor(v[index], v[index + 8]) for index in range(8)]
 
     def _message(self) -> list[str]:
-        """The sixteen words of a block of every lane, as sixteen vectors."""
+        """Emit the loads of each lane's current block, and return its 16 words as 16 vectors."""
         lanes = self._lanes
         words = []
         for part in range(16 // lanes):
@@ -129,8 +129,8 @@ class _Many:
             for lane in range(lanes):
                 at = self._let(f"getelementptr i8, ptr %lane{lane}, i64 %offset")
                 if part == 0:
-                    # The machine does not follow sixteen streams by itself. What the lane reads one turn later is asked
-                    # for now; measured on content that is in no cache: 1.7 times as fast, and better than 256 bytes.
+                    # Hardware prefetchers do not follow 16 streams, so prefetch this lane's next input. Measured on
+                    # uncached content: 1.7 times as fast, and better than a distance of 256 bytes.
                     ahead = self._let(f"getelementptr i8, ptr {at}, i64 %turn")
                     self._line(f"call void @llvm.prefetch.p0(ptr {ahead}, i32 0, i32 3, i32 1)")
                 part_at = self._let(f"getelementptr i8, ptr {at}, i64 {4 * lanes * part}")
@@ -139,7 +139,7 @@ class _Many:
         return words
 
     def _counters(self) -> tuple[str, str]:
-        """Low and high half of the counter of every lane."""
+        """Emit each lane's chunk counter, and return the vectors of its low and high 32 bits."""
         lanes = self._lanes
         wide = f"<{lanes} x i64>"
         zeros = f"<{lanes} x i32> zeroinitializer"
@@ -156,7 +156,7 @@ class _Many:
         return low, high
 
     def text(self) -> str:
-        """The whole function."""
+        """Return the complete LLVM IR of `many`."""
         lanes, vector = self._lanes, self._vector
         self._line(
             "define void @many(ptr %in, i64 %count, i64 %blocks, i64 %counter, i64 %step, i32 %flags, "
@@ -210,7 +210,7 @@ class _Many:
         return "\n".join(self._lines)
 
     def _store(self) -> None:
-        """Eight vectors of words become a CV for each lane."""
+        """Emit the stores that turn the eight result vectors into one chaining value per lane."""
         lanes, vector = self._lanes, self._vector
         at = self._let(f"mul i64 %base, {CV_BYTES}")
         target = self._let(f"getelementptr i8, ptr %out, i64 {at}")

@@ -1,6 +1,6 @@
-"""The engine that compiles LLVM IR for exactly this machine with llvmlite: an optional extra, the fastest.
+"""The fastest BLAKE3 engine, an optional extra: LLVM IR compiled for the host CPU with llvmlite.
 
-It reads the caller's bytes where they lie, and a call releases the interpreter lock while it computes.
+It reads the caller's bytes without copying them, and releases the GIL while it computes.
 """
 
 import ctypes
@@ -29,7 +29,7 @@ _LEVELS = ctypes.CFUNCTYPE(None, _POINTER, _U64, _U64, _POINTER)
 
 
 class _Buffer(ctypes.Structure):
-    """`Py_buffer`; part of the stable interface since Python 3.11."""
+    """CPython's `Py_buffer` struct, part of the stable ABI since Python 3.11."""
 
     _fields_ = (
         ("address", ctypes.c_void_p),
@@ -56,14 +56,14 @@ _SIMPLE = 0  # PyBUF_SIMPLE: one-dimensional, contiguous, read only is enough
 
 
 def lanes_of(features: "Mapping[str, bool]") -> llvm_kernel.Lanes:
-    """How many 32-bit lanes the widest vectors of a machine have."""
+    """Return the number of 32-bit lanes in the widest vectors that these CPU features provide."""
     if features.get("avx512f") and features.get("avx512vl"):
         return 16
     return 8 if features.get("avx2") else 4  # SSE2 and NEON: 4
 
 
 class LlvmliteEngine(KernelEngine):
-    """Vector code of the full width of the machine."""
+    """BLAKE3 engine that JIT-compiles SIMD code for the host CPU's full vector width."""
 
     name = "llvmlite"
     levels_chunks_max = 4096
@@ -80,7 +80,7 @@ class LlvmliteEngine(KernelEngine):
         )
         module = llvm.parse_assembly(llvm_kernel.build(self.lanes))
         module.verify()
-        # Kept alive: the functions below are its memory.
+        # Keep a reference: this object owns the memory of the functions below.
         self._code = llvm.create_mcjit_compiler(module, machine)
         self._code.finalize_object()
         self._many_at = _MANY(self._code.get_function_address("many"))

@@ -1,6 +1,6 @@
-"""BLAKE3's compressions in plain Python: the readable reference, and the last resort.
+"""BLAKE3 compression in pure Python: the readable reference implementation, and the last fallback.
 
-It follows spec bao A2 to A4, line by line, and is about a thousand times slower than the others.
+It follows spec bao A2 to A4 line by line, and is about a thousand times slower than the other engines.
 """
 
 import struct
@@ -29,21 +29,21 @@ _STEPS = tuple(
     for order in SCHEDULE
     for index, places in enumerate(COLUMNS + DIAGONALS)
 )
-"""All 56 quarter steps of a compression: four places in the state, two in the block."""
+"""The 56 quarter rounds of a compression, each as four state indices and two message word indices."""
 
 
 def compress(h: tuple[int, ...], block: bytes, counter: int, length: int, flags: int) -> tuple[int, ...]:
-    """The compression function (A2).
+    """Apply the BLAKE3 compression function to one block (spec bao A2).
 
     Args:
-        h: chaining value of eight words.
+        h: the input chaining value, eight words.
         block: 64 bytes.
-        counter: index of the chunk, or 0 for a parent.
+        counter: index of the chunk, or 0 for a parent node.
         length: bytes of the block that are not padding.
-        flags: sum of flags.
+        flags: the sum of the flags.
 
     Returns:
-        eight words.
+        the output chaining value, eight words.
     """
     m = _BLOCK.unpack(block)
     v = [*h, *IV[:4], counter & _WORD, counter >> 32, length, flags]
@@ -66,7 +66,7 @@ def compress(h: tuple[int, ...], block: bytes, counter: int, length: int, flags:
 
 
 class PureEngine(Engine):
-    """No compiled code at all."""
+    """BLAKE3 engine in pure Python, which needs no compiled code."""
 
     name = "pure"
 

@@ -1,8 +1,8 @@
-"""Fast calls of WebAssembly functions without parameters and results.
+"""Low-overhead calls of WebAssembly functions that have no parameters and no results.
 
-The ordinary call of the wasmtime package checks the type of the function each time and takes 13 microseconds; this one
-takes 2. `wasmtime_func_call_unchecked` is public in wasmtime.h; the way to it through the package is private. Where it
-is missing, the ordinary call is used.
+The wasmtime package's normal call checks the function's type each time and takes 13 microseconds; this one takes 2.
+`wasmtime_func_call_unchecked` is public in wasmtime.h, but the package exposes it only privately. If it is missing, the
+normal call is used.
 """
 
 import ctypes
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 
 def caller(store: "Store", function: "Func") -> Callable[[], object]:
-    """Something that calls a function without parameters and results.
+    """Return a fast callable for a WebAssembly function that has no parameters and no results.
 
     Args:
-        store: where the function lives; it must outlive the answer.
-        function: of a module.
+        store: the function's wasmtime store, which must outlive the callable.
+        function: an exported function.
     """
     try:
         from wasmtime import _ffi
@@ -33,7 +33,7 @@ def caller(store: "Store", function: "Func") -> Callable[[], object]:
 
     def direct() -> None:
         if call(context, handle, values, 0, trap_at) or trap:
-            function(store)  # fails again, and says why
+            function(store)  # repeat as a checked call, to raise the real error
             raise RuntimeError("a WebAssembly call failed")
 
     return direct

@@ -1,7 +1,7 @@
-"""The engine that runs the WebAssembly kernel with wasmtime: the default.
+"""The default BLAKE3 engine, which runs the WebAssembly kernel with wasmtime.
 
-wasmtime compiles the module when the engine is made. A call releases the interpreter lock while it computes.
-`wasm_layout` describes the functions and the memory of the module.
+wasmtime compiles the module when the engine is created. Calls release the GIL while they compute. `wasm_layout`
+describes the module's functions and memory.
 """
 
 import atexit
@@ -34,7 +34,7 @@ _INPUT_MAX = wasm_layout.INPUT_BYTES_MAX
 
 
 class _Instance:
-    """One memory with its code: used by one thread at a time."""
+    """An instance of the WebAssembly kernel with its own memory, used by one thread at a time."""
 
     def __init__(self, compiler: "Compiler", module: "Module") -> None:
         from wasmtime import Func, Instance, Memory, Store
@@ -47,16 +47,16 @@ class _Instance:
         )
         if not isinstance(memory, Memory):
             raise TypeError("the module does not export its memory")
-        # The size of the memory is fixed, so its place is, too.
+        # The memory has a fixed size, so it never moves.
         self._memory = memoryview(memory.get_buffer_ptr(self._store)).cast("B")
 
     def close(self) -> None:
-        """Give back everything; the instance is of no use afterwards."""
+        """Release the instance's memory and wasmtime store."""
         self._memory.release()
         self._store.close()
 
     def many(self, data: Bytes, count: int, blocks: int, counter: int, step: int, *flags_and_length: int) -> bytes:
-        """CVs of `count` inputs of `blocks` blocks each."""
+        """Return the chaining values of `count` inputs of `blocks` blocks each."""
         _COMMAND.pack_into(self._memory, 0, count, blocks, counter, step, *flags_and_length, 0)
         self._memory[_INPUT : _INPUT + len(data)] = data
         self._many()
@@ -82,7 +82,7 @@ class _Instance:
 
 
 class WasmtimeEngine(KernelEngine):
-    """SIMD code on every platform that wasmtime has a wheel for, whatever the version of Python.
+    """BLAKE3 engine that runs WebAssembly SIMD code, on any platform with a wasmtime wheel and any Python version.
 
     Args:
         kernel: the bytes of the built module.
@@ -96,12 +96,12 @@ class WasmtimeEngine(KernelEngine):
         from wasmtime import Engine as Compiler
 
         settings = Config()
-        settings.cranelift_opt_level = "none"  # its optimiser would undo the order of instructions of the source
+        settings.cranelift_opt_level = "none"  # the optimiser would undo the kernel's instruction order
         self._compiler = Compiler(settings)
         self._module = Module(self._compiler, kernel)
         self._all: list[_Instance] = []
         self._idle: list[_Instance] = []  # append and pop are atomic: no lock is needed
-        # wasmtime's objects complain when they outlive its modules at the end of the process.
+        # wasmtime objects raise errors if they outlive the package's modules at interpreter exit.
         atexit.register(self._close)
 
     def _close(self) -> None:
