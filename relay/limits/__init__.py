@@ -1,15 +1,16 @@
-"""How much a client may do.
+"""Rate limits and connection limits for the relay's clients.
 
 | Limit | File |
 |---|---|
-| messages and bytes per second of a twin | `twin_rates`, on `token_bucket` |
-| frames and bytes per minute of a twin, as other relays have it (with a flag) | `windows` |
-| claims of ids, posts of other relays, questions for keys, per address | `address_rates`, on `token_bucket` |
-| connections of an address, sessions of a twin, links of a relay | `occupancy` |
-| whose address counts behind a proxy | `client_address` |
+| messages and bytes per second of a twin | `twin_rates`, using `token_bucket` |
+| frames and bytes per minute of a twin, as in other relay implementations (optional) | `windows` |
+| registry requests, posts from other relays and key lookups, per address | `address_rates`, using `token_bucket` |
+| connections per address, sessions per twin, links per relay | `occupancy` |
+| the client's address behind a proxy | `client_address` |
+| the sender whose quota a stored envelope uses | `senders` |
 | flags and defaults | `settings` |
 
-`twin_state` keeps counters of twins that have left, so that a reconnect does not reset them.
+`twin_state` keeps the counters of disconnected twins, so that reconnecting does not reset them.
 """
 
 from rmb_peer.runtime.former_names import keep_former_names

@@ -1,9 +1,10 @@
-"""How often each address may do something: one token bucket each, in a table with a limit. Pure; the time comes in.
+"""Per-address rate limiting, with one token bucket per address in a bounded table. The caller supplies the time.
 
-Of IPv6 a /64 counts as one address, and a /48 as eight.
+An IPv6 /64 counts as one address, and a /48 as eight.
 
-It limits claims of twin ids, reads and writes (`relay/registry`), posts of other relays (`federation/inbound/gate`; a
-relay that has proven its name has a bucket under that name), and questions for keys of relays (`federation/peers`).
+It limits twin registrations, registry reads and writes (`relay/registry`), posts from other relays
+(`federation/inbound/gate`; an authenticated relay has a bucket under its name), and lookups of relay keys
+(`federation/peers`).
 """
 
 from relay.limits.client_address import ipv6_block_of, site_of
@@ -11,17 +12,17 @@ from relay.limits.token_bucket import Bucket, Rate
 from rmb_peer.runtime.lru import Lru
 
 ADDRESSES_MAX = 10_000
-"""Addresses remembered. The one seen longest ago is forgotten first, and starts again with a full bucket."""
+"""Maximum number of tracked addresses. The least recently seen one is evicted, and restarts with a full bucket."""
 
 SITES_PER_BLOCK = 8
-"""What one /48 of IPv6 may do, in shares of a /64: a site may have many networks, and a stranger 65,536."""
+"""Rate limit of an IPv6 /48, as a multiple of that of a /64. A site may have many /64s, and an attacker 65,536."""
 
 CROWD = 100
-"""What all addresses together may do while more act than are remembered, in shares of one."""
+"""Combined rate limit of all addresses while the table is full, as a multiple of the limit of one address."""
 
 
 class AddressRates:
-    """Allows each address `per_minute` actions at once, and as many per minute after that."""
+    """Rate limiter that allows each address `per_minute` actions per minute, with a burst of the same size."""
 
     def __init__(self, per_minute: float, addresses_max: int = ADDRESSES_MAX) -> None:
         assert per_minute >= 1
@@ -32,21 +33,21 @@ class AddressRates:
         self._buckets: Lru[str, Bucket] = Lru(addresses_max)
 
     def take(self, address: str, now_s: float) -> float:
-        """Count an action, if it is allowed.
+        """Count one action of an address if its rate limit allows it.
 
         Args:
-            address: who acts: an IP address, or any other text.
-            now_s: seconds of a monotonic clock.
+            address: an IP address, or any other string that identifies the client.
+            now_s: monotonic time in seconds.
 
         Returns:
-            0 when it is allowed, else the seconds after which the next one is.
+            0 if the action is allowed, otherwise the seconds until the next one is.
         """
         return self.spend(address, 1, now_s)
 
     def spend(self, address: str, cost: float, now_s: float) -> float:
-        """The same for an action that counts as `cost` of them, of which one has to be left."""
+        """Charge `cost` tokens to an address if it has at least one; return 0, or else the seconds until it has."""
         buckets = [self._bucket(name, rate) for name, rate in self._counted(address)]
-        if len(self._buckets) >= self._addresses_max:  # or they would be forgotten faster than they fill
+        if len(self._buckets) >= self._addresses_max:  # otherwise evictions would reset buckets early
             buckets.append(self._crowd)
         wait_s = max(bucket.wait_s(1, now_s) for bucket in buckets)
         if not wait_s:
@@ -55,12 +56,12 @@ class AddressRates:
         return wait_s
 
     def charge(self, address: str, cost: float, now_s: float) -> None:
-        """Count an action that has been done, even into debt."""
+        """Charge an address for an action that has already happened, even if its bucket goes into debt."""
         for name, rate in self._counted(address):
             self._bucket(name, rate).spend(cost, now_s)
 
     def _counted(self, address: str) -> list[tuple[str, Rate]]:
-        """What an address is counted under, and how much that may do."""
+        """Return the key and rate of each bucket that applies to an address."""
         site, block = site_of(address), ipv6_block_of(address)
         return [(site, self._rate)] if block is None else [(site, self._rate), (block, self._block_rate)]
 

@@ -1,8 +1,8 @@
-"""The address of a client: that of its connection, or the one that a trusted proxy reports. Pure.
+"""Determination of a client's IP address: that of its connection, or the one that a trusted proxy reports.
 
-`X-Forwarded-For` is a list that each proxy appends to: the proxy nearest to us wrote its right end, and anybody may
-have written its left end. It is read from the right for as long as the writer of an entry is trusted, like
-`real_ip_recursive` of nginx. Without trusted proxies it is not read at all.
+Each proxy appends to `X-Forwarded-For`, so the nearest proxy wrote the last entry, and the client may have forged the
+first ones. The list is read from the right for as long as an entry's writer is trusted, like nginx's
+`real_ip_recursive`. Without trusted proxies the header is ignored.
 """
 
 import ipaddress
@@ -14,24 +14,24 @@ IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 IPV6_SITE_BITS = 64
-"""One subscriber commonly holds all addresses of a /64 (RFC 6177)."""
+"""Prefix length of the IPv6 network that counts as one address. A subscriber commonly has a /64 (RFC 6177)."""
 
 IPV6_BLOCK_BITS = 48
 
 LOOPBACK: tuple[Network, ...] = (ipaddress.ip_network("127.0.0.0/8"), ipaddress.ip_network("::1/128"))
 
 SITES_MAX = 1000
-"""Results of `site_of` that are remembered: it is called for every envelope of another relay."""
+"""Cache size of `site_of`, which is called for every envelope from another relay."""
 
 HOPS_MAX = 16
-"""Entries of `X-Forwarded-For` that are read; nobody has as many proxies."""
+"""Maximum number of `X-Forwarded-For` entries that are read: more than any real chain of proxies."""
 
 
 def parse_network(text: str) -> Network:
-    """An address or a network in CIDR form.
+    """Parse an IP address, or a network in CIDR notation.
 
     Raises:
-        ValueError: it is neither; the text says what is expected.
+        ValueError: the text is neither.
     """
     try:
         return ipaddress.ip_network(text.strip())
@@ -42,7 +42,7 @@ def parse_network(text: str) -> Network:
 
 
 def read_address(text: str) -> IpAddress | None:
-    """An IP address as text, with or without port, brackets or zone; IPv4 within IPv6 becomes IPv4."""
+    """Parse an IP address, ignoring any port, brackets or zone; return None if invalid. Unwraps IPv4-mapped IPv6."""
     text = text.strip()
     if text.startswith("["):
         text = text[1:].partition("]")[0]
@@ -57,7 +57,7 @@ def read_address(text: str) -> IpAddress | None:
 
 @lru_cache(SITES_MAX)
 def site_of(address: str) -> str:
-    """The unit that is counted: an IPv4 address, the /64 of an IPv6 address, or any other text itself."""
+    """Return the rate-limit key of an address: an IPv4 address, the /64 of an IPv6 address, or other text unchanged."""
     ip = read_address(address)
     if ip is None:
         return address
@@ -68,7 +68,7 @@ def site_of(address: str) -> str:
 
 @lru_cache(SITES_MAX)
 def ipv6_block_of(address: str) -> str | None:
-    """The /48 of an IPv6 address, the most that one subscriber is commonly given (RFC 6177); `None` for others."""
+    """Return the /48 of an IPv6 address, the largest common allocation to a subscriber (RFC 6177); else `None`."""
     ip = read_address(address)
     if ip is None or ip.version == 4:
         return None
@@ -76,18 +76,18 @@ def ipv6_block_of(address: str) -> str | None:
 
 
 def within(address: IpAddress | None, networks: Iterable[Network]) -> bool:
-    """Whether an address is in one of these networks."""
+    """Return whether an address is in any of the networks."""
     return address is not None and any(address in network for network in networks)
 
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """Who sent a request.
+    """The origin of an HTTP request.
 
     Attributes:
-        address: an IP address, or what the transport says.
-        secure: whether the request came over TLS.
-        proxied: whether a trusted proxy said so.
+        address: an IP address, or whatever peer name the transport reports.
+        secure: whether the request used TLS.
+        proxied: whether a trusted proxy reported the address.
     """
 
     address: str
@@ -98,14 +98,14 @@ class Client:
 def client_of(
     peer: str, secure: bool, forwarded_for: Sequence[str], forwarded_proto: Sequence[str], trusted: Sequence[Network]
 ) -> Client:
-    """Who sent a request.
+    """Determine the origin of a request, using the forwarding headers if the peer is a trusted proxy.
 
     Args:
-        peer: address at the other end of the connection.
-        secure: whether the connection itself is TLS.
-        forwarded_for: values of the headers `X-Forwarded-For`, in order.
-        forwarded_proto: values of the headers `X-Forwarded-Proto`, in order.
-        trusted: proxies whose headers count.
+        peer: remote address of the connection.
+        secure: whether the connection itself uses TLS.
+        forwarded_for: values of the `X-Forwarded-For` headers, in order.
+        forwarded_proto: values of the `X-Forwarded-Proto` headers, in order.
+        trusted: networks of the trusted proxies.
     """
     if not within(read_address(peer), trusted):
         return Client(peer, secure, proxied=False)
@@ -116,7 +116,7 @@ def client_of(
     farthest = peer
     for hop in reversed(hops[-HOPS_MAX:]):
         address = read_address(hop)
-        if address is None:  # a trusted proxy wrote something that is no address, such as `unknown`
+        if address is None:  # a trusted proxy wrote a non-address, such as `unknown`
             break
         farthest = str(address)
         if not within(address, trusted):

@@ -1,6 +1,6 @@
-"""Counts what each holds at once, up to a maximum: connections of an address, sessions of a twin, links of a relay.
+"""Concurrency limits per key: connections per address, sessions per twin, links per relay.
 
-Only holders of at least one are in the table, so it cannot grow beyond what it counts.
+Keys with a count of zero are removed, so the table is no larger than the number of resources that it counts.
 """
 
 from collections.abc import Hashable
@@ -10,28 +10,27 @@ Holder = TypeVar("Holder", bound=Hashable)
 
 
 class Occupancy(Generic[Holder]):
-    """Counts by holder.
+    """Counter of the resources, such as connections, that each holder has open, with a limit per holder.
 
     Attributes:
-        most: of one holder at once; `None` for no limit.
+        most: the limit per holder; `None` for no limit.
     """
 
     def __init__(self, most: int | None) -> None:
-        """Start empty."""
         self.most = most
         self._counts: dict[Holder, int] = {}
 
     def __len__(self) -> int:
-        """Number of holders."""
+        """Return the number of holders that have at least one resource."""
         return len(self._counts)
 
     @property
     def total(self) -> int:
-        """What all of them hold together."""
+        """The number of resources of all holders together."""
         return sum(self._counts.values())
 
     def enter(self, holder: Holder) -> bool:
-        """Count one more, if the maximum allows it."""
+        """Acquire a slot for a holder; return False if the holder is at the limit."""
         count = self._counts.get(holder, 0)
         if self.most is not None and count >= self.most:
             return False
@@ -39,7 +38,7 @@ class Occupancy(Generic[Holder]):
         return True
 
     def leave(self, holder: Holder) -> None:
-        """One that entered has gone."""
+        """Release a slot that `enter` acquired."""
         count = self._counts[holder] - 1
         if count:
             self._counts[holder] = count

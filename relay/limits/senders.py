@@ -1,10 +1,10 @@
-"""Who pays for what waits in the store: the twin that sent it, and the address block that it came from.
+"""Attribution of stored envelopes to sender quotas: the sending twin, and the address block that it connected from.
 
-Ids are free for everybody, and one subscriber can have many. So the block counts as one sender, too.
+Twin ids are free, and one user can register many. So the address block also counts as a sender.
 
-Another relay can write any source into an envelope. It is believed where the record of that twin names it. Everything
-else that it brings counts as one sender's, so it neither gets a share for each invented twin nor uses up a real one's.
-It is not refused: mail that follows a twin which has moved comes that way, too.
+Another relay can put any source into an envelope. The source is trusted if that twin's record lists the relay. All
+other envelopes from the relay share one quota, so the relay neither gets a quota for each invented twin nor uses up
+that of a real one. They are not rejected, because mail that is forwarded to a twin that has moved arrives this way too.
 """
 
 import asyncio
@@ -20,18 +20,18 @@ from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.lru import Lru
 
 TWINS_MAX = 100_000
-"""Twins whose block is remembered."""
+"""Maximum number of twins whose address block is remembered."""
 
 WANTED_MAX = 1000
-"""Sources whose records wait to be looked up, one at a time; no envelope waits for that."""
+"""Maximum number of source twins queued for a background registry lookup. Envelopes never wait for a lookup."""
 
 
 class Via(NamedTuple):
-    """The relay that has brought an envelope.
+    """The relay that forwarded an envelope.
 
     Attributes:
-        name: as far as it is proven or listed; else its address.
-        block: see `block_of`.
+        name: its name if that is authenticated or configured, otherwise its address.
+        block: its address block; see `block_of`.
     """
 
     name: str
@@ -39,9 +39,9 @@ class Via(NamedTuple):
 
 
 def block_of(address: str) -> str:
-    """The block that is counted as one sender: an IPv4 address, or a /48 of IPv6.
+    """Return the address block that counts as one sender: an IPv4 address, or an IPv6 /48.
 
-    Addresses that are not public have none: behind a reverse proxy or in one data centre everybody may share them.
+    Return "" for a non-public address, which many clients may share behind a reverse proxy or in a data centre.
     """
     ip = read_address(address)
     if ip is None or not ip.is_global:
@@ -50,28 +50,28 @@ def block_of(address: str) -> str:
 
 
 class Senders:
-    """The blocks of twins that signed in here."""
+    """Mapping from envelopes to the sender quotas that they use. Remembers each authenticated twin's address block."""
 
     def __init__(self, twins_max: int = TWINS_MAX, lookup: TwinLookup | None = None) -> None:
-        """Start without any; `lookup` has the records of twins that send through other relays."""
+        """Start empty; `lookup` provides the records of twins that send through other relays."""
         self._lookup = lookup
         self._wanted: asyncio.Queue[int] = asyncio.Queue(WANTED_MAX)
         self._blocks: Lru[int, str] = Lru(twins_max)
 
     def signed_in(self, twin: int, address: str) -> None:
-        """Remember where a twin comes from."""
+        """Record the address block from which a twin has authenticated."""
         self._blocks.put(twin, block_of(address))
 
     def payers(self, data: bytes, via: Via | None = None) -> str:
-        """Who pays for an envelope: names with blanks between them; none when it does not say who sent it.
+        """Return the space-separated quota keys that an envelope is charged to; "" if a client's has no source.
 
         Args:
             data: the serialised envelope.
-            via: who has brought it; `None` for a client, whose source was checked.
+            via: the relay that forwarded it; `None` for a client, whose source was verified.
         """
         twin = source_twin(data)
         if via is not None:
-            relay = via.block or via.name  # names are as cheap as ids
+            relay = via.block or via.name  # prefer the block: names are as cheap as ids
             return f"t{twin} r{relay}" if twin and self._uses(twin, via.name) else f"u{relay} r{relay}"
         if not twin:
             return ""
@@ -79,7 +79,7 @@ class Senders:
         return f"t{twin} a{block}" if block else f"t{twin}"
 
     async def run(self) -> None:
-        """Look up the sources that other relays name, until cancelled."""
+        """Look up the registry records of source twins claimed by other relays, until cancelled."""
         while self._lookup is not None:
             with suppress(RegistryUnavailable):
                 await self._lookup.get(await self._wanted.get())

@@ -1,6 +1,6 @@
-"""The operator's limits for strangers: every limit, its flag and its default.
+"""Limits and access settings for untrusted clients, with their flags and defaults.
 
-The defaults are for a relay that is open to the internet. An ordinary gateway never reaches one.
+The defaults suit a relay that is open to the internet. An ordinary gateway never reaches any of them.
 """
 
 import argparse
@@ -17,32 +17,43 @@ from rmb_peer.runtime.setting_values import keyword
 from rmb_peer.runtime.settings import Several, flag_type, list_type, path_type, read_positive
 
 RATE_MESSAGES = Rate(50_000, 500_000)
-"""More than a gateway can sign (about 10,000 a second and core), and more than half of what one process of the relay
-can carry. Ten seconds of it at once, so that a gateway that restarts with a full outbox is not slowed down."""
+"""Default message rate limit per twin.
+
+It is more than a gateway can sign (about 10,000 per second and core), and more than half of what one relay process can
+forward. The burst is ten seconds' worth, so that a gateway that restarts with a full outbox is not throttled.
+"""
 
 RATE_BYTES = Rate(128 * 1024 * 1024, 1280 * 1024 * 1024)
-"""A line of 1 Gbit/s carries 119 MiB a second; ten seconds of it at once."""
+"""Default byte rate limit per twin: just above 1 Gbit/s (119 MiB/s), with a burst of ten seconds' worth."""
 
 SLOW_S_MAX = 10.0
-"""How long a message of a twin that is too fast is held back before it is refused. Long enough to even out a spike, and
-well below the 40 s after which a client without an answer closes the connection (spec rmb 5.7)."""
+"""Default time for which a message over the rate limit is delayed before it is rejected.
+
+It is long enough to absorb a spike, and well below the 40 s after which a client without a response closes the
+connection (spec rmb 5.7).
+"""
 
 SESSIONS_PER_TWIN = 256
-"""A gateway has one; each direct client or browser tab of a service has one. Enough for the tabs of a small company."""
+"""Default session limit per twin. A gateway, direct client or browser tab uses one; enough for a small company."""
 
 CONNECTIONS_PER_ADDRESS = 1000
-"""Enough for a company behind one address of a NAT. At about 50 KB for an open connection it is 50 MB."""
+"""Default connection limit per address: enough for a company behind NAT. About 50 MB, at 50 KB per connection."""
 
 HANDSHAKE_S = 10.0
-"""Time for the TLS handshake, and again for the head of the first request: many slow round trips, and as long as our
-gateway waits for its side of it."""
+"""Default timeout of the TLS handshake, and separately of the first request's headers.
+
+It allows many slow round trips, and equals the gateway's own handshake timeout.
+"""
 
 BODY_S = 30.0
-"""Time for a posted body: ten times what other relays wait before they give up (spec rmb 6.8)."""
+"""Default timeout for receiving a POST body: ten times the timeout of other relays (spec rmb 6.8)."""
 
 SILENT_MAX = 4096
-"""Connections without a request under way; the oldest makes room for a new one. So 400 new connections a second have
-ten seconds each, and an attacker needs a thousand times as many to leave an honest client no time for a request."""
+"""Default limit on idle connections, which have no request in progress. A new one evicts the oldest.
+
+At 400 new connections per second each lasts ten seconds. An attacker needs a thousand times that rate to evict a
+legitimate client before it can send a request.
+"""
 
 _OFF = "none"
 _UNITS = {"": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3}
@@ -54,27 +65,27 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class LimitSettings:
-    """Every limit that concerns strangers. `None` means no limit.
+    """All limits and access settings that apply to untrusted clients. For a limit, `None` means unlimited.
 
     Attributes:
-        rate_messages, rate_bytes: what a twin may send, see `twin_rates`.
-        slow_s_max: how long a message is held back before it is refused.
-        sessions_per_twin: session ids of one twin that may be connected at once.
-        connections_per_address: connections of one address; of IPv6, of one /64.
-        uncounted: addresses without that limit. Loopback is the operator or a proxy.
-        handshake_s: for TLS, and for the head of a request.
-        body_s: for a posted body, and for reading an answer.
-        silent_max: connections without a request.
-        admission: who may sign in, see `admission`.
-        admission_scope: "sign-in", or "all": ids, records and mailboxes, too.
-        admit: twins on the list.
-        admit_file: more of them, one per line.
-        ticket_file: hashes of tickets, one per line.
-        trusted_proxies: whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
-        tls_certificate: PEM; `None` means no TLS here.
-        tls_key: PEM; `None` means that the file of the certificate holds it.
-        registry_read: who may read a registry that is hosted here: "all", or "members", who may sign in.
-        registry_read_from: addresses that may read it besides members.
+        rate_messages, rate_bytes: rate limits per twin; see `twin_rates`.
+        slow_s_max: how long a message over the rate limit is delayed before it is rejected.
+        sessions_per_twin: maximum concurrent sessions of one twin.
+        connections_per_address: maximum connections from one IPv4 address or IPv6 /64.
+        uncounted: addresses exempt from that limit. Loopback clients are the operator or a proxy.
+        handshake_s: timeout of the TLS handshake, and of a request's headers.
+        body_s: timeout for receiving a POST body, and for the client to read a response.
+        silent_max: maximum connections with no request in progress.
+        admission: which twins may connect; see `admission`.
+        admission_scope: "sign-in" restricts only connecting; "all" also restricts ids, records and mailboxes.
+        admit: twins on the allow list.
+        admit_file: file with more such twins, one per line.
+        ticket_file: file with ticket hashes, one per line.
+        trusted_proxies: proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted.
+        tls_certificate: PEM file; `None` disables TLS.
+        tls_key: PEM file; `None` means that the certificate file contains the key.
+        registry_read: who may read a registry hosted here: "all", or "members" (twins that may connect).
+        registry_read_from: addresses that may read the registry in addition to members.
     """
 
     rate_messages: Rate | None = RATE_MESSAGES
@@ -98,7 +109,7 @@ class LimitSettings:
     registry_read_from: tuple[Network, ...] = ()
 
     def well_known(self) -> dict[str, Any]:
-        """What `/.well-known/rmb` tells clients: the limits that concern them, and not whom the operator trusts."""
+        """Return the limits that `/.well-known/rmb` publishes to clients. Trusted addresses and twins are omitted."""
         return {
             "rate_messages": _shown(self.rate_messages),
             "rate_bytes": _shown(self.rate_bytes),
@@ -117,7 +128,7 @@ def _shown(rate: Rate | None) -> dict[str, float] | None:
 
 
 def add_limit_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags for all of them, in groups of their own."""
+    """Add the flags for limits, admission, TLS and proxies to a parser, each kind in its own group."""
     add = parser.add_argument_group("limits for strangers; 'none' takes one away").add_argument
     rate, count, seconds = flag_type(parse_rate), flag_type(read_positive), flag_type(_seconds)
     networks, path = list_type(parse_network), path_type
@@ -247,10 +258,10 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> LimitSettings:
-    """The settings that flags stand for.
+    """Build the limit settings from parsed flags.
 
     Raises:
-        SystemExit: they do not fit together.
+        SystemExit: the flags contradict each other.
     """
     listed = bool(flags.admit or flags.admit_file)
     if listed and flags.admission == "open":
@@ -289,10 +300,10 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
 
 
 def parse_rate(text: str) -> Rate:
-    """Read `N/s` or `N/s,BURST`; without a burst it is ten seconds' worth.
+    """Parse a rate of the form `N/s` or `N/s,BURST`. The burst defaults to ten seconds' worth.
 
     Raises:
-        ValueError: it is neither; the text says what is expected.
+        ValueError: the text has neither form.
     """
     match = _RATE.fullmatch(text.strip())
     if match:

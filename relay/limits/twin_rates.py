@@ -1,8 +1,9 @@
-"""How fast a twin may send: a token bucket of messages and one of bytes. Pure; the time comes in.
+"""Per-twin rate limiting, with one token bucket for messages and one for bytes. The caller supplies the time.
 
-A twin that sends faster is slowed down first: its connection is not read while there is a debt. A message is refused
-only when the debt is longer than `slow_s_max`. That happens when other sessions of the twin send, too, or when a
-message has waited long enough. All sessions of a twin share its buckets, which outlive its connections (`twin_state`).
+A twin over the limit is throttled first: its connection is not read while it is in debt. A message is rejected only if
+the debt would take longer than `slow_s_max` to pay. That happens when other sessions of the twin are sending too, or
+when a message has already waited that long. All sessions of a twin share its buckets, which outlive its connections
+(`twin_state`).
 """
 
 import math
@@ -13,21 +14,23 @@ from relay.limits.twin_state import TwinState
 from relay.routing_rules import Refusal
 
 EXCESS = Rate(250, 25)
-"""Envelopes of rmb.1 that are read although their twins are in debt, for all twins together. To refuse one costs as
-much as to carry one, so without a limit the twins that are too fast would have the whole relay."""
+"""Combined rate at which rmb.1 envelopes are read from twins that are in debt.
+
+Rejecting an envelope costs as much as forwarding it, so without this limit such twins could saturate the relay.
+"""
 
 GROUP_MESSAGES, GROUP_S_MAX = 8, 0.2
-"""A twin that is slowed down is read in groups: it is dear to wake up for each message, and to store it alone."""
+"""Maximum count and duration of a read batch for a throttled twin. Waking up for each message is expensive."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rates:
-    """What a twin may send.
+    """The rate limits that apply to each twin.
 
     Attributes:
-        messages: how many; `None` for no limit.
-        bytes: their bytes together; `None` for no limit.
-        slow_s_max: how long a message is held back before it is refused.
+        messages: message rate; `None` for no limit.
+        bytes: byte rate; `None` for no limit.
+        slow_s_max: how long a message over the limit is delayed before it is rejected.
     """
 
     messages: Rate | None
@@ -36,19 +39,18 @@ class Rates:
 
 
 class Allowance:
-    """One twin's buckets."""
+    """The message and byte token buckets of one twin."""
 
     __slots__ = ("_bytes", "_messages", "_owes", "_rates")
 
     def __init__(self, rates: Rates) -> None:
-        """Start with full buckets."""
         self._rates = rates
         self._owes = False
         self._messages = None if rates.messages is None else Bucket(rates.messages)
         self._bytes = None if rates.bytes is None else Bucket(rates.bytes)
 
     def change(self, rates: Rates) -> None:
-        """Apply other rates from now on."""
+        """Apply new rate limits. A bucket whose rate has changed starts full."""
         before, self._rates = self._rates, rates
         if rates.messages != before.messages:
             self._messages = None if rates.messages is None else Bucket(rates.messages)
@@ -56,8 +58,8 @@ class Allowance:
             self._bytes = None if rates.bytes is None else Bucket(rates.bytes)
 
     def wait_s(self, now_s: float) -> float:
-        """How long the twin has to wait until its debt is paid; 0 when it may go on."""
-        if not self._owes:  # nearly always, and this is asked for every frame
+        """Return the seconds until the twin's debt is paid; 0 if it may send now."""
+        if not self._owes:  # fast path: called for every frame
             return 0.0
         messages = self._messages.wait_s(0, now_s) if self._messages else 0.0
         size = self._bytes.wait_s(0, now_s) if self._bytes else 0.0
@@ -66,16 +68,16 @@ class Allowance:
 
     @property
     def tolerated_s(self) -> float:
-        """The debt below which its present group is read on."""
+        """The debt, in seconds, up to which the current batch of a throttled twin's messages is still read."""
         rates = self._rates
         if rates.messages is None:
             return 0.0
         return min(GROUP_MESSAGES / rates.messages.per_s, GROUP_S_MAX, rates.slow_s_max / 2)
 
     def take_all(self, messages: int, size_bytes: int, now_s: float) -> bool:
-        """Spend what several messages cost, if that needs no debt. Else spend nothing: the caller takes each by itself.
+        """Charge for several messages at once if that causes no debt; otherwise charge nothing and return False.
 
-        This is the ordinary case, at the cost of one message.
+        This is the fast path. After False, the caller uses `take` for each message.
         """
         count, size = self._messages, self._bytes
         if count is not None:
@@ -92,14 +94,14 @@ class Allowance:
         return True
 
     def take(self, size_bytes: int, now_s: float) -> Refusal | None:
-        """Spend what a message costs.
+        """Charge for one message, going into debt if necessary.
 
         Args:
-            size_bytes: its length.
+            size_bytes: the size of the message.
             now_s: Unix seconds.
 
         Returns:
-            why it is refused, in which case nothing is spent.
+            None if the message is accepted; otherwise the rejection, and nothing is charged.
         """
         if self.take_all(1, size_bytes, now_s):
             return None
@@ -112,25 +114,25 @@ class Allowance:
             self._messages.spend(1, now_s)
         if self._bytes:
             self._bytes.spend(size_bytes, now_s)
-        self._owes = True  # perhaps; `wait_s` finds out
+        self._owes = True  # possibly; `wait_s` checks
         return None
 
 
 def too_fast(rate: Rate, what: str, wait_s: float) -> Refusal:
-    """The refusal of a twin that has sent too fast for longer than it is slowed down."""
+    """Build the rejection for a twin that has exceeded a rate limit for longer than throttling allows."""
     text = f"more than {rate.per_s} {what} per second: try again in {max(math.ceil(wait_s), 1)} s"
     return Refusal(f"rate_{what}", text, retry_after_ms=math.ceil(wait_s * 1000))
 
 
 class TwinRates(TwinState[Allowance]):
-    """The allowances of all twins."""
+    """The rate limit buckets of all twins."""
 
     def __init__(self, rates: Rates, absent_twins_max: int) -> None:
-        """Start with full buckets.
+        """Create the table. Each twin starts with full buckets.
 
         Args:
-            rates: of each twin.
-            absent_twins_max: twins without a connection whose buckets are kept.
+            rates: the limits of each twin.
+            absent_twins_max: number of disconnected twins whose buckets are kept.
         """
         super().__init__(lambda: Allowance(self._rates), absent_twins_max)
         self._rates = rates
@@ -138,7 +140,7 @@ class TwinRates(TwinState[Allowance]):
         self._excess = Bucket(EXCESS)
 
     def excess_wait_s(self, debt_s: float, now_s: float) -> float:
-        """Queue up to have one envelope read in spite of a debt; how long that takes. Never longer than to pay it."""
+        """Reserve a slot for reading one envelope from a twin in debt, and return the wait, at most `debt_s`."""
         wait_s = self._excess.wait_s(1, now_s)
         if wait_s >= debt_s:
             return debt_s
@@ -146,7 +148,7 @@ class TwinRates(TwinState[Allowance]):
         return wait_s
 
     def change(self, rates: Rates) -> None:
-        """Apply other rates from now on. Buckets whose rate has changed start full."""
+        """Apply new rate limits to all twins. Buckets whose rate has changed start full."""
         self._rates = rates
         self.slow_s_max = rates.slow_s_max
         for allowance in self.states():

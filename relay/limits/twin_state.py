@@ -1,7 +1,7 @@
-"""State per twin that outlives its connections, in a table with a limit.
+"""Bounded table of per-twin state that outlives the twin's connections.
 
-A reconnect must not buy a fresh allowance, so the state of a twin that left is kept. When there are too many of those,
-the oldest is forgotten. The state of a connected twin is never forgotten (spec rmb 10.13).
+Reconnecting must not reset a rate limit, so the state of disconnected twins is kept, with LRU eviction. The state of a
+connected twin is never evicted (spec rmb 10.13).
 """
 
 from collections.abc import Callable
@@ -13,34 +13,34 @@ Value = TypeVar("Value")
 
 
 class TwinState(Generic[Value]):
-    """A state for each connected twin, and for some that were connected."""
+    """Table with one state object for each connected twin, and for recently disconnected twins."""
 
     def __init__(self, fresh: Callable[[], Value], absent_twins_max: int) -> None:
-        """Start empty.
+        """Create an empty table.
 
         Args:
-            fresh: makes the state of a twin that is not remembered.
-            absent_twins_max: twins without a connection whose state is kept.
+            fresh: creates the state of a twin that is not in the table.
+            absent_twins_max: number of disconnected twins whose state is kept.
         """
         self._fresh = fresh
         self._connected: dict[int, tuple[Value, int]] = {}
         self._absent: Lru[int, Value] = Lru(absent_twins_max)
 
     def __len__(self) -> int:
-        """Twins whose state is held."""
+        """Return the number of twins in the table."""
         return len(self._connected) + len(self._absent)
 
     def states(self) -> list[Value]:
-        """All states that are held."""
-        absent = [self._absent.get(twin) for twin in list(self._absent)]  # oldest first, so their order stays
+        """Return the states of all twins in the table, connected or not."""
+        absent = [self._absent.get(twin) for twin in list(self._absent)]  # oldest first, to keep the LRU order
         return [*(state for state, _ in self._connected.values()), *(state for state in absent if state is not None)]
 
     def __getitem__(self, twin: int) -> Value:
-        """The state of a connected twin."""
+        """Return the state of a connected twin."""
         return self._connected[twin][0]
 
     def connect(self, twin: int) -> Value:
-        """A session of this twin has begun. All sessions of a twin share its state."""
+        """Register a new session of a twin, and return the state that all its sessions share."""
         state, sessions = self._connected.get(twin) or (self._absent.get(twin), 0)
         if state is None:
             state = self._fresh()
@@ -49,7 +49,7 @@ class TwinState(Generic[Value]):
         return state
 
     def disconnect(self, twin: int, keep: bool = True) -> None:
-        """A session of this twin has ended. After the last one the state is kept only with `keep`."""
+        """Unregister a session of a twin. After the last one, the state is discarded unless `keep` is set."""
         state, sessions = self._connected[twin]
         if sessions > 1:
             self._connected[twin] = state, sessions - 1

@@ -1,7 +1,7 @@
-"""The rate limit of other relays: fixed windows, one pair of counters per twin (spec rmb 6.9). Pure; the time comes in.
+"""Fixed-window rate limiting per twin, as in other relay implementations (spec rmb 6.9).
 
-It applies only with the flag `--limit`. The limits that hold without any flag are in `twin_rates`. All sessions of a
-twin share its counters, which outlive its connections (`twin_state`).
+It applies only with `--limit`; the default limits are in `twin_rates`. All sessions of a twin share its counters, which
+outlive its connections (`twin_state`). The caller supplies the time.
 """
 
 from dataclasses import dataclass
@@ -10,16 +10,16 @@ from math import inf
 from relay.limits.twin_state import TwinState
 
 WINDOW_S = 60
-"""Windows start at multiples of this (spec rmb 6.9)."""
+"""Length of a rate limit window. Windows start at multiples of it in Unix time (spec rmb 6.9)."""
 
 
 @dataclass(frozen=True, slots=True)
 class RateLimit:
-    """What a twin may send per window.
+    """The frames and bytes that a twin may send in one window.
 
     Attributes:
-        frames: number of frames.
-        bytes: their bytes together; no single frame may be larger.
+        frames: maximum number of frames.
+        bytes: maximum total size, which also limits a single frame.
     """
 
     frames: int
@@ -34,51 +34,52 @@ class _Counters:
 
 
 class RateLimiter:
-    """Counts frames of twins.
+    """Fixed-window rate limiter for the frames and bytes of each twin.
 
     Attributes:
         unlimited: whether there is no limit, so that `allow` need not be called.
     """
 
     def __init__(self, limit: RateLimit | None, absent_twins_max: int) -> None:
-        """Start with fresh windows.
+        """Create the limiter.
 
         Args:
-            limit: of each twin; `None` for none.
-            absent_twins_max: twins without a connection whose counters are kept.
+            limit: the limit of each twin; `None` for no limit.
+            absent_twins_max: number of disconnected twins whose counters are kept.
         """
         self._frames_max = self._bytes_max = inf
         self.change(limit)
         self._counters = TwinState(_Counters, absent_twins_max)
 
     def change(self, limit: RateLimit | None) -> None:
-        """Apply another limit from now on; what was counted in this window still counts."""
+        """Apply a new limit, keeping the counts of the current window."""
         self._frames_max = inf if limit is None else limit.frames
         self._bytes_max = inf if limit is None else limit.bytes
         self.unlimited = limit is None
 
     def __len__(self) -> int:
-        """Twins whose counters are held."""
+        """Return the number of twins whose counters are kept."""
         return len(self._counters)
 
     def connect(self, twin: int) -> None:
-        """A session of this twin has begun."""
+        """Register a new session of a twin, creating its counters if necessary."""
         self._counters.connect(twin)
 
     def disconnect(self, twin: int) -> None:
-        """A session of this twin has ended."""
+        """Unregister a session of a twin. Its counters are kept if there is a limit."""
         self._counters.disconnect(twin, keep=not self.unlimited)
 
     def allow(self, twin: int, size: int, now_s: float) -> bool:
-        """Count a frame of a connected twin.
+        """Count a frame from a connected twin.
 
         Args:
             twin: the sender.
-            size: bytes of the frame.
+            size: the frame's size in bytes.
             now_s: Unix seconds.
 
         Returns:
-            whether it is within the limit. Refused frames count, except those that are too large by themselves.
+            whether the frame is within the limit. Rejected frames are counted too, unless one alone exceeds the byte
+            limit.
         """
         if size > self._bytes_max:
             return False
