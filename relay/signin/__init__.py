@@ -1,21 +1,21 @@
-"""Who may sign in as a client: tokens, admission lists and tickets.
+"""Authentication and admission of clients: tokens, allow lists and tickets.
 
-Each question about who may send is decided in one place:
+Each access check of the relay is implemented in one place:
 
-| Question | Decided in |
+| Check | Module |
 |---|---|
-| may this address open one more connection | `entrance/listener.py` |
-| the same behind a trusted proxy, for one more request | `entrance/request_middleware.py` |
-| is this client the twin that it says | `signin/token.py` |
-| does the operator admit this twin | `signin/membership.py`, by the rule of `signin/admission.py` |
-| may it claim, write or read at the registry | `registry/access.py` |
-| may this twin have one more session | `delivery/sessions.py` |
-| may this twin send as much | `limits/twin_rates.py`, `limits/windows.py` |
-| does an envelope of a client have its own source | `routing/routing.py` |
-| is this the relay that it says, and may it send as much | `federation/inbound/gate.py` |
-| may an envelope of another relay come in | `federation/inbound/post.py`, for posts and links |
+| connection limit per address | `entrance/listener.py` |
+| the same limit per request, behind a trusted proxy | `entrance/request_middleware.py` |
+| authentication of the twin | `signin/token.py` |
+| admission of the twin | `signin/membership.py`, using the rule in `signin/admission.py` |
+| permission to register, write or read in the registry | `registry/access.py` |
+| session limit per twin | `delivery/sessions.py` |
+| rate limits per twin | `limits/twin_rates.py`, `limits/windows.py` |
+| source address of a client's envelope | `routing/routing.py` |
+| authentication and rate limit of another relay | `federation/inbound/gate.py` |
+| acceptance of an envelope from another relay | `federation/inbound/post.py`, for posts and links |
 
-`http/server.py` asks them in this order, and decides nothing itself.
+`http/server.py` runs the checks in this order, and makes no decisions itself.
 """
 
 from rmb_peer.runtime.former_names import keep_former_names

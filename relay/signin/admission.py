@@ -1,7 +1,7 @@
-"""Which twins the operator admits: all, those on a list, or those with a ticket.
+"""Admission rules: the relay accepts all twins, those on an allow list, or those with a ticket.
 
-A ticket is a text that the operator hands out. The relay keeps only its SHA-256, so a stolen file opens nothing. That
-is enough because tickets are random (`openssl rand -hex 32`), unlike passwords.
+A ticket is a secret string that the operator distributes. The relay stores only its SHA-256, so a stolen file grants no
+access. A plain hash is enough because tickets, unlike passwords, are random (`openssl rand -hex 32`).
 """
 
 import hashlib
@@ -21,31 +21,31 @@ Mode = Literal["open", "list", "ticket"]
 MODES: tuple[Mode, ...] = ("open", "list", "ticket")
 
 FILE_BYTES_MAX = 16 * 1024 * 1024
-"""Of a file of twins or tickets: about a million twins."""
+"""Size limit of an allow-list or ticket file: about a million twins."""
 
 TICKETS_MAX = 10_000
-"""All are compared at every sign-in, which takes some milliseconds."""
+"""Maximum number of tickets. All are compared at every authentication, which takes a few milliseconds."""
 
 TICKET_CHARS_MAX = 512
-"""Longest ticket."""
+"""Maximum length of a ticket."""
 
 RETRY_S = 60
-"""When a twin that is not admitted may ask again: an operator has to act first."""
+"""Retry delay suggested to a twin that is not admitted. It is long because an operator has to act first."""
 
 _HASH_CHARS = 64
 
 
 class AdmissionFileBad(LocalError):
-    """A file of twins or tickets cannot be used; the text says which line."""
+    """Error for an unreadable or invalid allow-list or ticket file. The message identifies the line."""
 
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """Why a twin was admitted.
+    """The credential with which a twin was admitted.
 
     Attributes:
-        ticket: the hash of the ticket; `None` when none was needed.
-        invited: whether the ticket is an invitation in the store, and not in the file, see `invitations`.
+        ticket: the hash of the ticket; `None` if none was needed.
+        invited: whether the ticket is an invitation in Redis rather than in the ticket file; see `invitations`.
     """
 
     ticket: bytes | None = None
@@ -54,12 +54,12 @@ class Admitted:
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """The operator's rule, as last read from flags and files.
+    """The admission policy, as last read from flags and files.
 
     Attributes:
-        mode: which rule.
-        twins: on the list; with tickets, twins that need none.
-        tickets: SHA-256 of each.
+        mode: "open", "list" or "ticket".
+        twins: the allow list; in ticket mode, the twins that need no ticket.
+        tickets: the SHA-256 of each ticket.
     """
 
     mode: Mode = "open"
@@ -68,17 +68,17 @@ class Admission:
     _ticket_set: frozenset[bytes] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "_ticket_set", frozenset(self.tickets))  # asked for each envelope that has to wait
+        object.__setattr__(self, "_ticket_set", frozenset(self.tickets))  # checked for each queued envelope
 
     def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
-        """Decide on a twin that has signed in.
+        """Decide whether to admit an authenticated twin.
 
         Args:
-            twin: its id; `None` for somebody who has none.
-            ticket: the one that it presented.
+            twin: its id; `None` for a client that has no id yet.
+            ticket: the ticket that it presented.
 
         Returns:
-            why it is admitted, or why not.
+            the credential that admits it, or the rejection.
         """
         if self.mode == "open" or twin in self.twins:
             return Admitted()
@@ -91,36 +91,36 @@ class Admission:
                 "--relay-ticket-file"
             )
         digest = hash_of(ticket)
-        known = [hmac.compare_digest(digest, other) for other in self.tickets]  # all of them: no early end to measure
+        known = [hmac.compare_digest(digest, other) for other in self.tickets]  # no early exit: constant time
         if any(known):
             return Admitted(digest)
         return not_admitted("this ticket is not known to the relay: ask its operator for another")
 
     def still(self, twin: int, admitted: Admitted) -> bool:
-        """Whether a twin that was admitted earlier would be admitted now."""
+        """Return whether a twin that was admitted earlier would still be admitted under this policy."""
         if self.mode == "open" or twin in self.twins:
             return True
         return self.mode == "ticket" and (admitted.invited or admitted.ticket in self._ticket_set)
 
 
 class AdmissionRule:
-    """The rule that is in force, and the twins that the operator has suspended.
+    """The current admission policy, together with the suspended twins and the ticket that each twin last presented.
 
-    Who may not sign in has no use for an id, a record or a mailbox here, so it gets none. With tickets that goes by
-    the one that a twin has shown last.
+    A twin that may not connect has no use for an id, a record or a mailbox, so it gets none. In ticket mode this
+    depends on the ticket that it presented last.
 
     Attributes:
-        now: what the flags and files say.
-        suspended: ids of twins that are shut out whatever these say.
-        covers_all: false when the rule is about signing in alone (`--admission-scope sign-in`).
-        holders: the ticket that each twin has shown last, see `membership`.
+        now: the policy from flags and files.
+        suspended: ids of twins that are rejected regardless of the policy.
+        covers_all: false if the rule restricts only connecting (`--admission-scope sign-in`).
+        holders: the ticket that each twin presented last; see `membership`.
     """
 
     def __init__(self, now: Admission | None = None, *, covers_all: bool = True, gives_ids: bool = False) -> None:
-        """Start with nobody suspended.
+        """Create the rule with no suspended twins.
 
-        Where this relay `gives_ids`, a twin that never showed a ticket has its id from the operator, or from before
-        tickets were asked for, and keeps its place.
+        If this relay assigns ids (`gives_ids`), a twin that never presented a ticket was registered by the operator or
+        before tickets were required, and keeps its record and mailbox.
         """
         self._gives_ids = gives_ids
         self.holders: dict[int, Admitted] = {}
@@ -129,26 +129,26 @@ class AdmissionRule:
         self.covers_all = covers_all
 
     def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
-        """Decide on a twin that has signed in; see `Admission.admit`."""
+        """Reject a suspended twin; otherwise return the decision of `Admission.admit`."""
         if twin in self.suspended:
             return not_admitted(f"twin {twin} is suspended at this relay: ask its operator")
         return self.now.admit(twin, ticket)
 
     def still(self, twin: int, admitted: Admitted) -> bool:
-        """Whether a twin that was admitted earlier would be admitted now."""
+        """Return whether a twin that was admitted earlier is still admitted and not suspended."""
         return twin not in self.suspended and self.now.still(twin, admitted)
 
     def takes_ticket(self, twin: int | None) -> bool:
-        """Whether a ticket can let a twin in."""
+        """Return whether a ticket could admit a twin: the mode is "ticket" and the twin is not suspended."""
         return self.now.mode == "ticket" and twin not in self.suspended
 
     @property
     def closed(self) -> bool:
-        """Whether new twins need a ticket, or have to be entered by the operator."""
+        """Whether registering a twin requires a ticket or the operator."""
         return self.covers_all and self.now.mode != "open"
 
     def has_place(self, twin: int) -> bool:
-        """Whether a twin may have a record and a mailbox here."""
+        """Return whether a twin may have a registry record and a mailbox on this relay."""
         if twin in self.suspended:
             return False
         if not self.closed or twin in self.now.twins:
@@ -159,30 +159,30 @@ class AdmissionRule:
 
 
 def hash_of(ticket: str) -> bytes:
-    """What the ticket file holds for a ticket."""
-    return hashlib.sha256(ticket.encode("utf-8", "surrogateescape")).digest()  # as headers are decoded
+    """Return the SHA-256 of a ticket, which is the form in which the relay stores it."""
+    return hashlib.sha256(ticket.encode("utf-8", "surrogateescape")).digest()  # same decoding as HTTP headers
 
 
 def not_admitted(text: str) -> Refusal:
-    """The refusal of a twin that the operator does not admit."""
+    """Build the 403 rejection for a twin that is not admitted."""
     return Refusal("not_admitted", text, 403, retry_after_ms=RETRY_S * 1000)
 
 
 def read_admission(mode: Mode, twins: frozenset[int], twins_file: Path | None, ticket_file: Path | None) -> Admission:
-    """Read the files and put the rule together.
+    """Read the allow-list and ticket files, and build the admission policy.
 
     Raises:
-        AdmissionFileBad: a file cannot be read, or a line of it makes no sense.
+        AdmissionFileBad: a file is unreadable or has an invalid line.
     """
     listed = _read_twins(twins_file) if twins_file else frozenset()
     return Admission(mode, twins | listed, _read_tickets(ticket_file) if ticket_file else ())
 
 
 def parse_twin(text: str) -> int:
-    """A twin id.
+    """Parse a decimal twin id.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the text is not a valid twin id.
     """
     if not (text.isascii() and text.isdigit()) or len(text) > 10 or not 0 < int(text) <= TWIN_ID_MAX:
         raise ValueError(f"{text[:40]!r} is no twin id")
@@ -194,7 +194,7 @@ def _read_twins(path: Path) -> frozenset[int]:
     for number, line in _lines(path):
         twin, rest = first_field(line)
         try:
-            if re.match(r"\S+[,;]", line) and rest[:1].isdigit():  # more twins, or something about this one?
+            if re.match(r"\S+[,;]", line) and rest[:1].isdigit():  # ambiguous: more twins, or a note
                 raise ValueError(f"{line[:40]!r} has several numbers")
             twins.add(parse_twin(twin))
         except ValueError as error:
@@ -210,7 +210,7 @@ def _read_tickets(path: Path) -> tuple[bytes, ...]:
             tickets.append(bytes.fromhex(digest) if len(digest) == _HASH_CHARS else b"")
         except ValueError:
             tickets.append(b"")
-        if not tickets[-1]:  # the line is not shown: it may be the ticket itself
+        if not tickets[-1]:  # do not print the line: it may be the ticket itself
             raise AdmissionFileBad(
                 f"{path}, line {number} does not begin with the SHA-256 of a ticket (64 hex digits): make it with "
                 "`printf %s TICKET | sha256sum`"
@@ -221,7 +221,7 @@ def _read_tickets(path: Path) -> tuple[bytes, ...]:
 
 
 def _lines(path: Path) -> list[tuple[int, str]]:
-    """Number and content of each line that is not empty; `#` begins a comment."""
+    """Return the number and content of each non-empty line of a file, with `#` comments removed."""
     try:
         text = read_text_file(path, FILE_BYTES_MAX)
     except OSError as error:

@@ -1,9 +1,9 @@
-"""Invitations: tickets that `rmb-relay invite` leaves in the relay's store, with a name and a last day.
+"""Invitations: named tickets with an expiry, which `rmb-relay invite` stores in the relay's Redis.
 
-Whoever comes in time stays: the store remembers which twins an invitation has let in, and these may sign in with it
-after its last day, too. When the operator takes an invitation back, they may not.
+Redis records which twins used an invitation before it expired. These twins can still connect with it afterwards, until
+the operator revokes it.
 
-The store holds the SHA-256 of a ticket, like the ticket file, so a copy of the store opens nothing.
+Like the ticket file, Redis holds only the SHA-256 of a ticket, so a copy of the data grants no access.
 """
 
 import asyncio
@@ -20,23 +20,23 @@ from relay.store.keys import ABOUT, INVITATIONS, INVITED, TICKET_CHANGES, presen
 from rmb_peer.protocol.errors import LocalError
 
 LOOK_S = 3.0
-"""How often connected guests are compared with the invitations, as often as changed ticket files take effect."""
+"""Interval at which connected twins are checked for revoked invitations; the same as for ticket file changes."""
 
 STORE_AWAY = Refusal("store", "the store of this relay does not answer: try again later", 503, retry_after_ms=5000)
 
 
 class TooMany(LocalError):
-    """There is no room for another invitation."""
+    """Error raised when the maximum number of invitations is reached."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ticket:
-    """What the operator said about an invitation.
+    """The metadata of an invitation.
 
     Attributes:
-        name: whom it is for.
-        made_at_s: Unix seconds.
-        until_s: when it ends, as Unix seconds; `None`: never.
+        name: the name of the invitee.
+        made_at_s: creation time, in Unix seconds.
+        until_s: expiry time, in Unix seconds; `None` for never.
     """
 
     name: str
@@ -44,13 +44,13 @@ class Ticket:
     until_s: int | None
 
     def is_over(self, now_s: float) -> bool:
-        """Whether nobody new may come."""
+        """Return whether the invitation has expired, so that it admits no new twins."""
         return self.until_s is not None and self.until_s <= now_s
 
 
 @dataclass(frozen=True, slots=True)
 class Guest:
-    """An invitation, the twins that came by it, and those of them that are connected."""
+    """An invitation, the twins that have used it, and those of them that are connected."""
 
     ticket: Ticket
     twins: list[int]
@@ -59,14 +59,14 @@ class Guest:
 
 @dataclass(frozen=True, slots=True)
 class About:
-    """What a relay says about itself in its store, for commands.
+    """Information that a relay stores about itself in Redis, for the `rmb-relay` commands.
 
     Attributes:
-        url: under which gateways reach it, as far as it knows.
+        url: the URL at which gateways reach the relay, as far as it knows.
         key: its public key, in hex.
-        registry: URLs of a registry that is not its own.
-        admission: who may sign in.
-        at_home: whether the operator gave it no name, so that only this machine finds it.
+        registry: URLs of its registry, if that is external.
+        admission: its admission mode.
+        at_home: whether no name is configured, so that only this machine can find the relay.
     """
 
     url: str
@@ -77,15 +77,18 @@ class About:
 
 
 class Invitations:
-    """The invitations in one store."""
+    """The invitations stored in a relay's Redis."""
 
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
-        """Set up; `now_s` gives Unix seconds."""
+        """Use `store` for the invitations; `now_s` returns Unix seconds."""
         self._store: Any = store
         self._now_s = now_s
 
     async def admit(self, twin: int | None, ticket: str) -> Admitted | Refusal:
-        """Decide on a twin whose ticket is in no file; `None` for somebody who has no id yet."""
+        """Check a ticket against the invitations, and record the twin that uses it.
+
+        `twin` is None before it has an id.
+        """
         digest = hash_of(ticket)
         guest = f"{digest.hex()}:{twin}"
         try:
@@ -104,11 +107,11 @@ class Invitations:
     async def watch(
         self, guests: Callable[[], Collection[bytes]], send_away: Callable[[Collection[bytes]], None]
     ) -> None:
-        """Send guests away whose invitation was taken back, until cancelled.
+        """Disconnect the twins whose invitation has been revoked, until cancelled.
 
         Args:
-            guests: the hashes of tickets by which connected twins came in.
-            send_away: ends the sessions of these.
+            guests: returns the ticket hashes with which the connected twins were admitted.
+            send_away: closes the sessions that were admitted with the given hashes.
         """
         while True:
             await asyncio.sleep(LOOK_S)
@@ -116,14 +119,14 @@ class Invitations:
                 try:
                     known = await self._store.hmget(INVITATIONS, [digest.hex() for digest in digests])
                 except STORE_ERRORS:
-                    continue  # nobody is sent away because the store is
+                    continue  # a Redis outage must not disconnect twins
                 send_away([digest for digest, value in zip(digests, known, strict=True) if value is None])
 
     async def add(self, ticket: str, about: Ticket) -> None:
-        """Let in whoever shows this ticket.
+        """Store an invitation, which admits any twin that presents this ticket.
 
         Raises:
-            TooMany: first some have to be taken back.
+            TooMany: the maximum is reached; some invitations must be revoked first.
         """
         if await self._store.hlen(INVITATIONS) >= TICKETS_MAX:
             raise TooMany(f"there are {TICKETS_MAX} invitations: take some back with --revoke NAME")
@@ -131,7 +134,7 @@ class Invitations:
         await self._store.hset(INVITATIONS, hash_of(ticket).hex(), value)
 
     async def listed(self) -> list[tuple[Ticket, list[int]]]:
-        """All invitations, the oldest first, with the twins that came."""
+        """Return all invitations, oldest first, each with the twins that have used it."""
         guests: dict[str, list[int]] = {}
         for field in await self._store.hkeys(INVITED):
             digest, _, twin = field.decode().partition(":")
@@ -144,7 +147,7 @@ class Invitations:
         return sorted(found, key=lambda one: (one[0].made_at_s, one[0].name))
 
     async def guests(self, most: int) -> list[Guest] | None:
-        """Who was invited and who of them is connected, the newest invitations first; `None` if the store is away."""
+        """Return the `most` newest invitations with their twins, or `None` if Redis is unavailable."""
         try:
             listed = (await self.listed())[::-1][:most]
             return [Guest(ticket, twins, await self._connected(twins[:most])) for ticket, twins in listed]
@@ -156,7 +159,7 @@ class Invitations:
         return [twin for twin, is_there in zip(twins, there, strict=True) if is_there]
 
     async def revoke(self, name: str) -> int:
-        """Take back all invitations for somebody; how many there were."""
+        """Revoke all invitations with this name, and return their number."""
         everything = await self._store.hgetall(INVITATIONS)
         gone = [field for field, value in everything.items() if (one := read_ticket(value)) and one.name == name]
         if gone:
@@ -168,11 +171,11 @@ class Invitations:
         return len(gone)
 
     async def tell(self, about: About) -> None:
-        """Let commands know about the relay that runs here."""
+        """Store the running relay's description in Redis, for the `rmb-relay` commands."""
         await self._store.set(ABOUT, orjson.dumps(about))
 
     async def about(self) -> About | None:
-        """What the relay said when it last started; `None` if none has run on this store."""
+        """Return the description that the relay stored at its last start; `None` if no relay has used this Redis."""
         value = await self._store.get(ABOUT)
         if value is None:
             return None
@@ -181,7 +184,7 @@ class Invitations:
 
 
 def read_ticket(value: bytes | None) -> Ticket | None:
-    """A value of the hash of invitations."""
+    """Decode an invitation from its value in the Redis hash; return None for None."""
     if value is None:
         return None
     fields = orjson.loads(value)

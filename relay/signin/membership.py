@@ -1,7 +1,7 @@
-"""Who belongs to this relay, by the operator's rule and the invitations; for signing in and for the registry alike.
+"""Admission of twins by the operator's rule and by invitations, for both connections and the registry.
 
-The store remembers which ticket each twin has shown last. So every process knows, also of a twin that is away, whether
-it could still come for its mail.
+Redis records the ticket that each twin presented last. So every process knows whether a twin, even an offline one,
+could still connect to collect its mail.
 """
 
 import asyncio
@@ -15,20 +15,20 @@ from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import INVITATIONS, TICKET_CHANGES, TICKET_HOLDERS
 
 LOOK_EVERY_S = 1.0
-"""How soon a process hears of a ticket that was shown to another one."""
+"""Interval at which a process loads the tickets that twins presented to other processes."""
 
 _HOLDERS_AT_ONCE = 1000
 
 
 class Membership:
-    """Admits twins.
+    """Admission check that combines the rule with the invitations, and shares ticket holders between processes.
 
     Attributes:
-        rule: what is known without asking the store.
+        rule: the in-memory state, which can be checked without Redis.
     """
 
     def __init__(self, rule: AdmissionRule, invitations: Invitations, store: Store) -> None:
-        """Set up; the store is not owned."""
+        """Create the admission check. The caller remains responsible for closing `store`."""
         self.rule = rule
         self._invitations = invitations
         self._store: Any = store
@@ -37,7 +37,7 @@ class Membership:
         self._stirred = asyncio.Event()
 
     async def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
-        """Decide on a twin that has proven who it is; `None` for somebody who has no id."""
+        """Decide whether to admit an authenticated twin, and record its ticket. `twin` is None before it has an id."""
         admitted = self.rule.admit(twin, ticket)
         if isinstance(admitted, Refusal) and self.rule.takes_ticket(twin) and ticket is not None:
             admitted = await self._invitations.admit(twin, ticket)
@@ -47,7 +47,7 @@ class Membership:
         return admitted
 
     async def run(self) -> None:
-        """Keep in step with the store, until cancelled."""
+        """Synchronise the ticket holders with Redis, until cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_EVERY_S):
@@ -56,7 +56,7 @@ class Membership:
             await self.sync()
 
     async def sync(self) -> None:
-        """Write what this process has seen, and read what others have. Without a store what was known goes on."""
+        """Save new ticket holders to Redis and load those of other processes. If Redis fails, keep the known state."""
         if self.rule.now.mode == "ticket":
             with suppress(*STORE_ERRORS):
                 await self._save()

@@ -1,4 +1,4 @@
-"""Finds the sessions whose key no longer speaks for their twin: revoked, replaced, or past its time (spec sealed 8)."""
+"""Detection of sessions whose authentication key has been revoked, replaced or has expired (spec sealed 8)."""
 
 import asyncio
 import math
@@ -13,31 +13,30 @@ Session = TypeVar("Session")
 
 
 class Revocations(Generic[Session]):
-    """By which key each session has signed in."""
+    """Tracker of the key with which each session authenticated, for finding sessions whose key is no longer valid."""
 
     def __init__(self) -> None:
-        """Begin without sessions."""
         self._sessions: dict[Session, tuple[Twin, bytes]] = {}
         self._changed: dict[int, Twin] = {}
         self._next_end_s = math.inf
 
     def add(self, session: Session, twin: Twin, key: bytes) -> None:
-        """A session has begun."""
+        """Start tracking a session and the key with which it authenticated."""
         self._sessions[session] = twin, key
         if key != twin.account:
             self._next_end_s = 0
 
     def remove(self, session: Session) -> None:
-        """It has ended."""
+        """Stop tracking a session."""
         self._sessions.pop(session, None)
 
     def changed(self, twin: Twin) -> None:
-        """A record has changed."""
+        """Note that a twin's registry record has changed, so that its sessions are checked again."""
         if twin.roots or self._next_end_s < math.inf:
             self._changed[twin.id] = twin
 
     def take_revoked(self, now_s: int) -> list[Session]:
-        """The sessions that have to end."""
+        """Remove and return the sessions whose key is no longer valid."""
         if not self._changed and now_s < self._next_end_s:
             return []
         changed, self._changed, self._next_end_s = self._changed, {}, math.inf
@@ -58,7 +57,7 @@ class Revocations(Generic[Session]):
         return revoked
 
     async def run(self, now_s: Callable[[], float], end: Callable[[Session], None]) -> None:
-        """End such sessions, until cancelled."""
+        """Call `end` for each session whose key becomes invalid, until cancelled."""
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             for session in self.take_revoked(int(now_s())):

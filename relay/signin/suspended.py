@@ -1,6 +1,6 @@
-"""Twins that the operator has suspended at this relay (`rmb-relay twins suspend`): a set in the store.
+"""Twins that the operator has suspended on this relay (`rmb-relay twins suspend`), stored as a Redis set.
 
-Every process looks every few seconds whether the set has changed, by a number that each change counts up.
+Each change increments a counter, which every process polls every few seconds.
 """
 
 import asyncio
@@ -13,28 +13,28 @@ from relay.store.keys import SUSPENDED, SUSPENSIONS
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_EVERY_S = 5.0
-"""How soon a suspension counts."""
+"""Polling interval for suspensions, and so the longest delay before one takes effect."""
 
 _LOG = get_logger("relay")
 
 
 class Suspensions:
-    """The set, for the relay and for the command. Calls may raise `STORE_ERRORS`."""
+    """The Redis set of suspended twins, used by the relay and the command line. Methods may raise `STORE_ERRORS`."""
 
     def __init__(self, store: Store) -> None:
-        """Set up; the store is not owned."""
-        self._store: Any = store  # the types of both clients' commands differ without need
+        """Use `store` for the set. The caller remains responsible for closing it."""
+        self._store: Any = store  # the two Redis clients have different type annotations
 
     async def twins(self) -> frozenset[int]:
-        """Who is suspended now."""
+        """Return the ids of the suspended twins."""
         return frozenset(int(twin) for twin in await self._store.smembers(SUSPENDED))
 
     async def suspend(self, twins: Iterable[int]) -> None:
-        """Shut twins out."""
+        """Add twins to the suspended set, which blocks them from this relay."""
         await self._change(self._store.sadd(SUSPENDED, *twins))
 
     async def resume(self, twins: Iterable[int]) -> None:
-        """Let them in again."""
+        """Remove twins from the suspended set."""
         await self._change(self._store.srem(SUSPENDED, *twins))
 
     async def _change(self, change: Awaitable[object]) -> None:
@@ -42,7 +42,7 @@ class Suspensions:
         await self._store.incr(SUSPENSIONS)
 
     async def run(self, apply: Callable[[frozenset[int]], None]) -> None:
-        """Tell of the set now and whenever it has changed, until cancelled."""
+        """Call `apply` with the suspended twins initially and after each change, until cancelled."""
         seen: bytes | None = None
         while True:
             try:
@@ -53,5 +53,5 @@ class Suspensions:
                     apply(twins)
                     seen = number
             except STORE_ERRORS:
-                pass  # others say that the store is away; what was known goes on
+                pass  # the outage is logged elsewhere; keep the known set
             await asyncio.sleep(LOOK_EVERY_S)

@@ -1,7 +1,7 @@
-"""Who opens a connection: reads the token and the ticket of a request, and checks the token (spec rmb 4.2, 4.3).
+"""Client authentication: reads a request's token and ticket, and verifies the token (spec rmb 4.2, 4.3).
 
-The ticket comes in the header `RMB-Ticket`. A client that cannot set headers, such as a browser, appends `&ticket=…` to
-the token in the query, where proxies may log it. A token holds no `&`, so other queries keep their meaning.
+The ticket is in the `RMB-Ticket` header. A client that cannot set headers, such as a browser, appends `&ticket=…` to
+the token in the query, where proxies may log it. A token contains no `&`, so other queries keep their meaning.
 """
 
 from collections.abc import Callable, Collection
@@ -22,15 +22,15 @@ _NAMES_SHOWN_MAX = 5
 
 
 Proven = Callable[[Twin, bytes], None]
-"""Is told the record that a token was checked with, and which of its keys has signed."""
+"""Callback that receives the twin record used to verify a token, and the key that signed the token."""
 
 
 class SignInRefused(Exception):
-    """The token does not open a connection.
+    """Authentication failure, with the HTTP response to send.
 
     Attributes:
-        status: of the HTTP answer.
-        text: its body.
+        status: the HTTP status.
+        text: the response body.
     """
 
     def __init__(self, status: int, text: str) -> None:
@@ -40,12 +40,12 @@ class SignInRefused(Exception):
 
 
 def token_of(request: web.Request) -> str:
-    """The token in the query: all of it, except a ticket."""
+    """Return a request's token: the whole query string, without the ticket."""
     return _query(request).partition(_IN_QUERY)[0]
 
 
 def ticket_of(request: web.Request) -> str | None:
-    """The ticket of a client; the header comes first. One that is too long counts as none."""
+    """Return a request's ticket from the header, or else from the query; None if it is missing or too long."""
     ticket = request.headers.get(TICKET_HEADER, "").strip() or unquote(_query(request).partition(_IN_QUERY)[2])
     return ticket if 0 < len(ticket) <= TICKET_CHARS_MAX else None
 
@@ -57,20 +57,20 @@ def _query(request: web.Request) -> str:
 async def sign_in(
     query: str, lookup: TwinLookup, now_s: int, names: Collection[str] = (), proven: Proven | None = None
 ) -> Address:
-    """Check a token: rows 1 to 7 of spec rmb 4.3, in that order.
+    """Authenticate a client by its token, checking rows 1 to 7 of spec rmb 4.3 in order.
 
     Args:
         query: the raw query string, which is the whole token.
-        lookup: gives the account that the token's signature is checked with.
+        lookup: provides the twin's keys for verifying the signature.
         now_s: Unix seconds.
-        names: of this relay; a token that is made out to another one is refused.
-        proven: see `Proven`.
+        names: this relay's names; a token issued for another relay is rejected.
+        proven: called on success with the twin's record and the signing key.
 
     Returns:
-        twin and session that may be connected.
+        the authenticated twin and session.
 
     Raises:
-        SignInRefused: with status and body.
+        SignInRefused: the token is missing or invalid, or the twin cannot be looked up.
     """
     if not query:
         raise SignInRefused(400, "missing jwt")
@@ -98,11 +98,12 @@ async def sign_in(
 async def sign_in_by_header(
     token: str, lookup: TwinLookup, now_s: int, names: Collection[str], proven: Proven | None = None
 ) -> Address:
-    """Check a token in `Authorization: Bearer`. It must be made out to this relay, so that this relay cannot use it at
-    another one (spec rmb 10.12).
+    """Authenticate a client by a token from `Authorization: Bearer`.
+
+    The token must have this relay as its audience, so that this relay cannot replay it to another (spec rmb 10.12).
 
     Raises:
-        SignInRefused: with status and body.
+        SignInRefused: the token is missing or invalid, or the twin cannot be looked up.
     """
     try:
         if token and parse_token(token).audience is None:
