@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 
 from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.core.publication import Publication
-from rmb_peer.gossip.large_data import PATIENCE_S, LargeData
+from rmb_peer.gossip.large_data import FETCH_TIMEOUT_S, LargeData
 from rmb_peer.gossip.membership import Topic
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import Position
@@ -88,11 +88,11 @@ class Arrivals:
         lane, publication = (topic, author), arrival.publication
         is_next = lane not in self._waiting and not _is_early(topic.positions.get(author), arrival)
         if is_next and publication.reference is None:
-            self._hand_over(topic, author, arrival, publication)
+            self._deliver(topic, author, arrival, publication)
         elif self._quota.has_capacity(topic, author):
             if lane not in self._waiting:
                 self._waiting[lane] = []
-                self._tasks.create_task(self._in_turn(topic, author))
+                self._tasks.create_task(self._deliver_in_order(topic, author))
             self._quota.add(topic, author, _size_of(publication))
             heapq.heappush(self._waiting[lane], (publication.order, next(self._order), arrival))
         else:
@@ -102,7 +102,7 @@ class Arrivals:
             else:
                 self._report_dropped(topic, author, arrival)
 
-    async def _in_turn(self, topic: Topic, author: PeerId) -> None:
+    async def _deliver_in_order(self, topic: Topic, author: PeerId) -> None:
         waiting = self._waiting[topic, author]
         clock = asyncio.get_running_loop().time
         moved_s = clock()
@@ -116,12 +116,12 @@ class Arrivals:
             heapq.heappop(waiting)
             self._quota.remove(topic, author, _size_of(first.publication))
             publication = await self._large.fill(
-                topic, first.publication, (first.via, author), moved_s + PATIENCE_S - clock()
+                topic, first.publication, (first.via, author), moved_s + FETCH_TIMEOUT_S - clock()
             )
             if publication is None:
                 topic.counts["not found"] += 1
             else:
-                self._hand_over(topic, author, first, publication)
+                self._deliver(topic, author, first, publication)
                 moved_s = clock()
         del self._waiting[topic, author]
         if dropped := self._dropped.pop((topic, author), None):
@@ -135,7 +135,7 @@ class Arrivals:
             topic.counts["missed"] += 1
             self._missed(topic, author, arrival.publication)
 
-    def _hand_over(self, topic: Topic, author: PeerId, arrival: Arrival, publication: Publication) -> None:
+    def _deliver(self, topic: Topic, author: PeerId, arrival: Arrival, publication: Publication) -> None:
         self._advance(topic, author, arrival)
         self._give(topic, author, publication, replayed=arrival.replayed)
 

@@ -53,7 +53,7 @@ class Route(Protocol):
 
 
 @dataclass(slots=True)
-class _Line:
+class _PeerQueue:
     """The send queue of one peer.
 
     Attributes:
@@ -74,7 +74,7 @@ class Bundles:
 
     def __init__(self, route: Route) -> None:
         self._route = route
-        self._lines: dict[PeerId, _Line] = {}
+        self._queues: dict[PeerId, _PeerQueue] = {}
         self._clock = asyncio.get_running_loop().time
 
     def add(self, peer: PeerId, message: bytes, *, closed: bool = False) -> bool:
@@ -84,52 +84,54 @@ class Bundles:
         """
         if len(message) > BUNDLE_BYTES_MAX:
             return False
-        line = self._lines.get(peer)
-        if line is None:
-            if len(self._lines) >= PEERS_MAX:
-                self._forget(next(iter(self._lines)))
-            line = self._lines[peer] = _Line(Pacer(PAUSE_S, lambda: self._flush(peer)))
-        if line.size_bytes > WAITING_BYTES_MAX * (2 if closed else 1):
+        queue = self._queues.get(peer)
+        if queue is None:
+            if len(self._queues) >= PEERS_MAX:
+                self._forget(next(iter(self._queues)))
+            queue = self._queues[peer] = _PeerQueue(Pacer(PAUSE_S, lambda: self._flush(peer)))
+        if queue.size_bytes > WAITING_BYTES_MAX * (2 if closed else 1):
             return False
-        line.size_bytes += len(message) + _FRAMING_BYTES
-        line.messages.append(message)
-        line.pacer.soon()
+        queue.size_bytes += len(message) + _FRAMING_BYTES
+        queue.messages.append(message)
+        queue.pacer.soon()
         return True
 
     def flush(self) -> None:
         """Send all queued messages immediately."""
-        for peer in list(self._lines):
+        for peer in list(self._queues):
             self._flush(peer)
 
     def sweep(self) -> None:
         """Remove the queues of peers that have been idle for `IDLE_S`."""
         before_s = self._clock() - IDLE_S
-        for peer in [peer for peer, line in self._lines.items() if not line.size_bytes and line.used_at_s < before_s]:
+        for peer in [
+            peer for peer, queue in self._queues.items() if not queue.size_bytes and queue.used_at_s < before_s
+        ]:
             self._forget(peer)
 
     def _forget(self, peer: PeerId) -> None:
         self._flush(peer)
-        self._lines.pop(peer, None)
+        self._queues.pop(peer, None)
         self._route.forget(peer)
 
     def _flush(self, peer: PeerId) -> None:
-        line = self._lines.pop(peer, None)
-        if line is None:
+        queue = self._queues.pop(peer, None)
+        if queue is None:
             return
-        self._lines[peer] = line  # most recently used
-        line.used_at_s = self._clock()
-        while line.messages:
-            self._send_one(peer, line)
+        self._queues[peer] = queue  # most recently used
+        queue.used_at_s = self._clock()
+        while queue.messages:
+            self._send_one(peer, queue)
 
-    def _send_one(self, peer: PeerId, line: _Line) -> None:
+    def _send_one(self, peer: PeerId, queue: _PeerQueue) -> None:
         bundle, size_bytes = [], 0
-        while line.messages and size_bytes + len(line.messages[0]) <= BUNDLE_BYTES_MAX:
-            bundle.append(line.messages.popleft())
+        while queue.messages and size_bytes + len(queue.messages[0]) <= BUNDLE_BYTES_MAX:
+            bundle.append(queue.messages.popleft())
             size_bytes += len(bundle[-1]) + _FRAMING_BYTES
 
         def ended() -> None:
             nonlocal size_bytes
-            line.size_bytes -= size_bytes
+            queue.size_bytes -= size_bytes
             size_bytes = 0  # called twice if a relay accepts the envelope and later reports a failure
 
         self._route.send(peer, pb.Bundle(messages=bundle).SerializeToString(), ended)

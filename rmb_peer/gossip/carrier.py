@@ -65,7 +65,7 @@ class GatewayCarrier:
             frames = pb.Bundle.FromString(bundle).messages
         except DecodeError:
             self._counts["unreadable"] += 1
-            raise InvalidPayloadData("no messages about a topic") from None
+            raise InvalidPayloadData("the payload is not a valid bundle of topic messages") from None
         closed = self._closed()
         for frame in frames:
             try:

@@ -60,16 +60,16 @@ class DirectRoute:
             socket, endpoint, registry, tasks, ADDRESS_COMMAND, relays.ask, lambda twin: twin in neighbors()
         )
         self.links = self._twin_links.links
-        self.links.told = self._told
+        self.links.told = self._on_bundle
         self._waiting: dict[PeerId, list[tuple[bytes, Callable[[], None]]]] = {}
-        self._unproven: dict[PeerId, deque[bytes]] = {}
+        self._unconfirmed: dict[PeerId, deque[bytes]] = {}
         """For each peer being probed, the bundles sent since the last probe started."""
         self._stopping = False
 
     async def run(self, large: LargeData) -> None:
         """Serve the requests and bundles that arrive over direct links, until cancelled."""
 
-        async def asked(peer: PeerId, command: str, payload: bytes) -> bytes:
+        async def handle_request(peer: PeerId, command: str, payload: bytes) -> bytes:
             if not self._permits(peer, command):
                 raise NotAllowed(peer, command)
             if command == DATA_COMMAND:
@@ -78,7 +78,7 @@ class DirectRoute:
                 raise UnknownCommand(command)
             return b""
 
-        self.links.on_request(TOPIC_COMMAND, asked)
+        self.links.on_request(TOPIC_COMMAND, handle_request)
         await self._twin_links.run()
 
     def stop(self) -> None:
@@ -93,9 +93,9 @@ class DirectRoute:
         if peer not in self._waiting:
             self._tasks.create_task(self._write(peer))
         self._waiting.setdefault(peer, []).append((bundle, ended))
-        if peer not in self._unproven:
+        if peer not in self._unconfirmed:
             self._tasks.create_task(self._probe(peer))
-        self._unproven.setdefault(peer, deque(maxlen=UNPROVEN_MAX)).append(bundle)
+        self._unconfirmed.setdefault(peer, deque(maxlen=UNPROVEN_MAX)).append(bundle)
 
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
         """Send a request over the peer's direct link, or through relays if there is none, and return the response."""
@@ -127,19 +127,19 @@ class DirectRoute:
 
     async def _probe(self, peer: PeerId) -> None:
         """Probe a link while it is in use; if a probe fails, resend the unconfirmed bundles through relays."""
-        later = self._unproven[peer]
+        later = self._unconfirmed[peer]
         while later:
             before = list(later)
             later.clear()
-            if await self._carries(peer):
+            if await self._is_healthy(peer):
                 await asyncio.sleep(PROBE_EVERY_S)
                 continue
             for bundle in (*before, *later):
                 self._relays.send(peer, bundle, lambda: None)
             later.clear()
-        del self._unproven[peer]
+        del self._unconfirmed[peer]
 
-    async def _carries(self, peer: PeerId) -> bool:
+    async def _is_healthy(self, peer: PeerId) -> bool:
         try:
             return self.links.is_open(peer) and not await self.links.ask(peer, TOPIC_COMMAND, _PROBE, PROBE_S)
         except NoDirectLink:
@@ -148,7 +148,7 @@ class DirectRoute:
             self.links.close(peer)
         return False
 
-    def _told(self, peer: PeerId, bundle: bytes) -> None:
+    def _on_bundle(self, peer: PeerId, bundle: bytes) -> None:
         if not self._permits(peer, TOPIC_COMMAND):
             raise NotAllowed(peer, TOPIC_COMMAND)
         self._relays.arrived(peer, bundle)

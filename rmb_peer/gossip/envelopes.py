@@ -16,7 +16,7 @@ LIFETIME_S = 20
 
 _FAIL_FAST = "fail-fast"
 
-_REFUSALS = (403, 404)
+_REJECTION_CODES = (403, 404)
 """Error codes with which a peer rejects gossip. Other errors, such as an expired envelope, only show that it is up."""
 
 
@@ -37,14 +37,14 @@ class Envelopes:
         self._endpoint = endpoint
         self._uids: dict[PeerId, str] = {}
         """One uid for all envelopes to a peer, so that an error response identifies the unreachable peer."""
-        endpoint.on_request(TOPIC_COMMAND, self._came)
+        endpoint.on_request(TOPIC_COMMAND, self._on_bundle)
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
         """Send a bundle in an envelope without blocking, and call `ended` when the send has succeeded or failed."""
         uid = self._uids.get(peer)
         if uid is None:
             uid = self._uids[peer] = f"topic-{os.urandom(8).hex()}"
-            self._endpoint.expect(uid, lambda arrival: self._answered(peer, arrival))
+            self._endpoint.expect(uid, lambda arrival: self._on_response(peer, arrival))
         envelope = Envelope(uid=uid, expiration=LIFETIME_S, tags=_FAIL_FAST, plain=bundle)
         envelope.request.command = TOPIC_COMMAND
         envelope.destination.twin = peer
@@ -65,14 +65,14 @@ class Envelopes:
         if peer in self._uids:
             self._endpoint.expect_no_more(self._uids.pop(peer))
 
-    def _answered(self, peer: PeerId, arrival: Arrival) -> None:
+    def _on_response(self, peer: PeerId, arrival: Arrival) -> None:
         """Handle the response to a bundle: report the peer as lost if it rejects gossip or a relay returns an error."""
         arrival.settle()
-        refuses = arrival.source.twin == peer and arrival.envelope.error.code in _REFUSALS
+        refuses = arrival.source.twin == peer and arrival.envelope.error.code in _REJECTION_CODES
         if arrival.kind == "error" and (refuses or arrival.source.twin == 0):
             self.lost(peer)
 
-    def _came(self, arrival: Arrival) -> None:
+    def _on_bundle(self, arrival: Arrival) -> None:
         arrival.settle()  # acknowledge at once: repair recovers any loss
         peer = arrival.source.twin
         if peer == self._endpoint.who.twin_id or arrival.source.session is not None:

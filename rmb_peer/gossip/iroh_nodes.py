@@ -85,7 +85,7 @@ class IrohNodes:
         self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
         self.lost: Callable[[PeerId], None] = lambda peer: None
         self.is_neighbor: Callable[[PeerId], bool] = lambda peer: True
-        self._guests = 0
+        self._inbound = 0
         self._socket, self._tasks = socket, tasks
         self._links: dict[PeerId, _Link] = {}
         self._addresses: Lru[PeerId, Address] = Lru(ADDRESSES_MAX)
@@ -103,9 +103,9 @@ class IrohNodes:
     async def run(self) -> None:
         """Accept inbound connections until cancelled."""
         async for knock in self._socket.knocks():
-            if self._guests < GUESTS_MAX:
-                self._guests += 1
-                self._tasks.create_task(self._let_in(knock))
+            if self._inbound < GUESTS_MAX:
+                self._inbound += 1
+                self._tasks.create_task(self._accept(knock))
             else:
                 await knock.refuse()
 
@@ -156,7 +156,7 @@ class IrohNodes:
 
     def _open(self, peer: PeerId) -> _Link:
         link = self._links[peer] = _Link()
-        self._tasks.create_task(self._speak(peer, link))
+        self._tasks.create_task(self._send_loop(peer, link))
         return link
 
     def _drop(self, peer: PeerId, link: _Link) -> None:
@@ -170,18 +170,18 @@ class IrohNodes:
             del self._links[peer]
             self.lost(peer)
 
-    async def _let_in(self, knock: Knock) -> None:
+    async def _accept(self, knock: Knock) -> None:
         try:
             with suppress(NoDirectLink):
                 connection = await knock.accept()
                 peer = peer_of_key(connection.key)
                 link = self._links.get(peer) or self._open(peer)
                 link.use(connection)
-                await self._hear(peer, link, connection)
+                await self._receive_loop(peer, link, connection)
         finally:
-            self._guests -= 1
+            self._inbound -= 1
 
-    async def _speak(self, peer: PeerId, link: _Link) -> None:
+    async def _send_loop(self, peer: PeerId, link: _Link) -> None:
         """Send a link's queued messages until it closes, on one stream per topic whose first frame is the topic id."""
         streams: dict[tuple[Connection, TopicId], FrameWriter] = {}
         if link.connection is None:
@@ -214,20 +214,20 @@ class IrohNodes:
             async with asyncio.timeout(DIAL_S):
                 connection = await self._socket.dial(self._addresses.get(peer) or Address(peer.to_bytes(KEY_BYTES)))
             link.use(connection)
-            self._tasks.create_task(self._hear(peer, link, connection))
+            self._tasks.create_task(self._receive_loop(peer, link, connection))
 
-    async def _hear(self, peer: PeerId, link: _Link, connection: Connection) -> None:
+    async def _receive_loop(self, peer: PeerId, link: _Link, connection: Connection) -> None:
         """Read a peer's incoming streams until the connection closes."""
-        looking = asyncio.get_running_loop().call_later(GUEST_S, self._drop_stranger, peer, link)
+        timer = asyncio.get_running_loop().call_later(GUEST_S, self._drop_unless_neighbor, peer, link)
         try:
             async for stream in connection.streams():
                 self._tasks.create_task(self._read(peer, stream))
         finally:
-            looking.cancel()
+            timer.cancel()
         if link.connection is connection:
             self._drop(peer, link)
 
-    def _drop_stranger(self, peer: PeerId, link: _Link) -> None:
+    def _drop_unless_neighbor(self, peer: PeerId, link: _Link) -> None:
         if not self.is_neighbor(peer):
             self._drop(peer, link)
 

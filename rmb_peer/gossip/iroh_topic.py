@@ -27,8 +27,11 @@ WAITING_MAX = 16_384
 TAKE_MAX = 256
 """Maximum number of messages that one call of `IrohTopic.take` returns."""
 
-PATIENCE_S = 5.0
+CONGESTION_TIMEOUT_S = 5.0
 """Longest time that publishing waits for a congested neighbor. Its queue then overflows and it is reported lost."""
+
+PATIENCE_S = CONGESTION_TIMEOUT_S
+"""Alias of `CONGESTION_TIMEOUT_S`, for compatibility."""
 
 GOODBYE_S = 0.2
 """Time that the socket stays open after leaving, so that the last messages are sent. Estimate."""
@@ -54,7 +57,7 @@ class IrohTopic:
         self._swarm = Swarm(node, self._nodes, self)
         self._nodes.received, self._nodes.lost = self._swarm.received, self._swarm.lost
         self._nodes.is_neighbor = self.neighbors.__contains__
-        self._heard: asyncio.Queue[bytes] = asyncio.Queue(WAITING_MAX)
+        self._received: asyncio.Queue[bytes] = asyncio.Queue(WAITING_MAX)
 
     @property
     def address(self) -> Address:
@@ -72,28 +75,28 @@ class IrohTopic:
         Raises:
             MessageTooLarge: iroh-gossip nodes accept at most 4 KiB.
         """
-        while not self.neighbors or self._is_ahead():  # noqa: ASYNC110 - polls all link queues and the clock
+        while not self.neighbors or self._should_wait():  # noqa: ASYNC110 - polls all link queues and the clock
             await asyncio.sleep(0.01 if self.neighbors else 0.1)
         if not self._swarm.node.has_seen(self._topic, content_id(data)):  # a duplicate would prune the tree (W6)
             self._swarm.broadcast(self._topic, data)
 
-    def _is_ahead(self) -> bool:
+    def _should_wait(self) -> bool:
         now_s = asyncio.get_running_loop().time()
         self._congested_since_s = (self._congested_since_s or now_s) if self._nodes.is_congested else None
-        return self._congested_since_s is not None and now_s < self._congested_since_s + PATIENCE_S
+        return self._congested_since_s is not None and now_s < self._congested_since_s + CONGESTION_TIMEOUT_S
 
     async def take(self) -> list[bytes]:
         """Wait for a message, and return up to `TAKE_MAX` received payloads."""
-        first = await self._heard.get()
-        return [first, *(self._heard.get_nowait() for _ in range(min(TAKE_MAX - 1, self._heard.qsize())))]
+        first = await self._received.get()
+        return [first, *(self._received.get_nowait() for _ in range(min(TAKE_MAX - 1, self._received.qsize())))]
 
     def happened(self, topic: TopicId, event: TopicEvent) -> None:
         """Handle a topic event: queue a delivered payload, or update the set of neighbors."""
         if type(event) is Delivered:
-            if self._heard.full():
-                self._heard.get_nowait()
+            if self._received.full():
+                self._received.get_nowait()
                 self.missed += 1
-            self._heard.put_nowait(event.payload)
+            self._received.put_nowait(event.payload)
         elif isinstance(event, NeighborUp | NeighborDown):
             (self.neighbors.add if type(event) is NeighborUp else self.neighbors.discard)(event.peer)
             self.changed(event.peer)
@@ -161,5 +164,5 @@ def read_ticket(text: str) -> tuple[TopicId, list[Address]]:
     try:
         topic, nodes = postcard.decode_ticket(from_base32("".join(words[start:])))
     except (ValueError, InvalidPayloadData):
-        raise ValueError("this is no ticket of iroh-gossip, or only a part of one") from None
+        raise ValueError("the iroh-gossip ticket is invalid or incomplete") from None
     return topic, [unpacked(*node) for node in nodes]

@@ -38,8 +38,11 @@ ANSWER_S = 20.0
 ROUNDS = 3
 """Minimum number of times that each peer is asked for large data before the fetch fails."""
 
-PATIENCE_S = 300.0
+FETCH_TIMEOUT_S = 300.0
 """How long to retry fetching a new message's data while a peer is unreachable or is still fetching it."""
+
+PATIENCE_S = FETCH_TIMEOUT_S
+"""Alias of `FETCH_TIMEOUT_S`, for compatibility."""
 
 WAITING_MAX = 16
 """Maximum requests per peer that may wait for a fetch in progress. Further ones get `NOT_YET` immediately."""
@@ -50,7 +53,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 
-class _Kept(NamedTuple):
+class _CacheEntry(NamedTuple):
     data: bytes
     author: PeerId
     expires_s: float
@@ -74,20 +77,20 @@ class LargeData:
         self.counts: Counter[str] = Counter()
         self._route, self._may_read = route, may_read
         self._served: set[bytes] = set()
-        self._kept: dict[bytes, dict[TopicId, _Kept]] = {}
+        self._kept: dict[bytes, dict[TopicId, _CacheEntry]] = {}
         self._by_author: dict[tuple[TopicId, PeerId], dict[bytes, None]] = {}
         """Hashes of the cached data by topic and publisher, oldest first."""
         self._quota = Quota(KEPT_BYTES_MAX, is_closed)
         self._fetching: dict[bytes, dict[TopicId, asyncio.Event]] = {}
         self._waiting: Counter[PeerId] = Counter()
-        endpoint.on_request(COMMAND, self._asked)
+        endpoint.on_request(COMMAND, self._on_request)
 
     def keep(self, data: bytes, topic: TopicId = b"", author: PeerId = 0) -> Reference:
         """Cache data for peers to fetch, and return the reference to publish instead. `author` 0 is this gateway."""
         key = blake3.blake3(data).digest()
         if topic in self._kept.get(key, ()):
             self._forget(key, topic)
-        self._kept.setdefault(key, {})[topic] = _Kept(data, author, time.monotonic() + KEPT_S)
+        self._kept.setdefault(key, {})[topic] = _CacheEntry(data, author, time.monotonic() + KEPT_S)
         self._by_author.setdefault((topic, author), {})[key] = None
         self._quota.add(topic, author, len(data))
         while largest := self._quota.to_evict():
@@ -119,7 +122,7 @@ class LargeData:
                 all_answered = True
                 for peer in asked:
                     try:
-                        data = await self._ask(peer, reference)
+                        data = await self._fetch(peer, reference)
                     except RmbError as error:
                         data, all_answered = None, all_answered and error.code == NOT_HERE
                     if data is not None:
@@ -157,7 +160,7 @@ class LargeData:
             while keys and self._kept[key := next(iter(keys))][topic].expires_s < now_s:
                 self._forget(key, topic)
 
-    async def _ask(self, peer: PeerId, reference: Reference) -> bytes | None:
+    async def _fetch(self, peer: PeerId, reference: Reference) -> bytes | None:
         data = await self._route.ask(peer, COMMAND, reference.blake3, ANSWER_S)
         if len(data) == reference.size_bytes and blake3.blake3(data).digest() == reference.blake3:
             self.counts["fetched"] += 1
@@ -165,7 +168,7 @@ class LargeData:
         self.counts["wrong"] += 1
         return None
 
-    async def _asked(self, request: Arrival) -> Answer:
+    async def _on_request(self, request: Arrival) -> Answer:
         request.settle()  # acknowledge first: serving may be slow, and the caller retries
         return Answer(await self.serve(request.payload, request.source.twin))
 

@@ -25,8 +25,11 @@ WINDOW_BYTES = 4 * 1024 * 1024
 KEPT_BYTES_MAX = 4 * WINDOW_BYTES
 """Maximum unconfirmed bytes, such as before the first neighbor. Beyond this the core has evicted the oldest too."""
 
-PATIENCE_S, IMPATIENT_S = 10.0, 60.0
+WINDOW_TIMEOUT_S, IMPATIENT_S = 10.0, 60.0
 """Timeout of a wait for window space, and how long such waits are then skipped, because they block other topics."""
+
+PATIENCE_S = WINDOW_TIMEOUT_S
+"""Alias of `WINDOW_TIMEOUT_S`, for compatibility."""
 
 FETCHED_WITHIN_S = 60.0
 """Time after which a neighbor that has not requested our large data is assumed to have it from another peer."""
@@ -53,7 +56,7 @@ class Outbox:
         self.topic = topic
         self._swarm, self._large = swarm, large
         self._pacer = Pacer(PAUSE_S_MIN, self.flush)
-        self._flushed_at_s, self._said = time.monotonic(), topic.said
+        self._flushed_at_s, self._message_count = time.monotonic(), topic.said
         self._unsent: list[Publication] = []
         self._sent: deque[_Sent] = deque()
         self._done: deque[tuple[int, int, float]] = deque()
@@ -61,7 +64,7 @@ class Outbox:
         self._done_bytes = 0
         self._confirmed = 0, 0
         self._size_bytes = 0
-        self._patient_from_s = 0.0
+        self._no_wait_until_s = 0.0
 
     @property
     def is_empty(self) -> bool:
@@ -96,7 +99,7 @@ class Outbox:
             if stamp is not None:  # None while the gateway is shutting down
                 large = [each.reference.blake3 for each in light if each.reference is not None]
                 self._sent.append(_Sent(stamp, batch, large, time.monotonic()))
-        self._settle()
+        self._retire_done()
 
     def send_again(self) -> None:
         """Queue all unconfirmed publications for sending again, after the topic was rejoined."""
@@ -113,7 +116,7 @@ class Outbox:
 
     def take_done(self) -> list[int]:
         """Remove and return the sequence numbers of confirmed or expired publications that Redis need not keep."""
-        self._settle()
+        self._retire_done()
         done, before_s = [], time.monotonic() - LINGER_S
         while self._done and (self._done[0][2] <= before_s or self._done_bytes > WINDOW_BYTES):
             number, weight, _ = self._done.popleft()
@@ -125,17 +128,17 @@ class Outbox:
         """Wait until the flow-control window has free space, or until the wait times out."""
         began_s = time.monotonic()
         while self._size_bytes > WINDOW_BYTES and (self.topic.neighbors or self.topic.search.is_looking):
-            if began_s < self._patient_from_s:
+            if began_s < self._no_wait_until_s:
                 return
             await asyncio.sleep(PAUSE_S_MIN)
-            self._settle()
-            if time.monotonic() > began_s + PATIENCE_S:
-                self._patient_from_s = time.monotonic() + IMPATIENT_S
+            self._retire_done()
+            if time.monotonic() > began_s + WINDOW_TIMEOUT_S:
+                self._no_wait_until_s = time.monotonic() + IMPATIENT_S
 
     def _adapt_pause(self) -> None:
         now_s = time.monotonic()
-        per_s = (self.topic.said - self._said) / max(now_s - self._flushed_at_s, PAUSE_S_MIN)
-        self._flushed_at_s, self._said = now_s, self.topic.said
+        per_s = (self.topic.said - self._message_count) / max(now_s - self._flushed_at_s, PAUSE_S_MIN)
+        self._flushed_at_s, self._message_count = now_s, self.topic.said
         self._pacer.pause_s = max(PAUSE_S_MIN, PAUSE_S_MAX * min(1.0, per_s / BUSY_PER_S))
 
     def _without_large_data(self, batch: list[Publication]) -> Iterator[Publication]:
@@ -145,7 +148,7 @@ class Outbox:
             else:
                 yield each
 
-    def _settle(self) -> None:
+    def _retire_done(self) -> None:
         while self._sent and self._is_done(self._sent[0]):
             for publication in self._sent.popleft().publications:
                 weight = _weight(publication)

@@ -79,7 +79,7 @@ class Publisher:
         if made:
             await self._keep_incarnation()
             await self._store.keep_batches(self._reserve_batches(made))
-        await self._spread(made, again=True)
+        await self._distribute(made, again=True)
 
     async def run(self) -> None:
         """Dequeue and broadcast publications until cancelled."""
@@ -105,7 +105,7 @@ class Publisher:
             self._numbers.update(numbers)
             await self._keep_incarnation()
             await self._store.published(entries, numbers, self._reserve_batches(made))
-            await self._spread(made)
+            await self._distribute(made)
             for name in numbers:
                 if outbox := self._outboxes.get(self._membership.join(name, ())):
                     await outbox.room()
@@ -171,7 +171,7 @@ class Publisher:
         ours = self._swarm.node.last_stamp(topic.id)
         if ours is None or not topic.claims.accept(held, ours, int(self._wall_clock() * 1000), time.monotonic()):
             return False
-        text = "a neighbor has seen later messages of this gateway; its clock or store may have gone back"
+        text = "a neighbor has seen later messages of this gateway; its clock or Redis may have gone back"
         event(_LOG, logging.WARNING, text, topic=topic.name)
         self._reincarnate(held.incarnation >> LIVES_BITS, topic)
         self._runs.pop(topic.name, None)
@@ -219,23 +219,23 @@ class Publisher:
             text = f"`dat` has {len(new.data)} bytes: at most {DATA_BYTES_MAX}"
             raise TooLarge(text, new.topic, new.reply_to, new.reference)
         if new.schema and len(new.schema.encode()) > SCHEMA_BYTES_MAX:
-            raise TooLarge(f"`shm` has at most {SCHEMA_BYTES_MAX} bytes", new.topic, new.reply_to, new.reference)
+            raise TooLarge(f"`shm` must have at most {SCHEMA_BYTES_MAX} bytes", new.topic, new.reply_to, new.reference)
         if self._membership.is_full(new.topic):
             raise Wrong(TOO_MANY_TOPICS, new.topic, new.reply_to, new.reference)
 
-    async def _spread(self, made: Sequence[tuple[NewPublication, Publication]], *, again: bool = False) -> None:
-        told = []
+    async def _distribute(self, made: Sequence[tuple[NewPublication, Publication]], *, again: bool = False) -> None:
+        confirmations = []
         for new, publication in made:
             outbox = self._outbox(new)
             outbox.topic.counts["published"] += not again
             outbox.add(publication)
             self._give(outbox.topic, self._me, publication, replayed=again)
             if new.reply_to is not None:
-                told.append(self._told(new, publication))
-        if told:
-            await self._queues.conclude(told, (), ())
+                confirmations.append(self._confirmation(new, publication))
+        if confirmations:
+            await self._queues.conclude(confirmations, (), ())
 
-    def _told(self, new: NewPublication, publication: Publication) -> Delivery:
+    def _confirmation(self, new: NewPublication, publication: Publication) -> Delivery:
         value = topic_message(
             new.topic,
             source=str(self._me),

@@ -54,7 +54,7 @@ class PeerSearch:
             nobody: called after each round that found no neighbor.
         """
         self.is_looking = True
-        self._registry, self._me, self._ask, self._members, self._nobody = registry, me, ask, members, nobody
+        self._registry, self._me, self._ask, self._members, self._on_none_found = registry, me, ask, members, nobody
         self._highest = me
 
     async def run(self, neighbors: Collection[PeerId], *, asked: bool) -> None:
@@ -71,31 +71,31 @@ class PeerSearch:
             if neighbors:
                 pauses.reset()
             else:
-                twins = await self._some()
+                twins = await self._candidates()
                 while twins and not neighbors:
                     self._ask(tuple(twins[:GROUP]))
                     del twins[:GROUP]
                     await _wait(neighbors, ANSWER_S)
                 if not neighbors:
-                    self._nobody()
+                    self._on_none_found()
             self.is_looking = False
             await asyncio.sleep(pauses.next_s())
 
-    async def _some(self) -> list[PeerId]:
+    async def _candidates(self) -> list[PeerId]:
         """Return twins to contact, shuffled: from the member list, a whole small registry, or a page of a large one."""
         if (members := self._members()) is not None:
             return random.sample(list(members), min(len(members), ROUND_MAX))
         try:
             twins = await self._registry.listed(0, ROUND_MAX)
             if len(twins) == ROUND_MAX:
-                twins = await self._around_a_random_place(max(self._highest, twins[-1]))
+                twins = await self._random_page(max(self._highest, twins[-1]))
         except RegistryUnavailable:
             return []
         others = [twin for twin in twins if twin != self._me]
         random.shuffle(others)
         return others
 
-    async def _around_a_random_place(self, highest: PeerId) -> list[PeerId]:
+    async def _random_page(self, highest: PeerId) -> list[PeerId]:
         """Return a page of the registry from a random id. The last id is unknown, so try up to twice `highest`."""
         after = random.randrange(2 * highest)  # noqa: S311 - not for a secret
         while not (twins := await self._registry.listed(after, ROUND_MAX)) and after:

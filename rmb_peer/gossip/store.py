@@ -127,7 +127,7 @@ class TopicStore:
 
     async def keep_incarnation(self, incarnation: int) -> None:
         """Store the incarnation for the next start."""
-        await self._at_once([("SET", keys.TOPIC_INCARNATION, incarnation)])
+        await self._transaction([("SET", keys.TOPIC_INCARNATION, incarnation)])
 
     async def numbers(self) -> dict[str, tuple[int, int]]:
         """Return the epoch and the last sequence number of our publications, by topic."""
@@ -140,7 +140,7 @@ class TopicStore:
 
     async def keep_batches(self, batches: Batches) -> None:
         """Store the last batch number of each incarnation, for the given topics."""
-        await self._at_once(_batches(batches))
+        await self._transaction(_batches(batches))
 
     async def outbox(self) -> dict[str, bytes]:
         """Return the publications that an earlier run left in the outbox, by hash field."""
@@ -167,7 +167,7 @@ class TopicStore:
             name: None if authors is None else orjson.dumps([(author, *at) for author, at in authors.items()])
             for name, authors in positions.items()
         }
-        await self._at_once(_changes(keys.TOPIC_POSITIONS, rows))
+        await self._transaction(_changes(keys.TOPIC_POSITIONS, rows))
 
     async def subscribers(self) -> dict[str, bytes]:
         """Return the stored subscriptions, by hash field."""
@@ -177,15 +177,15 @@ class TopicStore:
         self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]], batches: Batches | None = None
     ) -> None:
         """Acknowledge the dequeued input, and atomically store its publications and their batch numbers."""
-        await self._at_once([*_publications(entries, numbers), *_batches(batches or {}), self.publications.done])
+        await self._transaction([*_publications(entries, numbers), *_batches(batches or {}), self.publications.done])
 
     async def rewrite_publications(self, entries: Mapping[str, bytes], numbers: Mapping[str, tuple[int, int]]) -> None:
         """Write outbox entries and sequence numbers again after Redis has lost them."""
-        await self._at_once(_publications(entries, numbers))
+        await self._transaction(_publications(entries, numbers))
 
     async def rewrite_subscribers(self, subscribers: Mapping[str, bytes]) -> None:
         """Replace all stored subscriptions."""
-        await self._at_once([("DEL", keys.TOPIC_SUBSCRIBERS), *_changes(keys.TOPIC_SUBSCRIBERS, subscribers)])
+        await self._transaction([("DEL", keys.TOPIC_SUBSCRIBERS), *_changes(keys.TOPIC_SUBSCRIBERS, subscribers)])
 
     async def subscribed(self, changes: Mapping[str, bytes | None], lists: Iterable[str] = ()) -> None:
         """Acknowledge the dequeued input, and atomically store the changed subscriptions; `None` deletes one.
@@ -193,7 +193,7 @@ class TopicStore:
         The delivery records of `lists`, which are in use, no longer expire.
         """
         kept = [("PERSIST", keys.TOPIC_READ_PREFIX + name) for name in lists]
-        await self._at_once([*_changes(keys.TOPIC_SUBSCRIBERS, changes), *kept, self.subscriptions.done])
+        await self._transaction([*_changes(keys.TOPIC_SUBSCRIBERS, changes), *kept, self.subscriptions.done])
 
     async def ended(self, fields: Iterable[str], lists: Iterable[str], expired: Container[str] = ()) -> None:
         """Delete subscriptions, and the delivery records of `lists`, which have no subscription left.
@@ -206,7 +206,7 @@ class TopicStore:
             given = keys.TOPIC_READ_PREFIX + name
             commands.append(("EXPIRE", given, keys.UNREAD_ERROR_S) if name in expired else ("DEL", given))
             commands.append(("EXPIRE", name, keys.UNREAD_ERROR_S))
-        await self._at_once(commands)
+        await self._transaction(commands)
 
     async def left(self, entries: Iterable[str]) -> None:
         """Delete confirmed or expired publications from the outbox."""
@@ -233,7 +233,7 @@ class TopicStore:
         values = await self._store.call(("HGETALL", name))
         return {field.decode(): value for field, value in zip(values[::2], values[1::2], strict=True)}
 
-    async def _at_once(self, commands: Sequence[Command]) -> None:
+    async def _transaction(self, commands: Sequence[Command]) -> None:
         """Run commands in one MULTI/EXEC transaction, retrying until it succeeds."""
 
         async def once() -> None:

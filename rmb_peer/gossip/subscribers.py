@@ -63,7 +63,7 @@ class Subscriber:
         return unix_s < min(self.since_s, now_s - (time.monotonic() - self.known_since_s))
 
 
-class _Waiting(NamedTuple):
+class _PendingPush(NamedTuple):
     subscriber: Subscriber
     author: PeerId
     push: Push
@@ -86,19 +86,19 @@ class Subscribers:
         self.counts: Counter[str] = Counter()
         self._store = store
         self._gone = gone
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_PendingPush] = deque()
         self._quota = Quota(WAITING_BYTES_MAX, is_closed)
-        self._something = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._added = self._ended = 0
         self._progress = asyncio.Event()
 
     async def run(self) -> None:
         """Push queued messages to Redis until cancelled."""
         while True:
-            await self._something.wait()
-            self._something.clear()
+            await self._wakeup.wait()
+            self._wakeup.clear()
             while self._waiting:
-                batch: list[_Waiting] = []
+                batch: list[_PendingPush] = []
                 size_bytes = 0
                 while self._waiting and len(batch) < BATCH_COUNT and size_bytes < BATCH_BYTES:
                     batch.append(self._waiting.popleft())
@@ -170,12 +170,12 @@ class Subscribers:
             self._add(subscriber, author, push._replace(kind="n", value=value))
 
     def _add(self, subscriber: Subscriber, author: PeerId, push: Push) -> None:
-        self._waiting.append(_Waiting(subscriber, author, push))
+        self._waiting.append(_PendingPush(subscriber, author, push))
         self._quota.add(subscriber.wants.topic, author, len(push.value))
         self._added += 1
-        self._something.set()
+        self._wakeup.set()
 
-    def _pushed(self, waiting: _Waiting, outcome: int) -> None:
+    def _pushed(self, waiting: _PendingPush, outcome: int) -> None:
         subscriber, author, push = waiting
         self._quota.remove(subscriber.wants.topic, author, len(push.value))
         if outcome == PUSHED:
@@ -187,7 +187,7 @@ class Subscribers:
         elif outcome == TOO_OLD:
             count_too_old(self.counts, subscriber.wants.topic, author)
         elif outcome == NO_LIST:
-            event(_LOG, logging.INFO, "a subscription has ended: its list is none any more", list=push.list_name)
+            event(_LOG, logging.INFO, "ended a subscription: its Redis key is not a list", list=push.list_name)
             self._gone(subscriber)
         elif outcome == PUSHED and push.kind != "n":
             self.counts["delivered"] += 1
@@ -203,7 +203,7 @@ def count_too_old(counts: Counter[str], topic: str, author: PeerId) -> None:
     """Count a message dropped as too old. Log only at powers of two, because a peer can replay old messages."""
     counts["too old"] += 1
     if counts["too old"].bit_count() == 1:
-        text = "dropped a message that is older than its author's last restart; if this repeats, check that clock"
+        text = "dropped a message that is older than its publisher's last restart; if this repeats, check that clock"
         event(_LOG, logging.WARNING, text, topic=topic, author=author, dropped=counts["too old"])
 
 

@@ -85,7 +85,7 @@ class Subscriptions:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._lists.run())
-                tasks.create_task(self._take())
+                tasks.create_task(self._process_requests())
         finally:
             await end_tasks(self._filling)
 
@@ -138,7 +138,7 @@ class Subscriptions:
             unused = {name for name, _ in ended} - left
             await self._store.ended([_field(*key) for key in ended], unused, {name for name, _ in expired})
 
-    async def _take(self) -> None:
+    async def _process_requests(self) -> None:
         while True:
             changes: dict[str, bytes | None] = {}
             begun: list[Delivery] = []
@@ -156,7 +156,7 @@ class Subscriptions:
                 if subscriber is not None:
                     lists.add(wants.list_name)
                 if subscriber is not None and wants.reference is not None:
-                    begun.append(self._begun(wants))
+                    begun.append(self._confirmation(wants))
             self._membership.leave_unused()
             await self._store.subscribed(changes, lists)
             if begun:
@@ -187,7 +187,7 @@ class Subscriptions:
             ends_at_s += self._wall_clock() - time.monotonic()
         return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, "ends_at_s": ends_at_s})
 
-    def _begun(self, wants: Subscription) -> Delivery:
+    def _confirmation(self, wants: Subscription) -> Delivery:
         now_s = int(self._wall_clock())
         value = topic_message(wants.topic, source=str(self._me), number=0, now_s=now_s, reference=wants.reference)
         return Delivery(wants.list_name, complete(value), (), 0)
@@ -198,14 +198,14 @@ class Subscriptions:
         topic.subscribers[wants.list_name] = subscriber
         if history:
             subscriber.held = []
-            self._start(self._fill(topic, subscriber, history))
+            self._start(self._deliver_history(topic, subscriber, history))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
         self._filling.add(task)
         task.add_done_callback(self._filling.discard)
 
-    async def _fill(self, topic: Topic, subscriber: Subscriber, count: int) -> None:
+    async def _deliver_history(self, topic: Topic, subscriber: Subscriber, count: int) -> None:
         """Deliver up to `count` earlier messages to a new subscriber, once history has arrived or timed out."""
         until_s = time.monotonic() + FILL_S_MAX
         settled = 0
@@ -213,7 +213,7 @@ class Subscriptions:
             await asyncio.sleep(0.1)
             waits = self._swarm.node.awaits_history(topic.id) if topic.neighbors else topic.search.is_looking
             settled = 0 if waits else settled + 1
-        for author, light in reversed(list(islice(self._earlier(topic, subscriber), count))):
+        for author, light in reversed(list(islice(self._history(topic, subscriber), count))):
             publication = await self._large.fill(topic, light, (author,))
             if publication is not None:
                 self._lists.give(
@@ -221,7 +221,7 @@ class Subscriptions:
                 )
         self._lists.release(subscriber)
 
-    def _earlier(self, topic: Topic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
+    def _history(self, topic: Topic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
         """Yield the cached publications that precede a subscriber's held messages, newest first."""
         authors = subscriber.wants.authors
         before = {author: publication.order for author, publication in reversed(subscriber.held or ())}

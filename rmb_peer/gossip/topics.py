@@ -73,7 +73,7 @@ async def direct_socket(listen: str | None, iroh_relays: Sequence[str]) -> Async
 
     async with open_socket(os.urandom(32), listen or ":0", iroh_relays) as socket:
         own = socket.address()
-        text = "topics take direct links; the router is asked to forward the port"
+        text = "topics accept direct links; requesting port forwarding from the router"
         event(_LOG, logging.INFO, text, at=" ".join(own.addresses), iroh_relay=own.relay or "none")
         yield socket
 
@@ -161,7 +161,7 @@ class Topics:
             await self._subscriptions.recall()
             await self._publisher.recall()
             async with asyncio.TaskGroup() as tasks:
-                for work in (self._subscriptions.run(), self._publisher.run(), self._look_after()):
+                for work in (self._subscriptions.run(), self._publisher.run(), self._maintain()):
                     tasks.create_task(work)
         finally:
             await self._membership.close()
@@ -233,14 +233,14 @@ class Topics:
             return
         if type(body) is Gossip:
             if self._swarm.node.has_seen(topic.id, body.id):
-                self._count_repeat(topic, body)
+                self._count_duplicate(topic, body)
         elif type(body) is Digest and peer in topic.neighbors:
             self._publisher.confirm(topic, body)
         elif isinstance(body, Join | Neighbor):
             self._offers.put(peer, body.data == OFFERS_DIRECT)
         self._signatures.take(peer, message)
 
-    def _count_repeat(self, topic: Topic, message: Gossip) -> None:
+    def _count_duplicate(self, topic: Topic, message: Gossip) -> None:
         if type(message.id) is Stamp and self._swarm.node.is_too_old(topic.id, message.id):
             count_too_old(self._counts, topic.name, message.id.author)
         else:
@@ -263,7 +263,7 @@ class Topics:
             complete = number if publication is batch[-1] else number - 1
             self._arrivals.came(topic, author, Arrival(publication, life, event.via, event.replayed, complete))
 
-    async def _look_after(self) -> None:
+    async def _maintain(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
             self._samples.append((time.monotonic(), {topic: topic.said for topic in self._membership.topics.values()}))
@@ -272,7 +272,7 @@ class Topics:
             if self._direct is not None:
                 self._direct.look_after(filter(self._offers.get, self._neighbors()))
             if await self._store.went_back():
-                event(_LOG, logging.WARNING, "the store has lost data; writing the state of topics again")
+                event(_LOG, logging.WARNING, "Redis has lost data; writing the state of topics again")
                 for part in (self._publisher, self._subscriptions, self._membership):
                     await part.rewrite()
             await self._publisher.report_rollbacks(self._subscriptions.report_rollback)

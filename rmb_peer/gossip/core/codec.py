@@ -80,11 +80,11 @@ def decode(frame: bytes, bytes_max: int) -> Message:
     try:
         wire.ParseFromString(frame)
     except DecodeError:
-        raise InvalidPayloadData("no gossip message") from None
-    _check(len(wire.topic) == TOPIC_BYTES, f"a topic has {TOPIC_BYTES} bytes")
+        raise InvalidPayloadData("malformed gossip message") from None
+    _check(len(wire.topic) == TOPIC_BYTES, f"a topic id must have {TOPIC_BYTES} bytes")
     name = wire.WhichOneof("body")
     if name is None:
-        raise InvalidPayloadData("a gossip message without a body that is known here")
+        raise InvalidPayloadData("a gossip message has a missing or unknown body")
     return Message(wire.topic, _READERS[name](getattr(wire, name)))
 
 
@@ -270,7 +270,7 @@ def _check(right: bool, rule: str) -> None:
 
 
 def _hops(number: int) -> int:
-    _check(number <= ROUND_MAX, f"rounds and ttls end at {ROUND_MAX}")
+    _check(number <= ROUND_MAX, f"rounds and ttls must not exceed {ROUND_MAX}")
     return number
 
 
@@ -290,14 +290,14 @@ def _read_nodes(wire: Any) -> tuple[PeerInfo, ...]:
 def _read_id(wire: pb.Id) -> MessageId:
     kind = wire.WhichOneof("id")
     if kind == "stamp":
-        _check(wire.stamp.number >= 1, "numbers begin with 1")
+        _check(wire.stamp.number >= 1, "sequence numbers must be at least 1")
         return Stamp(wire.stamp.author, wire.stamp.incarnation, wire.stamp.number)
-    _check(kind is not None and len(wire.content_hash) == CONTENT_ID_BYTES, "an identity is a stamp or a hash")
+    _check(kind is not None and len(wire.content_hash) == CONTENT_ID_BYTES, "a message id must be a stamp or a hash")
     return wire.content_hash
 
 
 def _read_neighbor(wire: pb.Neighbor) -> Neighbor:
-    _check(wire.priority in (Priority.HIGH.value, Priority.LOW.value), "a priority is high or low")
+    _check(wire.priority in (Priority.HIGH.value, Priority.LOW.value), "a priority must be high or low")
     return Neighbor(Priority(wire.priority), _data(wire), wire.answer if wire.HasField("answer") else None)
 
 
@@ -307,20 +307,20 @@ def _read_disconnect(wire: pb.Disconnect) -> Disconnect:
 
 
 def _read_payload(wire: pb.Payload) -> Gossip:
-    _check(len(wire.signature) <= SIGNATURE_BYTES_MAX, f"a signature has at most {SIGNATURE_BYTES_MAX} bytes")
+    _check(len(wire.signature) <= SIGNATURE_BYTES_MAX, f"a signature must have at most {SIGNATURE_BYTES_MAX} bytes")
     hops = _hops(wire.round) if wire.HasField("round") else None
     return Gossip(_read_id(wire.id), wire.content, hops, wire.signature, wire.repair)
 
 
 def _read_held(wire: Any) -> tuple[Held, ...]:
     for entry in wire.entries:
-        _check(entry.first >= 1, "numbers begin with 1")
+        _check(entry.first >= 1, "sequence numbers must be at least 1")
     return tuple(Held(entry.author, entry.incarnation, entry.first, entry.upto) for entry in wire.entries)
 
 
 def _read_fetch(wire: pb.Fetch) -> Fetch:
     for entry in wire.ranges:
-        _check(1 <= entry.first <= entry.last, "a range begins with 1 or later and ends behind its beginning")
+        _check(1 <= entry.first <= entry.last, "a range must satisfy 1 <= first <= last")
     return Fetch(tuple(Wanted(entry.author, entry.incarnation, entry.first, entry.last) for entry in wire.ranges))
 
 

@@ -176,7 +176,7 @@ class Membership:
         """Disconnect from every neighbor, to leave the topic (spec gossip 6.12)."""
         for peer in list(self.active):
             del self.active[peer]
-            self._goodbye(peer, False, Reason.LEAVING, out)
+            self._disconnect(peer, False, Reason.LEAVING, out)
 
     def neighbor_timeout(self, timer: NeighborTimeout, now_s: float, out: list[Output]) -> None:
         """Mark the peer of a timed-out Neighbor request as failed, and try another (spec gossip 6.10)."""
@@ -231,7 +231,7 @@ class Membership:
         if self._full() and sender not in self.active and not self._take_token(now_s):
             # Evict no neighbor: only introduce the joining peer to others, and give it some peers to try.
             self._learn(PeerInfo(sender, body.data), sender, out)
-            self._goodbye(sender, True, Reason.BUSY, out)
+            self._disconnect(sender, True, Reason.BUSY, out)
         else:
             self._add_active(PeerInfo(sender, body.data), HIGH, reply=True, now_s=now_s, out=out)
         if sender == self._me:
@@ -287,7 +287,7 @@ class Membership:
         if answer and request is None and sender not in self.active:
             priority = LOW if self.active else HIGH  # the response to a Join, or a late response
         if not self._add_active(info, priority, reply=not answer, now_s=now_s, out=out):
-            self._goodbye(sender, True, Reason.FULL, out)
+            self._disconnect(sender, True, Reason.FULL, out)
 
     def _on_disconnect(self, sender: PeerId, body: Disconnect, now_s: float, out: list[Output]) -> None:
         """Remove the sender of a Disconnect from the active view, and refill the view (spec gossip 6.8)."""
@@ -332,7 +332,7 @@ class Membership:
     def _full(self) -> bool:
         return len(self.active) >= self._config.active_capacity
 
-    def _learn(self, info: PeerInfo, teller: PeerId, out: list[Output]) -> None:
+    def _learn(self, info: PeerInfo, source: PeerId, out: list[Output]) -> None:
         """Store a peer's address data if the peer itself sent it.
 
         In the iroh-gossip protocol there is no other source of addresses, so data from a third party is also accepted
@@ -343,7 +343,7 @@ class Membership:
         if len(info.data) > peer_data_max(self._limits.message_bytes_max):
             return  # our shuffles would exceed the size limit of their receivers
         old = self._peer_data.get(info.id)
-        if info.id != teller and (old is not None or not self._iroh_wire):
+        if info.id != source and (old is not None or not self._iroh_wire):
             return
         if old is None and len(self._peer_data) >= self._limits.peer_data:
             del self._peer_data[next(iter(self._peer_data))]
@@ -351,8 +351,8 @@ class Membership:
         if info.data and info.data != old:
             out.append(PeerDataLearned(info.id, info.data))
 
-    def _add_passive(self, info: PeerInfo, teller: PeerId, out: list[Output]) -> None:
-        self._learn(info, teller, out)
+    def _add_passive(self, info: PeerInfo, source: PeerId, out: list[Output]) -> None:
+        self._learn(info, source, out)
         peer = info.id
         if peer == self._me or peer in self.active or peer in self.passive:
             return
@@ -385,10 +385,10 @@ class Membership:
         del self.active[victim]
         self.changes.append((victim, False))
         out.append(Emit(self._topic, NeighborDown(victim, Reason.EVICTED)))
-        self._goodbye(victim, True, Reason.EVICTED, out)
+        self._disconnect(victim, True, Reason.EVICTED, out)
         self._add_passive(PeerInfo(victim), victim, out)
 
-    def _goodbye(self, peer: PeerId, alive: bool, reason: Reason, out: list[Output]) -> None:
+    def _disconnect(self, peer: PeerId, alive: bool, reason: Reason, out: list[Output]) -> None:
         count = self._config.shuffle_active + self._config.shuffle_passive
         self._send(peer, ShuffleReply(self._sample(count, peer)), out)
         self._send(peer, Disconnect(alive, reason), out)

@@ -42,7 +42,7 @@ from rmb_peer.protocol.errors import MessageTooLarge
 LIVES_BITS = 20
 """Low bits of a stamp's incarnation that count topic joins, since each join restarts the message numbering."""
 
-_EXPECT_AN_ANSWER = (Join, Neighbor, Ping)
+_EXPECT_A_RESPONSE = (Join, Neighbor, Ping)
 
 
 class TopicView(NamedTuple):
@@ -190,7 +190,7 @@ class GossipNode:
         if topic is not None:
             topic.received(sender, body, now_s, out)
             self._filter(out)
-        elif type(body) in _EXPECT_AN_ANSWER:
+        elif type(body) in _EXPECT_A_RESPONSE:
             out.append(Send(sender, Message(name, Disconnect(False, Reason.NOT_SUBSCRIBED))))  # W28
 
     def _command(self, event: Command, now_s: float, out: list[Output]) -> None:

@@ -102,7 +102,7 @@ class Broadcaster:
         self._limits = profile.limits
         self._memory = memory
         self._links = links
-        self._genuine = genuine
+        self._is_authentic = genuine
         self.eager: dict[PeerId, None] = {}
         self.lazy: dict[PeerId, None] = {}
         self.missing: dict[MessageId, Missing] = {}
@@ -117,8 +117,8 @@ class Broadcaster:
         self._fetched = 0
         self._graft_timers = 0
         """Number of running graft timers. Timers cannot be cancelled, so they can outnumber `missing`."""
-        self._grafted_at_s = self._brought_at_s = -math.inf
-        self._brought: dict[PeerId, float] = {}
+        self._grafted_at_s = self._delivered_at_s = -math.inf
+        self._delivered: dict[PeerId, float] = {}
         """When the tree last delivered a message of each recently active publisher."""
         self._latest_s = self._second_latest_s = -math.inf
         self._initialised = False
@@ -213,9 +213,9 @@ class Broadcaster:
         The timeout differs between nodes, so that one node repairs a broken tree and the others need not.
         """
         patience_s = self._tree.patience_s * (1 + self._me * 5 % 13 / 13)
-        if now_s < self._brought.get(author, -math.inf) + patience_s:
+        if now_s < self._delivered.get(author, -math.inf) + patience_s:
             return now_s < since_s + 4 * patience_s
-        return now_s < since_s + patience_s and now_s < self._brought_at_s + 2 * self._graft_first_s()
+        return now_s < since_s + patience_s and now_s < self._delivered_at_s + 2 * self._graft_first_s()
 
     def _only_slow(self, author: PeerId, now_s: float) -> bool:
         """Return whether a missing message is probably just delayed, since the tree delivers other messages (W11).
@@ -224,7 +224,7 @@ class Broadcaster:
         occasionally, in case only part of the tree works.
         """
         if self._tree.patience_s:
-            return now_s < max(self._grafted_at_s, self._brought.get(author, -math.inf)) + self._tree.patience_s
+            return now_s < max(self._grafted_at_s, self._delivered.get(author, -math.inf)) + self._tree.patience_s
         self._fetched += 1
         return self._busy(now_s) and self._fetched % self._tree.graft_every != 0
 
@@ -248,9 +248,9 @@ class Broadcaster:
             return  # stale timer from before the topic was rejoined
         self._evict_at_s = now_s + self._config.evict_interval_s
         self._memory.sweep(now_s)
-        if self._brought:
+        if self._delivered:
             before_s = now_s - 2 * self._tree.patience_s
-            self._brought = {author: at_s for author, at_s in self._brought.items() if at_s > before_s}
+            self._delivered = {author: at_s for author, at_s in self._delivered.items() if at_s > before_s}
         out.append(SetTimer(self._config.evict_interval_s, EvictDue(self._topic)))
 
     # --- messages -----------------------------------------------------------------------------------------------------
@@ -259,7 +259,7 @@ class Broadcaster:
         """Deliver and forward a new payload, or consider pruning the link if it is a duplicate (spec gossip 7.5)."""
         key = body.id
         known = body.round is not None and self._memory.seen(key)  # avoids verifying duplicates
-        if not known and not self._genuine(sender, body):
+        if not known and not self._is_authentic(sender, body):
             return
         if body.round is None:
             out.append(Emit(self._topic, Delivered(body.content, sender, None, body.id)))  # never forwarded
@@ -285,7 +285,7 @@ class Broadcaster:
             if now_s >= self._pruned_at_s.get(sender, -math.inf) + 4 * self._tree.patience_s:
                 self._to_eager(sender)
             if self._tree.patience_s and type(key) is Stamp:
-                self._brought[key.author] = self._brought_at_s = now_s
+                self._delivered[key.author] = self._delivered_at_s = now_s
             self.highest_round = max(self.highest_round, body.round)
         out.append(Emit(self._topic, Delivered(body.content, sender, body.round, key, body.repair)))
 
@@ -304,7 +304,7 @@ class Broadcaster:
         In a burst each message has a different best tree, and pruning for all of them would disconnect the tree. So all
         nodes prune for one reference message, without coordination: the one with the smallest id in the period.
         """
-        self._spare(sender, key)
+        self._cancel_announcement(sender, key)
         if sender not in self.eager:
             if sender in self.lazy and now_s >= self._pruned_at_s.get(sender, 0.0) + self._links.rtt_s(sender):
                 self._prune_now(sender, now_s, out)  # the last Prune was lost
@@ -351,7 +351,7 @@ class Broadcaster:
         message = self._memory.held(body.id)
         if message is not None:
             out.append(Send(sender, Message(self._topic, message)))
-            self._spare(sender, body.id)
+            self._cancel_announcement(sender, body.id)
         elif not self._iroh_wire:
             out.append(Send(sender, Message(self._topic, NotHeld(body.id))))  # W13
 
@@ -367,7 +367,7 @@ class Broadcaster:
     def _on_ihave(self, sender: PeerId, body: IHave, now_s: float, out: list[Output]) -> None:
         """Record announced messages that we lack, and start their graft timers (spec gossip 7.6)."""
         for key, hops in body.entries:
-            self._spare(sender, key)
+            self._cancel_announcement(sender, key)
             if self._memory.seen(key):
                 continue
             missing = self.missing.get(key)
@@ -423,7 +423,7 @@ class Broadcaster:
         late = (self._me < peer) == ((self._me + peer) % 2 == 0)
         return self._unannounced_late if late else self._unannounced
 
-    def _spare(self, peer: PeerId, key: MessageId) -> None:
+    def _cancel_announcement(self, peer: PeerId, key: MessageId) -> None:
         """Cancel the queued announcement of a message to a peer that already has it (W31)."""
         queue = self._queue_for(peer)
         waiting = queue.get(peer)

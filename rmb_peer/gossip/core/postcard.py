@@ -91,7 +91,7 @@ def encode(body: Body) -> bytes:
             return b"\x01\x02\x01" + key + varint(hops)
         case IHave(entries):
             return b"\x01\x03" + _list([bytes(key) + varint(hops) for key, hops in entries if isinstance(key, bytes)])
-    raise TypeError(f"{type(body).__name__} is no message of iroh-gossip")
+    raise TypeError(f"{type(body).__name__} is not an iroh-gossip message")
 
 
 def largest_size(message: Gossip) -> int:
@@ -205,7 +205,7 @@ class _Reader:
     def take(self, count: int) -> bytes:
         taken = self._data[self._at : self._at + count]
         if len(taken) < count:
-            raise InvalidPayloadData("gossip: a message is cut off")
+            raise InvalidPayloadData("gossip: truncated message")
         self._at += count
         return taken
 
@@ -223,7 +223,7 @@ class _Reader:
     def flag(self) -> bool:
         (byte,) = self.take(1)
         if byte > 1:
-            raise InvalidPayloadData("gossip: a flag is 0 or 1")
+            raise InvalidPayloadData("gossip: a flag must be 0 or 1")
         return bool(byte)
 
     def blob(self) -> bytes:
@@ -233,7 +233,7 @@ class _Reader:
         try:
             return self.blob().decode()
         except UnicodeDecodeError:
-            raise InvalidPayloadData("gossip: a relay is named by a text") from None
+            raise InvalidPayloadData("gossip: a relay URL must be valid UTF-8") from None
 
     def socket(self) -> tuple[bytes, int]:
         return self.take(16 if self.flag() else 4), self.number(0xFFFF)
@@ -255,7 +255,7 @@ class _Reader:
 
     def end(self) -> None:
         if self._at != len(self._data):
-            raise InvalidPayloadData("gossip: there is something behind a message")
+            raise InvalidPayloadData("gossip: trailing bytes after the message")
 
 
 def _neighbor(reader: _Reader) -> Neighbor:
@@ -274,7 +274,7 @@ def _payload(reader: _Reader) -> Gossip:
 
 
 def _unknown(reader: _Reader) -> Body:
-    raise InvalidPayloadData("gossip: a message that is not known")
+    raise InvalidPayloadData("gossip: unknown message type")
 
 
 _READERS: dict[tuple[int, int], Callable[[_Reader], Body]] = {

@@ -125,7 +125,7 @@ def decode_batch(content: bytes) -> list[Publication]:
     try:
         wire = pb.Publication.FromString(content)
     except DecodeError:
-        raise InvalidPayloadData("no publication") from None
+        raise InvalidPayloadData("malformed publication") from None
     if len(wire.following) >= BATCH_COUNT_MAX:
         raise InvalidPayloadData(f"a message holds at most {BATCH_COUNT_MAX} publications")
     return [_from_wire(wire), *map(_from_wire, wire.following)]

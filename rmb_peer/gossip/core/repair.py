@@ -110,7 +110,7 @@ class Repair:
         self._history_tries = 0
         self._gaps: dict[Life, Gap] = {}
         self._allowances: dict[PeerId, Allowance] = {}
-        self._told: deque[dict[Life, None]] = deque(maxlen=profile.repair.digests_after_news)
+        self._recent_news: deque[dict[Life, None]] = deque(maxlen=profile.repair.digests_after_news)
         self._turn: list[PeerId] = []
         self._next_at_s: float | None = None
         self._idle_at_s: float | None = None
@@ -146,7 +146,7 @@ class Repair:
         for start in range(0, len(entries), self.entries_max):
             self._send(peer, Digest(tuple(entries[start : start + self.entries_max])), out)
         if self.history and self._history_asked is None:
-            self._ask_history(peer, now_s, out)
+            self._request_history(peer, now_s, out)
         self._wake(now_s, self._config.tick_s, out)
 
     def neighbor_down(self, peer: PeerId) -> None:
@@ -172,14 +172,14 @@ class Repair:
         memory = self._memory
         if not memory.synced and self._first_neighbor_at_s is not None:
             memory.synced = now_s >= self._first_neighbor_at_s + SYNC_WAIT_S
-        self._ask(now_s, active, out)
-        self._tell(now_s, active, out)
+        self._fetch_gaps(now_s, active, out)
+        self._send_digest(now_s, active, out)
         if self.history and active and now_s > self._history_asked_at_s + SYNC_WAIT_S:
             if self._history_tries >= HISTORY_TRIES:
                 self.history = 0
             else:
-                self._ask_history(self._rng.choice(list(active)), now_s, out)
-        if any(self._told) or not memory.synced or self.history:
+                self._request_history(self._rng.choice(list(active)), now_s, out)
+        if any(self._recent_news) or not memory.synced or self.history:
             self._wake(now_s, self._config.tick_s, out)
         if self._gaps:
             self._wake(now_s, max(0.05, min(gap.ask_at_s for gap in self._gaps.values()) - now_s), out)
@@ -198,7 +198,7 @@ class Repair:
     def _wait_s(self) -> float:
         return max(self._config.wait_s, 3 * self._links.longest_rtt_s)
 
-    def _ask(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
+    def _fetch_gaps(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
         """Fetch the messages that have been missing for long enough, and declare lost those that no neighbor has."""
         memory = self._memory
         self._forget_closed_gaps()
@@ -248,16 +248,16 @@ class Repair:
         for life in [life for life in self._gaps if life not in self._memory.holes]:
             del self._gaps[life]
 
-    def _tell(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
+    def _send_digest(self, now_s: float, active: dict[PeerId, None], out: list[Output]) -> None:
         """Send a digest to one neighbor, rotating through the neighbors on successive ticks."""
         memory = self._memory
         if not active:
             return
-        if memory.news or any(self._told):
-            self._told.append(memory.news)
+        if memory.news or any(self._recent_news):
+            self._recent_news.append(memory.news)
             memory.news = {}
         lives: dict[Life, None] = {}
-        for part in self._told:
+        for part in self._recent_news:
             lives.update(part)
         chosen = list(lives)[-self.entries_max :]
         if self._idle_at_s is None:
@@ -345,7 +345,7 @@ class Repair:
             self._memory.want_from(entry)
         self._wake(now_s, self._wait_s(), out)
 
-    def _ask_history(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
+    def _request_history(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
         self._history_asked = peer
         self._history_asked_at_s = now_s
         self._history_tries += 1

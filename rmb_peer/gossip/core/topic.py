@@ -101,7 +101,7 @@ class Topic:
             )
         self.memory = memory
         limits = codec.entry_limits(profile.limits.message_bytes_max, stamps=not profile.iroh_wire)
-        self.broadcaster = Broadcaster(me, topic, profile, memory, self.links, self._genuine)
+        self.broadcaster = Broadcaster(me, topic, profile, memory, self.links, self._is_authentic)
         self.broadcaster.entries_max = limits.announcements
         self.repair: Repair | None = None
         self._ordering: Ordering | None = None
@@ -221,7 +221,7 @@ class Topic:
             self.membership.received(sender, body, now_s, out)  # type: ignore[arg-type]
             if is_back and self.repair is not None:
                 self.repair.neighbor_up(sender, now_s, out)
-            self._settle(now_s, out)
+            self._propagate_changes(now_s, out)
         elif kind is Ping:
             if sender in self.membership.active or self.membership.awaited(sender):
                 out.append(Send(sender, Message(self._topic, Pong(body.nonce))))  # type: ignore[union-attr]
@@ -238,7 +238,7 @@ class Topic:
         """Handle the transport's report that a peer is disconnected or unreachable."""
         self._begin(now_s, out)
         self.membership.peer_disconnected(peer, now_s, out)
-        self._settle(now_s, out)
+        self._propagate_changes(now_s, out)
 
     def timer(self, timer: Timer, now_s: float, out: list[Output]) -> None:
         """Dispatch an expired timer to the component that set it."""
@@ -262,7 +262,7 @@ class Topic:
             self.membership.shuffle_due(now_s, out)
         elif kind is NeighborTimeout:
             self.membership.neighbor_timeout(timer, now_s, out)  # type: ignore[arg-type]
-            self._settle(now_s, out)
+            self._propagate_changes(now_s, out)
 
     # --- internals ---------------------------------------------------------------------------------------------------
 
@@ -274,7 +274,7 @@ class Topic:
             self._maintain_at_s = now_s + after_s
             out.append(SetTimer(after_s, MaintainDue(self._topic)))
 
-    def _settle(self, now_s: float, out: list[Output]) -> None:
+    def _propagate_changes(self, now_s: float, out: list[Output]) -> None:
         """Pass the pending neighbor changes and peer failures from membership to the other components."""
         membership = self.membership
         if membership.failed:
@@ -313,18 +313,18 @@ class Topic:
         membership.expire(now_s)
         if len(membership.active) + len(membership.pending) < self._profile.membership.active_capacity:
             membership.refill(now_s, out)
-        lonely = not membership.active
-        if lonely or not membership.has_room_to_ask():
+        isolated = not membership.active
+        if isolated or not membership.has_room_to_ask():
             for peer in contacts.retry(now_s, membership.active, membership.passive):
                 membership.request_join(peer, now_s, out)
         lost = contacts.recontact(now_s, membership.active)
         if lost is not None:
             membership.request(lost, HIGH, now_s, out)
-        self._settle(now_s, out)
+        self._propagate_changes(now_s, out)
         links = self._profile.links
         busy = bool(membership.pending) or self.links.suspects() or now_s < self._busy_until_s
         after_s = links.tick_busy_s if busy else links.tick_idle_s
-        if lonely and self.contacts.soon():
+        if isolated and self.contacts.soon():
             after_s = links.tick_lonely_s
         after_s *= 0.9 + self._rng.random() / 5
         self._maintain_at_s = now_s + after_s
@@ -345,7 +345,7 @@ class Topic:
         limit = self._profile.limits.message_bytes_max
         return len(message.content) + FRAMING_BYTES_MAX <= limit or self._largest_size(message) <= limit
 
-    def _genuine(self, sender: PeerId, message: Gossip) -> bool:
+    def _is_authentic(self, sender: PeerId, message: Gossip) -> bool:
         """Return whether a message is authentic: its signature or content hash is valid (spec gossip 7.5; W35)."""
         key = message.id
         if self._authors is None:

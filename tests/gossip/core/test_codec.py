@@ -75,19 +75,19 @@ def _wire(**fields: object) -> bytes:
 
 
 REFUSED = {
-    "empty": (b"", "a topic has 32 bytes"),
-    "no-topic": (pb.Message(topic=b"x", prune=pb.Prune()).SerializeToString(), "a topic has 32 bytes"),
-    "no-body": (_wire(), "without a body that is known here"),
-    "no-protobuf": (b"\xff\xff\xff", "no gossip message"),
-    "number-0": (_wire(not_held=pb.NotHeld(id=pb.Id(stamp=pb.Stamp(author=1)))), "numbers begin with 1"),
+    "empty": (b"", "a topic id must have 32 bytes"),
+    "no-topic": (pb.Message(topic=b"x", prune=pb.Prune()).SerializeToString(), "a topic id must have 32 bytes"),
+    "no-body": (_wire(), "missing or unknown body"),
+    "no-protobuf": (b"\xff\xff\xff", "malformed gossip message"),
+    "number-0": (_wire(not_held=pb.NotHeld(id=pb.Id(stamp=pb.Stamp(author=1)))), "numbers must be at least 1"),
     "no-identity": (_wire(payload=pb.Payload(content=b"x")), "a stamp or a hash"),
     "short-hash": (_wire(payload=pb.Payload(id=pb.Id(content_hash=b"x"))), "a stamp or a hash"),
-    "round": (_wire(graft=pb.Graft(round=ROUND_MAX + 1)), "end at 65535"),
-    "ttl": (_wire(shuffle=pb.Shuffle(ttl=ROUND_MAX + 1)), "end at 65535"),
+    "round": (_wire(graft=pb.Graft(round=ROUND_MAX + 1)), "exceed 65535"),
+    "ttl": (_wire(shuffle=pb.Shuffle(ttl=ROUND_MAX + 1)), "exceed 65535"),
     "priority": (_wire(neighbor=pb.Neighbor(priority=7)), "high or low"),  # type: ignore[arg-type]
-    "range": (_wire(fetch=pb.Fetch(ranges=[pb.Wanted(first=2, last=1)])), "a range begins"),
-    "range-0": (_wire(fetch=pb.Fetch(ranges=[pb.Wanted(first=0, last=1)])), "a range begins"),
-    "held-0": (_wire(digest=pb.Digest(entries=[pb.Held(upto=1)])), "numbers begin with 1"),
+    "range": (_wire(fetch=pb.Fetch(ranges=[pb.Wanted(first=2, last=1)])), "1 <= first <= last"),
+    "range-0": (_wire(fetch=pb.Fetch(ranges=[pb.Wanted(first=0, last=1)])), "1 <= first <= last"),
+    "held-0": (_wire(digest=pb.Digest(entries=[pb.Held(upto=1)])), "numbers must be at least 1"),
 }
 
 

@@ -55,5 +55,5 @@ def test_tickets_of_iroh_gossip():
     nodes = [node, Address(SECRET, ("[2001:db8::1]:443",), "https://iroh.example.org/")]
     assert read_ticket(ticket_text(topic, nodes).upper()) == (topic, nodes)
     for at in range(len(OF_RUST)):
-        with pytest.raises(ValueError, match="no ticket"):
+        with pytest.raises(ValueError, match="invalid or incomplete"):
             read_ticket(OF_RUST[:at])
