@@ -61,7 +61,7 @@ class Decoder:
         self._chunk_log = checked_chunk_log(chunk_log)
         self._selection = selection
         if window is not None and not 0 <= window[0] <= window[1]:
-            raise WrongArgument("a window begins at 0 or later and ends where it begins or later")
+            raise WrongArgument("a window must satisfy 0 <= start <= end")
         self._window = window
         self._with_pairs = with_pairs
         self._engine = engine or best_engine()
@@ -143,7 +143,7 @@ class Decoder:
             HashMismatch: decoding failed earlier, or empty content does not match the root hash.
         """
         for _ in self.feed(b""):  # an empty leaf needs no bytes, and must still be checked (B3, rule 4)
-            raise AssertionError("content out of nothing")
+            raise AssertionError("empty input produced content")
         if not self.done:
             node = self._walk.node if self._walk is not None else None
             self._failed = failure(Damage("truncated", "header") if node is None else node.damage("truncated"))

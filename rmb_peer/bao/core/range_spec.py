@@ -137,4 +137,4 @@ class _Reader:
 
     def end(self) -> None:
         if self._position < len(self._data):
-            raise BadRangeSpec("there is something behind the end of the message")
+            raise BadRangeSpec("trailing bytes after the end of the message")

@@ -17,7 +17,7 @@ from rmb_peer.bao.core.layout import PairBlock
 from rmb_peer.bao.core.selection import ChunkRanges
 from rmb_peer.bao.core.store import Read
 
-_FIT = 2**20
+_READ_BYTES = 2**20
 """Size of the pieces in which the content of a damaged subtree is read."""
 
 
@@ -125,8 +125,8 @@ def proven_blocks(check: Check, subtree: Subtree, content: Read) -> list[PairBlo
     start, length = check.span(subtree)
     encoder = OutboardEncoder(check.store.chunk_log, check.engine, start // CHUNK_BYTES)
     blocks: list[PairBlock] = []
-    for position in range(start, start + length, _FIT):
-        wanted = min(_FIT, start + length - position)
+    for position in range(start, start + length, _READ_BYTES):
+        wanted = min(_READ_BYTES, start + length - position)
         piece = content(position, wanted)
         if len(piece) < wanted:
             return None

@@ -29,14 +29,14 @@ def in_order(jobs: Iterable[Callable[[], T]], threads: int) -> Iterator[T]:
             yield job()
         return
     with ThreadPoolExecutor(threads, thread_name_prefix="bao") as pool:
-        under_way: deque[Future[T]] = deque()
+        in_flight: deque[Future[T]] = deque()
         try:
             for job in jobs:
-                under_way.append(pool.submit(job))
-                if len(under_way) >= _AHEAD * threads:
-                    yield under_way.popleft().result()
-            while under_way:
-                yield under_way.popleft().result()
+                in_flight.append(pool.submit(job))
+                if len(in_flight) >= _AHEAD * threads:
+                    yield in_flight.popleft().result()
+            while in_flight:
+                yield in_flight.popleft().result()
         finally:
-            for future in under_way:
+            for future in in_flight:
                 future.cancel()

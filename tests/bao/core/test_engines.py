@@ -175,15 +175,15 @@ def test_a_wrong_engine_is_not_trusted() -> None:
 
 def test_the_best_engine_that_works_is_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
     """llvmlite, then wasmtime, then plain Python; what is missing or wrong is passed over; nothing before first use."""
-    monkeypatch.setattr(choosing, "_made", {})
+    monkeypatch.setattr(choosing, "_instances", {})
     for makers, expected in (
         ({"llvmlite": PureEngine, "wasmtime": _missing, "pure": PureEngine}, "pure"),
-        ({"llvmlite": _missing, "wasmtime": choosing._MAKERS["wasmtime"], "pure": PureEngine}, "wasmtime"),
+        ({"llvmlite": _missing, "wasmtime": choosing._FACTORIES["wasmtime"], "pure": PureEngine}, "wasmtime"),
         ({"llvmlite": _Wrong, "wasmtime": _missing, "pure": PureEngine}, "pure"),
-        (choosing._MAKERS, "llvmlite"),
+        (choosing._FACTORIES, "llvmlite"),
     ):
-        monkeypatch.setattr(choosing, "_MAKERS", makers)
-        monkeypatch.setattr(choosing, "_made", {})
+        monkeypatch.setattr(choosing, "_FACTORIES", makers)
+        monkeypatch.setattr(choosing, "_instances", {})
         monkeypatch.setattr(choosing, "_chosen", [])
         assert choosing.chosen_engine_name() is None
         assert choosing.best_engine().name == expected
@@ -195,7 +195,7 @@ def test_an_engine_that_cannot_be_used_says_what_to_do(monkeypatch: pytest.Monke
     """Unknown, or not installed."""
     with pytest.raises(EngineUnavailable, match="unknown BLAKE3 engine 'x': choose one of llvmlite, wasmtime, pure"):
         engine_named("x")
-    monkeypatch.setattr(choosing, "_made", {})
-    monkeypatch.setattr(choosing, "_MAKERS", {"llvmlite": _missing})
+    monkeypatch.setattr(choosing, "_instances", {})
+    monkeypatch.setattr(choosing, "_FACTORIES", {"llvmlite": _missing})
     with pytest.raises(EngineUnavailable, match=r"install rmb-peer\[bao-fast\]"):
         engine_named("llvmlite")

@@ -48,14 +48,14 @@ def _llvmlite() -> Engine:
     return LlvmliteEngine()
 
 
-_MAKERS: dict[str, Callable[[], Engine]] = {"llvmlite": _llvmlite, "wasmtime": _without_kernel, "pure": PureEngine}
+_FACTORIES: dict[str, Callable[[], Engine]] = {"llvmlite": _llvmlite, "wasmtime": _without_kernel, "pure": PureEngine}
 """Engine factories by name, fastest first."""
 
-ENGINE_NAMES = tuple(_MAKERS)
+ENGINE_NAMES = tuple(_FACTORIES)
 
 _HINTS = {"llvmlite": "install rmb-peer[bao-fast]", "wasmtime": "install wasmtime"}
 
-_made: dict[str, Engine] = {}
+_instances: dict[str, Engine] = {}
 _chosen: list[Engine] = []
 
 
@@ -67,7 +67,7 @@ def provide_wasm(load: Callable[[], bytes]) -> None:
 
         return WasmtimeEngine(load())
 
-    _MAKERS["wasmtime"] = make
+    _FACTORIES["wasmtime"] = make
 
 
 def check_engine(engine: Engine) -> None:
@@ -100,17 +100,17 @@ def engine_named(name: str) -> Engine:
     Raises:
         EngineUnavailable: the engine is unknown, is not installed, or does not work on this machine.
     """
-    if name not in _MAKERS:
+    if name not in _FACTORIES:
         raise EngineUnavailable(f"unknown BLAKE3 engine '{name}': choose one of {', '.join(ENGINE_NAMES)}")
-    if name not in _made:
+    if name not in _instances:
         try:
-            engine = _MAKERS[name]()
+            engine = _FACTORIES[name]()
         except (ImportError, OSError, RuntimeError, TypeError) as error:  # not installed, or not for this machine
             hint = _HINTS.get(name, "choose another one")
             raise EngineUnavailable(f"the BLAKE3 engine {name} cannot be used ({error}): {hint}") from error
         check_engine(engine)
-        _made[name] = engine
-    return _made[name]
+        _instances[name] = engine
+    return _instances[name]
 
 
 def best_engine() -> Engine:
