@@ -28,7 +28,7 @@ class AddressRates:
         assert per_minute >= 1
         self._rate = Rate(per_minute / 60, per_minute)
         self._block_rate = Rate(SITES_PER_BLOCK * per_minute / 60, SITES_PER_BLOCK * per_minute)
-        self._crowd = Bucket(Rate(CROWD * per_minute / 60, CROWD * per_minute))
+        self._global_bucket = Bucket(Rate(CROWD * per_minute / 60, CROWD * per_minute))
         self._addresses_max = addresses_max
         self._buckets: Lru[str, Bucket] = Lru(addresses_max)
 
@@ -46,9 +46,9 @@ class AddressRates:
 
     def spend(self, address: str, cost: float, now_s: float) -> float:
         """Charge `cost` tokens to an address if it has at least one; return 0, or else the seconds until it has."""
-        buckets = [self._bucket(name, rate) for name, rate in self._counted(address)]
+        buckets = [self._bucket(name, rate) for name, rate in self._limits_of(address)]
         if len(self._buckets) >= self._addresses_max:  # otherwise evictions would reset buckets early
-            buckets.append(self._crowd)
+            buckets.append(self._global_bucket)
         wait_s = max(bucket.wait_s(1, now_s) for bucket in buckets)
         if not wait_s:
             for bucket in buckets:
@@ -57,10 +57,10 @@ class AddressRates:
 
     def charge(self, address: str, cost: float, now_s: float) -> None:
         """Charge an address for an action that has already happened, even if its bucket goes into debt."""
-        for name, rate in self._counted(address):
+        for name, rate in self._limits_of(address):
             self._bucket(name, rate).spend(cost, now_s)
 
-    def _counted(self, address: str) -> list[tuple[str, Rate]]:
+    def _limits_of(self, address: str) -> list[tuple[str, Rate]]:
         """Return the key and rate of each bucket that applies to an address."""
         site, block = site_of(address), ipv6_block_of(address)
         return [(site, self._rate)] if block is None else [(site, self._rate), (block, self._block_rate)]

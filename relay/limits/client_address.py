@@ -37,7 +37,7 @@ def parse_network(text: str) -> Network:
         return ipaddress.ip_network(text.strip())
     except ValueError as error:
         raise ValueError(
-            f"{text[:80]!r} is no network: expected for example 10.0.0.0/8, 192.0.2.7 or fd00::/8 ({error})"
+            f"{text[:80]!r} is not a network: expected for example 10.0.0.0/8, 192.0.2.7 or fd00::/8 ({error})"
         ) from None
 
 

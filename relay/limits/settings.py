@@ -129,7 +129,9 @@ def _shown(rate: Rate | None) -> dict[str, float] | None:
 
 def add_limit_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags for limits, admission, TLS and proxies to a parser, each kind in its own group."""
-    add = parser.add_argument_group("limits for strangers; 'none' takes one away").add_argument
+    add = parser.add_argument_group(
+        "limits for untrusted clients ('none' disables a rate, session or per-address limit)"
+    ).add_argument
     rate, count, seconds = flag_type(parse_rate), flag_type(read_positive), flag_type(_seconds)
     networks, path = list_type(parse_network), path_type
     add(
@@ -137,123 +139,123 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
         type=_or_none("rate", rate),
         default=RATE_MESSAGES,
         metavar="N/s[,BURST]",
-        help=f"messages that a twin may send per second, and at once after a pause (default: {RATE_MESSAGES})",
+        help=f"message rate limit per twin, and its burst size (default: {RATE_MESSAGES})",
     )
     add(
         "--rate-bytes",
         type=_or_none("rate", rate),
         default=RATE_BYTES,
         metavar="N/s[,BURST]",
-        help="their bytes, for example 10MiB/s,100MiB (default: 128MiB/s,1280MiB)",
+        help="byte rate limit per twin and its burst size, for example 10MiB/s,100MiB (default: 128MiB/s,1280MiB)",
     )
     add(
         "--slow-max",
         type=seconds,
         default=SLOW_S_MAX,
         metavar="SECONDS",
-        help="a twin that is faster is slowed down for this long, then refused (default: %(default)g)",
+        help="how long a message over the rate limit is delayed before it is rejected (default: %(default)g)",
     )
     add(
         "--sessions-per-twin",
         type=_or_none("number", count),
         default=SESSIONS_PER_TWIN,
         metavar="N",
-        help="sessions of one twin that may be connected at once (default: %(default)s)",
+        help="maximum concurrent sessions per twin (default: %(default)s)",
     )
     add(
         "--connections-per-address",
         type=_or_none("number", count),
         default=CONNECTIONS_PER_ADDRESS,
         metavar="N",
-        help="connections from one IPv4 address, or one /64 of IPv6; loopback is not counted (default: %(default)s)",
+        help="maximum connections per IPv4 address or IPv6 /64; loopback is exempt (default: %(default)s)",
     )
     add(
         "--uncounted",
         action=Several,
         type=networks,
         metavar="CIDR",
-        help="addresses without that limit, such as a large site of yours; repeatable",
+        help="addresses exempt from --connections-per-address, such as a large site of yours; repeatable",
     )
     add(
         "--handshake-max",
         type=seconds,
         default=HANDSHAKE_S,
         metavar="SECONDS",
-        help="time for the TLS handshake, and for the head of a request (default: %(default)g)",
+        help="timeout of the TLS handshake, and of a request's headers (default: %(default)g)",
     )
     add(
         "--body-max",
         type=seconds,
         default=BODY_S,
         metavar="SECONDS",
-        help="time for a posted body (default: %(default)g)",
+        help="timeout for receiving a POST body (default: %(default)g)",
     )
     add(
         "--silent-connections",
         type=count,
         default=SILENT_MAX,
         metavar="N",
-        help="connections without a request; the oldest makes room for a new one (default: %(default)s)",
+        help="maximum connections with no request in progress; a new one evicts the oldest (default: %(default)s)",
     )
-    add = parser.add_argument_group("who may sign in").add_argument
+    add = parser.add_argument_group("access control").add_argument
     add(
         "--admission",
         type=keyword,
         choices=MODES,
         default="open",
-        help="every twin, those on a list, or those with a ticket (default: %(default)s)",
+        help="which twins may connect: all, those on the allow list, or those with a ticket (default: %(default)s)",
     )
     add(
         "--admission-scope",
         type=keyword,
         choices=("all", "sign-in"),
         default="all",
-        help="whether others get no id, record and mailbox either, or only may not sign in (default: %(default)s)",
+        help="what twins that --admission rejects are denied: 'sign-in' only connections, 'all' also an id, a "
+        "registry record and a mailbox (default: %(default)s)",
     )
     add(
         "--registry-read",
         type=keyword,
         choices=("all", "members"),
         default="all",
-        help="who may read the registry that this relay hosts: everybody, or who may sign in (default: %(default)s)",
+        help="who may read this relay's registry: all clients, or twins that may connect (default: %(default)s)",
     )
     add(
         "--registry-read-from",
         action=Several,
         type=networks,
         metavar="CIDR",
-        help="addresses that may read it besides members, such as other relays that use it; repeatable",
+        help="addresses, such as other relays, that may read the registry despite --registry-read members; repeatable",
     )
     add(
         "--admit",
         action=Several,
         type=list_type(parse_twin),
         metavar="TWIN",
-        help="a twin on the list; with tickets, one that needs none; repeatable",
+        help="add a twin to the allow list; with --admission ticket it needs no ticket; repeatable",
     )
-    add("--admit-file", type=path, metavar="FILE", help="more of them, one per line; read again when it changes")
+    add("--admit-file", type=path, metavar="FILE", help="allow list, one twin id per line; reloaded when it changes")
     add(
         "--ticket-file",
         type=path,
         metavar="FILE",
-        help="tickets besides those of `rmb-relay invite`: SHA-256 of each, one per line, as `printf %%s TICKET | "
-        "sha256sum` writes it; read again when it changes",
+        help="tickets accepted in addition to those of `rmb-relay invite`: one SHA-256 per line, as printed by "
+        "`printf %%s TICKET | sha256sum`; reloaded when it changes",
     )
     add = parser.add_argument_group("TLS and proxies").add_argument
     add(
         "--tls-cert",
         type=path,
         metavar="FILE",
-        help="certificate chain in PEM form: speak TLS; read again when it changes",
+        help="enable TLS with this PEM certificate chain; reloaded when it changes",
     )
-    add("--tls-key", type=path, metavar="FILE", help="its private key (default: in the same file)")
+    add("--tls-key", type=path, metavar="FILE", help="TLS private key (default: in the --tls-cert file)")
     add(
         "--trusted-proxy",
         action=Several,
         type=networks,
         metavar="CIDR",
-        help="web servers in front, whose X-Forwarded-For and X-Forwarded-Proto are believed; repeatable (default: "
-        "none)",
+        help="reverse proxies whose X-Forwarded-For and X-Forwarded-Proto are trusted; repeatable (default: none)",
     )
 
 
@@ -269,9 +271,9 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
     if flags.ticket_file and flags.admission != "ticket":
         parser.error("--ticket-file needs --admission ticket")
     if flags.admission == "list" and not listed:
-        parser.error("--admission list needs --admit or --admit-file, or nobody could sign in")
+        parser.error("--admission list needs --admit or --admit-file, or no twin could connect")
     if flags.registry_read == "members" and flags.admission == "open":
-        parser.error("--registry-read members needs --admission list or ticket, or everybody is a member")
+        parser.error("--registry-read members needs --admission list or ticket, or every twin is a member")
     if flags.registry_read_from and flags.registry_read != "members":
         parser.error("--registry-read-from needs --registry-read members")
     if flags.tls_key and not flags.tls_cert:
@@ -311,12 +313,12 @@ def parse_rate(text: str) -> Rate:
         burst = per_s * _BURST_S if match[3] is None else int(match[3]) * _UNITS[match[4] or ""]
         if per_s > 0 and burst > 0:
             return Rate(per_s, burst)
-    raise ValueError(f"{text[:40]!r} is no rate: expected N/s or N/s,BURST, such as 100/s,1000 or 10MiB/s; or none")
+    raise ValueError(f"{text[:40]!r} is not a rate: expected N/s or N/s,BURST, such as 100/s,1000 or 10MiB/s; or none")
 
 
 def _seconds(text: str) -> float:
     if not re.fullmatch(r"[0-9]{1,6}(\.[0-9]{1,6})?", text) or float(text) <= 0:
-        raise ValueError(f"{text[:20]!r} is no number of seconds above 0")
+        raise ValueError(f"{text[:20]!r} is not a positive number of seconds")
     return float(text)
 
 
