@@ -185,7 +185,7 @@ def parse_twin(text: str) -> int:
         ValueError: the text is not a valid twin id.
     """
     if not (text.isascii() and text.isdigit()) or len(text) > 10 or not 0 < int(text) <= TWIN_ID_MAX:
-        raise ValueError(f"{text[:40]!r} is no twin id")
+        raise ValueError(f"{text[:40]!r} is not a twin id")
     return int(text)
 
 

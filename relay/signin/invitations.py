@@ -22,7 +22,7 @@ from rmb_peer.protocol.errors import LocalError
 LOOK_S = 3.0
 """Interval at which connected twins are checked for revoked invitations; the same as for ticket file changes."""
 
-STORE_AWAY = Refusal("store", "the store of this relay does not answer: try again later", 503, retry_after_ms=5000)
+STORE_AWAY = Refusal("store", "this relay's Redis is unavailable: try again later", 503, retry_after_ms=5000)
 
 
 class TooMany(LocalError):
@@ -97,7 +97,7 @@ class Invitations:
                 return not_admitted("this ticket is not known to the relay: ask its operator for another")
             if found.is_over(self._now_s()):
                 if twin is None or not await self._store.hexists(INVITED, guest):
-                    return not_admitted("this invitation is over: ask the relay's operator for another")
+                    return not_admitted("this invitation has expired: ask the relay's operator for another")
             elif twin is not None:
                 await self._store.hsetnx(INVITED, guest, int(self._now_s()))
         except STORE_ERRORS:
@@ -129,7 +129,7 @@ class Invitations:
             TooMany: the maximum is reached; some invitations must be revoked first.
         """
         if await self._store.hlen(INVITATIONS) >= TICKETS_MAX:
-            raise TooMany(f"there are {TICKETS_MAX} invitations: take some back with --revoke NAME")
+            raise TooMany(f"there are {TICKETS_MAX} invitations: revoke some with --revoke NAME")
         value = orjson.dumps({"for": about.name, "made": about.made_at_s, "until": about.until_s})
         await self._store.hset(INVITATIONS, hash_of(ticket).hex(), value)
 

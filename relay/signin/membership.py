@@ -17,7 +17,7 @@ from relay.store.keys import INVITATIONS, TICKET_CHANGES, TICKET_HOLDERS
 LOOK_EVERY_S = 1.0
 """Interval at which a process loads the tickets that twins presented to other processes."""
 
-_HOLDERS_AT_ONCE = 1000
+_SCAN_COUNT = 1000
 
 
 class Membership:
@@ -34,7 +34,7 @@ class Membership:
         self._store: Any = store
         self._changes: bytes | None = None
         self._unsaved: dict[int, Admitted] = {}
-        self._stirred = asyncio.Event()
+        self._wakeup = asyncio.Event()
 
     async def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
         """Decide whether to admit an authenticated twin, and record its ticket. `twin` is None before it has an id."""
@@ -43,7 +43,7 @@ class Membership:
             admitted = await self._invitations.admit(twin, ticket)
         if twin and isinstance(admitted, Admitted) and admitted.ticket and self.rule.holders.get(twin) != admitted:
             self.rule.holders[twin] = self._unsaved[twin] = admitted
-            self._stirred.set()
+            self._wakeup.set()
         return admitted
 
     async def run(self) -> None:
@@ -51,8 +51,8 @@ class Membership:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_EVERY_S):
-                    await self._stirred.wait()
-            self._stirred.clear()
+                    await self._wakeup.wait()
+            self._wakeup.clear()
             await self.sync()
 
     async def sync(self) -> None:
@@ -76,6 +76,6 @@ class Membership:
         invitations = set(await self._store.hkeys(INVITATIONS))
         holders = {
             int(twin): Admitted(bytes.fromhex(digest.decode()), digest in invitations)
-            async for twin, digest in self._store.hscan_iter(TICKET_HOLDERS, count=_HOLDERS_AT_ONCE)
+            async for twin, digest in self._store.hscan_iter(TICKET_HOLDERS, count=_SCAN_COUNT)
         }
         self.rule.holders, self._changes = holders | self._unsaved, changes

@@ -93,10 +93,10 @@ def test_lists_as_people_save_them(tmp_path: Path, line: str, encoding: str) -> 
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("7\nseven\n", r"line 2: 'seven' is no twin id: expected one per line"),
+        ("7\nseven\n", r"line 2: 'seven' is not a twin id: expected one per line"),
         ("7,8", r"line 1: '7,8' has several numbers: expected one per line"),
-        ("0", "'0' is no twin id"),
-        ("4294967296", "'4294967296' is no twin id"),
+        ("0", "'0' is not a twin id"),
+        ("4294967296", "'4294967296' is not a twin id"),
         ("\udcff", "is not text"),
     ],
 )
@@ -149,4 +149,4 @@ def test_any_twin_id(text: str) -> None:
     try:
         assert 0 < parse_twin(text) < 2**32
     except ValueError as error:
-        assert "is no twin id" in str(error)
+        assert "is not a twin id" in str(error)

@@ -32,7 +32,7 @@ async def test_a_guest_comes_stays_and_is_sent_away(tmp_path: Path, monkeypatch:
         async with bed.client(7, additional_headers=headers) as client:
             await (await client.ping())
         await invitations.add("sesame", Ticket("ann", int(now_s), int(now_s) - 1))
-        assert "is over" in await refusal(bed, 8, "sesame")
+        assert "has expired" in await refusal(bed, 8, "sesame")
         async with bed.client(7, additional_headers=headers) as client:
             await (await client.ping())
             assert bed.reload()  # of the files, which know nothing of it
@@ -65,4 +65,4 @@ async def test_a_store_that_is_away(tmp_path: Path) -> None:
     """The guest is asked to come again, and not told that the ticket is wrong."""
     async with relay(tmp_path, Directory(7), limits=LimitSettings(admission="ticket")) as bed:
         await bed.store.set("relay.invitations", "a string in its place")
-        assert "does not answer: try again" in await refusal(bed, 7, "sesame")
+        assert "is unavailable: try again" in await refusal(bed, 7, "sesame")
