@@ -1,6 +1,6 @@
-"""The operator's limits for strangers: every limit, its flag and its default.
+"""Limits and access settings for untrusted clients, with their flags and defaults.
 
-The defaults are for a relay that is open to the internet. An ordinary gateway never reaches one.
+The defaults suit a relay that is open to the internet. An ordinary gateway never reaches any of them.
 """
 
 import argparse
@@ -17,32 +17,43 @@ from rmb_peer.runtime.setting_values import keyword
 from rmb_peer.runtime.settings import Several, flag_type, list_type, path_type, read_positive
 
 RATE_MESSAGES = Rate(50_000, 500_000)
-"""More than a gateway can sign (about 10,000 a second and core), and more than half of what one process of the relay
-can carry. Ten seconds of it at once, so that a gateway that restarts with a full outbox is not slowed down."""
+"""Default message rate limit per twin.
+
+It is more than a gateway can sign (about 10,000 per second and core), and more than half of what one relay process can
+forward. The burst is ten seconds' worth, so that a gateway that restarts with a full outbox is not throttled.
+"""
 
 RATE_BYTES = Rate(128 * 1024 * 1024, 1280 * 1024 * 1024)
-"""A line of 1 Gbit/s carries 119 MiB a second; ten seconds of it at once."""
+"""Default byte rate limit per twin: just above 1 Gbit/s (119 MiB/s), with a burst of ten seconds' worth."""
 
 SLOW_S_MAX = 10.0
-"""How long a message of a twin that is too fast is held back before it is refused. Long enough to even out a spike, and
-well below the 40 s after which a client without an answer closes the connection (spec rmb 5.7)."""
+"""Default time for which a message over the rate limit is delayed before it is rejected.
+
+It is long enough to absorb a spike, and well below the 40 s after which a client without a response closes the
+connection (spec rmb 5.7).
+"""
 
 SESSIONS_PER_TWIN = 256
-"""A gateway has one; each direct client or browser tab of a service has one. Enough for the tabs of a small company."""
+"""Default session limit per twin. A gateway, direct client or browser tab uses one; enough for a small company."""
 
 CONNECTIONS_PER_ADDRESS = 1000
-"""Enough for a company behind one address of a NAT. At about 50 KB for an open connection it is 50 MB."""
+"""Default connection limit per address: enough for a company behind NAT. About 50 MB, at 50 KB per connection."""
 
 HANDSHAKE_S = 10.0
-"""Time for the TLS handshake, and again for the head of the first request: many slow round trips, and as long as our
-gateway waits for its side of it."""
+"""Default timeout of the TLS handshake, and separately of the first request's headers.
+
+It allows many slow round trips, and equals the gateway's own handshake timeout.
+"""
 
 BODY_S = 30.0
-"""Time for a posted body: ten times what other relays wait before they give up (spec rmb 6.8)."""
+"""Default timeout for receiving a POST body: ten times the timeout of other relays (spec rmb 6.8)."""
 
 SILENT_MAX = 4096
-"""Connections without a request under way; the oldest makes room for a new one. So 400 new connections a second have
-ten seconds each, and an attacker needs a thousand times as many to leave an honest client no time for a request."""
+"""Default limit on idle connections, which have no request in progress. A new one evicts the oldest.
+
+At 400 new connections per second each lasts ten seconds. An attacker needs a thousand times that rate to evict a
+legitimate client before it can send a request.
+"""
 
 _OFF = "none"
 _UNITS = {"": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3}
@@ -54,27 +65,27 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class LimitSettings:
-    """Every limit that concerns strangers. `None` means no limit.
+    """All limits and access settings that apply to untrusted clients. For a limit, `None` means unlimited.
 
     Attributes:
-        rate_messages, rate_bytes: what a twin may send, see `twin_rates`.
-        slow_s_max: how long a message is held back before it is refused.
-        sessions_per_twin: session ids of one twin that may be connected at once.
-        connections_per_address: connections of one address; of IPv6, of one /64.
-        uncounted: addresses without that limit. Loopback is the operator or a proxy.
-        handshake_s: for TLS, and for the head of a request.
-        body_s: for a posted body, and for reading an answer.
-        silent_max: connections without a request.
-        admission: who may sign in, see `admission`.
-        admission_scope: "sign-in", or "all": ids, records and mailboxes, too.
-        admit: twins on the list.
-        admit_file: more of them, one per line.
-        ticket_file: hashes of tickets, one per line.
-        trusted_proxies: whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
-        tls_certificate: PEM; `None` means no TLS here.
-        tls_key: PEM; `None` means that the file of the certificate holds it.
-        registry_read: who may read a registry that is hosted here: "all", or "members", who may sign in.
-        registry_read_from: addresses that may read it besides members.
+        rate_messages, rate_bytes: rate limits per twin; see `twin_rates`.
+        slow_s_max: how long a message over the rate limit is delayed before it is rejected.
+        sessions_per_twin: maximum concurrent sessions of one twin.
+        connections_per_address: maximum connections from one IPv4 address or IPv6 /64.
+        uncounted: addresses exempt from that limit. Loopback clients are the operator or a proxy.
+        handshake_s: timeout of the TLS handshake, and of a request's headers.
+        body_s: timeout for receiving a POST body, and for the client to read a response.
+        silent_max: maximum connections with no request in progress.
+        admission: which twins may connect; see `admission`.
+        admission_scope: "sign-in" restricts only connecting; "all" also restricts ids, records and mailboxes.
+        admit: twins on the allow list.
+        admit_file: file with more such twins, one per line.
+        ticket_file: file with ticket hashes, one per line.
+        trusted_proxies: proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted.
+        tls_certificate: PEM file; `None` disables TLS.
+        tls_key: PEM file; `None` means that the certificate file contains the key.
+        registry_read: who may read a registry hosted here: "all", or "members" (twins that may connect).
+        registry_read_from: addresses that may read the registry in addition to members.
     """
 
     rate_messages: Rate | None = RATE_MESSAGES
@@ -98,7 +109,7 @@ class LimitSettings:
     registry_read_from: tuple[Network, ...] = ()
 
     def well_known(self) -> dict[str, Any]:
-        """What `/.well-known/rmb` tells clients: the limits that concern them, and not whom the operator trusts."""
+        """Return the limits that `/.well-known/rmb` publishes to clients. Trusted addresses and twins are omitted."""
         return {
             "rate_messages": _shown(self.rate_messages),
             "rate_bytes": _shown(self.rate_bytes),
@@ -117,8 +128,10 @@ def _shown(rate: Rate | None) -> dict[str, float] | None:
 
 
 def add_limit_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags for all of them, in groups of their own."""
-    add = parser.add_argument_group("limits for strangers; 'none' takes one away").add_argument
+    """Add the flags for limits, admission, TLS and proxies to a parser, each kind in its own group."""
+    add = parser.add_argument_group(
+        "limits for untrusted clients ('none' disables a rate, session or per-address limit)"
+    ).add_argument
     rate, count, seconds = flag_type(parse_rate), flag_type(read_positive), flag_type(_seconds)
     networks, path = list_type(parse_network), path_type
     add(
@@ -126,131 +139,131 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
         type=_or_none("rate", rate),
         default=RATE_MESSAGES,
         metavar="N/s[,BURST]",
-        help=f"messages that a twin may send per second, and at once after a pause (default: {RATE_MESSAGES})",
+        help=f"message rate limit per twin, and its burst size (default: {RATE_MESSAGES})",
     )
     add(
         "--rate-bytes",
         type=_or_none("rate", rate),
         default=RATE_BYTES,
         metavar="N/s[,BURST]",
-        help="their bytes, for example 10MiB/s,100MiB (default: 128MiB/s,1280MiB)",
+        help="byte rate limit per twin and its burst size, for example 10MiB/s,100MiB (default: 128MiB/s,1280MiB)",
     )
     add(
         "--slow-max",
         type=seconds,
         default=SLOW_S_MAX,
         metavar="SECONDS",
-        help="a twin that is faster is slowed down for this long, then refused (default: %(default)g)",
+        help="how long a message over the rate limit is delayed before it is rejected (default: %(default)g)",
     )
     add(
         "--sessions-per-twin",
         type=_or_none("number", count),
         default=SESSIONS_PER_TWIN,
         metavar="N",
-        help="sessions of one twin that may be connected at once (default: %(default)s)",
+        help="maximum concurrent sessions per twin (default: %(default)s)",
     )
     add(
         "--connections-per-address",
         type=_or_none("number", count),
         default=CONNECTIONS_PER_ADDRESS,
         metavar="N",
-        help="connections from one IPv4 address, or one /64 of IPv6; loopback is not counted (default: %(default)s)",
+        help="maximum connections per IPv4 address or IPv6 /64; loopback is exempt (default: %(default)s)",
     )
     add(
         "--uncounted",
         action=Several,
         type=networks,
         metavar="CIDR",
-        help="addresses without that limit, such as a large site of yours; repeatable",
+        help="addresses exempt from --connections-per-address, such as a large site of yours; repeatable",
     )
     add(
         "--handshake-max",
         type=seconds,
         default=HANDSHAKE_S,
         metavar="SECONDS",
-        help="time for the TLS handshake, and for the head of a request (default: %(default)g)",
+        help="timeout of the TLS handshake, and of a request's headers (default: %(default)g)",
     )
     add(
         "--body-max",
         type=seconds,
         default=BODY_S,
         metavar="SECONDS",
-        help="time for a posted body (default: %(default)g)",
+        help="timeout for receiving a POST body (default: %(default)g)",
     )
     add(
         "--silent-connections",
         type=count,
         default=SILENT_MAX,
         metavar="N",
-        help="connections without a request; the oldest makes room for a new one (default: %(default)s)",
+        help="maximum connections with no request in progress; a new one evicts the oldest (default: %(default)s)",
     )
-    add = parser.add_argument_group("who may sign in").add_argument
+    add = parser.add_argument_group("access control").add_argument
     add(
         "--admission",
         type=keyword,
         choices=MODES,
         default="open",
-        help="every twin, those on a list, or those with a ticket (default: %(default)s)",
+        help="which twins may connect: all, those on the allow list, or those with a ticket (default: %(default)s)",
     )
     add(
         "--admission-scope",
         type=keyword,
         choices=("all", "sign-in"),
         default="all",
-        help="whether others get no id, record and mailbox either, or only may not sign in (default: %(default)s)",
+        help="what twins that --admission rejects are denied: 'sign-in' only connections, 'all' also an id, a "
+        "registry record and a mailbox (default: %(default)s)",
     )
     add(
         "--registry-read",
         type=keyword,
         choices=("all", "members"),
         default="all",
-        help="who may read the registry that this relay hosts: everybody, or who may sign in (default: %(default)s)",
+        help="who may read this relay's registry: all clients, or twins that may connect (default: %(default)s)",
     )
     add(
         "--registry-read-from",
         action=Several,
         type=networks,
         metavar="CIDR",
-        help="addresses that may read it besides members, such as other relays that use it; repeatable",
+        help="addresses, such as other relays, that may read the registry despite --registry-read members; repeatable",
     )
     add(
         "--admit",
         action=Several,
         type=list_type(parse_twin),
         metavar="TWIN",
-        help="a twin on the list; with tickets, one that needs none; repeatable",
+        help="add a twin to the allow list; with --admission ticket it needs no ticket; repeatable",
     )
-    add("--admit-file", type=path, metavar="FILE", help="more of them, one per line; read again when it changes")
+    add("--admit-file", type=path, metavar="FILE", help="allow list, one twin id per line; reloaded when it changes")
     add(
         "--ticket-file",
         type=path,
         metavar="FILE",
-        help="tickets besides those of `rmb-relay invite`: SHA-256 of each, one per line, as `printf %%s TICKET | "
-        "sha256sum` writes it; read again when it changes",
+        help="tickets accepted in addition to those of `rmb-relay invite`: one SHA-256 per line, as printed by "
+        "`printf %%s TICKET | sha256sum`; reloaded when it changes",
     )
     add = parser.add_argument_group("TLS and proxies").add_argument
     add(
         "--tls-cert",
         type=path,
         metavar="FILE",
-        help="certificate chain in PEM form: speak TLS; read again when it changes",
+        help="enable TLS with this PEM certificate chain; reloaded when it changes",
     )
-    add("--tls-key", type=path, metavar="FILE", help="its private key (default: in the same file)")
+    add("--tls-key", type=path, metavar="FILE", help="TLS private key (default: in the --tls-cert file)")
     add(
         "--trusted-proxy",
         action=Several,
         type=networks,
         metavar="CIDR",
-        help="web servers in front, whose X-Forwarded-For and X-Forwarded-Proto are believed; repeatable (default: "
-        "none)",
+        help="reverse proxies whose X-Forwarded-For and X-Forwarded-Proto are trusted; repeatable (default: none)",
     )
 
 
 def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> LimitSettings:
-    """The settings that flags stand for.
+    """Build the limit settings from parsed flags.
 
     Raises:
-        SystemExit: they do not fit together.
+        SystemExit: the flags contradict each other.
     """
     listed = bool(flags.admit or flags.admit_file)
     if listed and flags.admission == "open":
@@ -258,9 +271,9 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
     if flags.ticket_file and flags.admission != "ticket":
         parser.error("--ticket-file needs --admission ticket")
     if flags.admission == "list" and not listed:
-        parser.error("--admission list needs --admit or --admit-file, or nobody could sign in")
+        parser.error("--admission list needs --admit or --admit-file, or no twin could connect")
     if flags.registry_read == "members" and flags.admission == "open":
-        parser.error("--registry-read members needs --admission list or ticket, or everybody is a member")
+        parser.error("--registry-read members needs --admission list or ticket, or every twin is a member")
     if flags.registry_read_from and flags.registry_read != "members":
         parser.error("--registry-read-from needs --registry-read members")
     if flags.tls_key and not flags.tls_cert:
@@ -289,10 +302,10 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
 
 
 def parse_rate(text: str) -> Rate:
-    """Read `N/s` or `N/s,BURST`; without a burst it is ten seconds' worth.
+    """Parse a rate of the form `N/s` or `N/s,BURST`. The burst defaults to ten seconds' worth.
 
     Raises:
-        ValueError: it is neither; the text says what is expected.
+        ValueError: the text has neither form.
     """
     match = _RATE.fullmatch(text.strip())
     if match:
@@ -300,12 +313,12 @@ def parse_rate(text: str) -> Rate:
         burst = per_s * _BURST_S if match[3] is None else int(match[3]) * _UNITS[match[4] or ""]
         if per_s > 0 and burst > 0:
             return Rate(per_s, burst)
-    raise ValueError(f"{text[:40]!r} is no rate: expected N/s or N/s,BURST, such as 100/s,1000 or 10MiB/s; or none")
+    raise ValueError(f"{text[:40]!r} is not a rate: expected N/s or N/s,BURST, such as 100/s,1000 or 10MiB/s; or none")
 
 
 def _seconds(text: str) -> float:
     if not re.fullmatch(r"[0-9]{1,6}(\.[0-9]{1,6})?", text) or float(text) <= 0:
-        raise ValueError(f"{text[:20]!r} is no number of seconds above 0")
+        raise ValueError(f"{text[:20]!r} is not a positive number of seconds")
     return float(text)
 
 

@@ -1,7 +1,7 @@
-"""Who belongs to this relay, by the operator's rule and the invitations; for signing in and for the registry alike.
+"""Admission of twins by the operator's rule and by invitations, for both connections and the registry.
 
-The store remembers which ticket each twin has shown last. So every process knows, also of a twin that is away, whether
-it could still come for its mail.
+Redis records the ticket that each twin presented last. So every process knows whether a twin, even an offline one,
+could still connect to collect its mail.
 """
 
 import asyncio
@@ -15,48 +15,48 @@ from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import INVITATIONS, TICKET_CHANGES, TICKET_HOLDERS
 
 LOOK_EVERY_S = 1.0
-"""How soon a process hears of a ticket that was shown to another one."""
+"""Interval at which a process loads the tickets that twins presented to other processes."""
 
-_HOLDERS_AT_ONCE = 1000
+_SCAN_COUNT = 1000
 
 
 class Membership:
-    """Admits twins.
+    """Admission check that combines the rule with the invitations, and shares ticket holders between processes.
 
     Attributes:
-        rule: what is known without asking the store.
+        rule: the in-memory state, which can be checked without Redis.
     """
 
     def __init__(self, rule: AdmissionRule, invitations: Invitations, store: Store) -> None:
-        """Set up; the store is not owned."""
+        """Create the admission check. The caller remains responsible for closing `store`."""
         self.rule = rule
         self._invitations = invitations
         self._store: Any = store
         self._changes: bytes | None = None
         self._unsaved: dict[int, Admitted] = {}
-        self._stirred = asyncio.Event()
+        self._wakeup = asyncio.Event()
 
     async def admit(self, twin: int | None, ticket: str | None) -> Admitted | Refusal:
-        """Decide on a twin that has proven who it is; `None` for somebody who has no id."""
+        """Decide whether to admit an authenticated twin, and record its ticket. `twin` is None before it has an id."""
         admitted = self.rule.admit(twin, ticket)
         if isinstance(admitted, Refusal) and self.rule.takes_ticket(twin) and ticket is not None:
             admitted = await self._invitations.admit(twin, ticket)
         if twin and isinstance(admitted, Admitted) and admitted.ticket and self.rule.holders.get(twin) != admitted:
             self.rule.holders[twin] = self._unsaved[twin] = admitted
-            self._stirred.set()
+            self._wakeup.set()
         return admitted
 
     async def run(self) -> None:
-        """Keep in step with the store, until cancelled."""
+        """Synchronise the ticket holders with Redis, until cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_EVERY_S):
-                    await self._stirred.wait()
-            self._stirred.clear()
+                    await self._wakeup.wait()
+            self._wakeup.clear()
             await self.sync()
 
     async def sync(self) -> None:
-        """Write what this process has seen, and read what others have. Without a store what was known goes on."""
+        """Save new ticket holders to Redis and load those of other processes. If Redis fails, keep the known state."""
         if self.rule.now.mode == "ticket":
             with suppress(*STORE_ERRORS):
                 await self._save()
@@ -76,6 +76,6 @@ class Membership:
         invitations = set(await self._store.hkeys(INVITATIONS))
         holders = {
             int(twin): Admitted(bytes.fromhex(digest.decode()), digest in invitations)
-            async for twin, digest in self._store.hscan_iter(TICKET_HOLDERS, count=_HOLDERS_AT_ONCE)
+            async for twin, digest in self._store.hscan_iter(TICKET_HOLDERS, count=_SCAN_COUNT)
         }
         self.rule.holders, self._changes = holders | self._unsaved, changes

@@ -1,4 +1,4 @@
-"""Bundles over direct links to neighbors that offer them, and through relays while there is none."""
+"""Route that sends bundles over direct links to neighbors that support them, with relays as the fallback."""
 
 import asyncio
 from collections import deque
@@ -19,20 +19,20 @@ from rmb_peer.protocol.names import TOPIC_COMMAND
 from rmb_peer.registry.cached import CachedRegistry
 
 ADDRESS_COMMAND = "rmb.topic.direct"
-"""Exchanges addresses. A rule for `rmb.topic*` covers it."""
+"""Command with which neighbors exchange direct-link addresses. An access rule for `rmb.topic*` covers it."""
 
 PROBE_EVERY_S, PROBE_S = 2.0, 10.0
-"""While bundles leave, a question shows this often that they arrive; how long its answer may take."""
+"""Interval between health probes of a direct link that is carrying bundles, and the timeout of a probe."""
 
 UNPROVEN_MAX = 64
-"""The last so many bundles are sent again when a link has died. They show the core what else is missing."""
+"""Number of recent bundles resent through relays when a link fails. They let the core detect any other losses."""
 
 _PROBE = bytes(1500)
-"""More than a packet holds: some paths carry small ones only."""
+"""Probe payload, larger than one packet because some network paths carry only small packets."""
 
 
 class DirectRoute:
-    """See `Route`. Nothing waits for a link: links are made beside the traffic."""
+    """A `Route` that prefers direct links. Links are opened in the background, so traffic never waits for one."""
 
     def __init__(
         self,
@@ -44,32 +44,32 @@ class DirectRoute:
         permits: Callable[[PeerId, str], bool],
         neighbors: Callable[[], Collection[PeerId]],
     ) -> None:
-        """Set up, before the endpoint runs.
+        """Create the route. Call this before the endpoint runs.
 
         Args:
-            socket: where we dial and are dialled.
-            endpoint: brings the addresses of others.
-            registry: knows which keys speak for them.
-            relays: the way without a link. What comes over links goes where its bundles go.
-            tasks: owner of what is under way.
-            permits: whether the operator lets a twin ask for a command.
-            neighbors: in all topics; nobody else is told where we are.
+            socket: makes and accepts direct connections.
+            endpoint: receives the addresses of other gateways.
+            registry: provides their signing keys.
+            relays: the fallback route. Its `arrived` callback also gets the bundles from direct links.
+            tasks: owns the background tasks.
+            permits: returns whether the access rules allow a twin to call a command.
+            neighbors: returns the neighbors in all topics; only they are given our address.
         """
         self._relays, self._tasks, self._permits = relays, tasks, permits
         self._twin_links = TwinLinks(
             socket, endpoint, registry, tasks, ADDRESS_COMMAND, relays.ask, lambda twin: twin in neighbors()
         )
         self.links = self._twin_links.links
-        self.links.told = self._told
+        self.links.told = self._on_bundle
         self._waiting: dict[PeerId, list[tuple[bytes, Callable[[], None]]]] = {}
-        self._unproven: dict[PeerId, deque[bytes]] = {}
-        """By peer that is being probed: the bundles that have left since the last probe began."""
+        self._unconfirmed: dict[PeerId, deque[bytes]] = {}
+        """For each peer being probed, the bundles sent since the last probe started."""
         self._stopping = False
 
     async def run(self, large: LargeData) -> None:
-        """Take what comes over links, until cancelled."""
+        """Serve the requests and bundles that arrive over direct links, until cancelled."""
 
-        async def asked(peer: PeerId, command: str, payload: bytes) -> bytes:
+        async def handle_request(peer: PeerId, command: str, payload: bytes) -> bytes:
             if not self._permits(peer, command):
                 raise NotAllowed(peer, command)
             if command == DATA_COMMAND:
@@ -78,38 +78,38 @@ class DirectRoute:
                 raise UnknownCommand(command)
             return b""
 
-        self.links.on_request(TOPIC_COMMAND, asked)
+        self.links.on_request(TOPIC_COMMAND, handle_request)
         await self._twin_links.run()
 
     def stop(self) -> None:
-        """Send the rest through relays: a gateway that stops waits for those."""
+        """Send all further bundles through relays, because graceful shutdown waits for those sends."""
         self._stopping = True
 
     def send(self, peer: PeerId, bundle: bytes, ended: Callable[[], None]) -> None:
-        """See `Route`."""
+        """Send a bundle over the peer's direct link if one is open, otherwise through relays; then call `ended`."""
         if self._stopping or not self.links.is_open(peer):
             self._relays.send(peer, bundle, ended)
             return
         if peer not in self._waiting:
             self._tasks.create_task(self._write(peer))
         self._waiting.setdefault(peer, []).append((bundle, ended))
-        if peer not in self._unproven:
+        if peer not in self._unconfirmed:
             self._tasks.create_task(self._probe(peer))
-        self._unproven.setdefault(peer, deque(maxlen=UNPROVEN_MAX)).append(bundle)
+        self._unconfirmed.setdefault(peer, deque(maxlen=UNPROVEN_MAX)).append(bundle)
 
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
-        """See `Route`."""
+        """Send a request over the peer's direct link, or through relays if there is none, and return the response."""
         if self.links.is_open(peer):
             with suppress(NoDirectLink):
                 return await self.links.ask(peer, command, payload, timeout_s)
         return await self._relays.ask(peer, command, payload, timeout_s)
 
     def forget(self, peer: PeerId) -> None:
-        """See `Route`."""
+        """Release the relay route's state for an idle peer."""
         self._relays.forget(peer)
 
     def look_after(self, offering: Iterable[PeerId]) -> None:
-        """Make links to these neighbors."""
+        """Start opening direct links to the given neighbors."""
         for peer in offering:
             self.links.reach(peer)
 
@@ -126,29 +126,29 @@ class DirectRoute:
         del self._waiting[peer]
 
     async def _probe(self, peer: PeerId) -> None:
-        """Close a link that carries nothing, and send through relays what went into it."""
-        later = self._unproven[peer]
+        """Probe a link while it is in use; if a probe fails, resend the unconfirmed bundles through relays."""
+        later = self._unconfirmed[peer]
         while later:
             before = list(later)
             later.clear()
-            if await self._carries(peer):
+            if await self._is_healthy(peer):
                 await asyncio.sleep(PROBE_EVERY_S)
                 continue
             for bundle in (*before, *later):
                 self._relays.send(peer, bundle, lambda: None)
             later.clear()
-        del self._unproven[peer]
+        del self._unconfirmed[peer]
 
-    async def _carries(self, peer: PeerId) -> bool:
+    async def _is_healthy(self, peer: PeerId) -> bool:
         try:
             return self.links.is_open(peer) and not await self.links.ask(peer, TOPIC_COMMAND, _PROBE, PROBE_S)
         except NoDirectLink:
-            pass  # it has ended by itself
+            pass  # the link is already closed
         except RmbError:
             self.links.close(peer)
         return False
 
-    def _told(self, peer: PeerId, bundle: bytes) -> None:
+    def _on_bundle(self, peer: PeerId, bundle: bytes) -> None:
         if not self._permits(peer, TOPIC_COMMAND):
             raise NotAllowed(peer, TOPIC_COMMAND)
         self._relays.arrived(peer, bundle)
