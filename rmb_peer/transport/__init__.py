@@ -1,1 +1,1 @@
-"""Asyncio drivers that both programs share; no protocol rules in here."""
+"""Asyncio transport code shared by the gateway and the relay. The protocol rules are in `rmb_peer.protocol`."""

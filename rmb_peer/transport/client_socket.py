@@ -1,7 +1,7 @@
-"""One WebSocket to a relay on asyncio: the Sans-I/O client of `websockets` speaks the protocol, this moves the bytes.
+"""An asyncio WebSocket client for relay connections, built on the Sans-I/O API of `websockets`.
 
-The library's asyncio client would answer every ping at once. In rmb.1 a pong tells the relay that all earlier messages
-are safe, so the speaker decides when to send it (`protocol/held_pongs.py`).
+The library's asyncio client replies to every ping immediately. In rmb.1 a pong acknowledges all earlier messages, so
+the protocol driver must decide when to send it (`protocol/held_pongs.py`).
 """
 
 import asyncio
@@ -24,45 +24,44 @@ from rmb_peer.runtime.http_response import Answer
 keep_former_names(__name__)
 
 CLOSE_S_MAX = 1.0
-"""Longest wait for the other side's Close. What has not ended is sent again in any case."""
+"""Timeout for the peer's Close frame. Unacknowledged messages are resent in any case."""
 
 CLOSE_REASON_BYTES_MAX = 123
 """RFC 6455, 5.5: a control frame holds 125 bytes, two of them the code."""
 
 UNREAD_BYTES_MAX = 256 * 1024
-"""Bytes of waiting messages above which the socket is not read: about one read's worth."""
+"""Size of buffered unread messages above which reading from the socket pauses: about one read."""
 
 MESSAGE_OVERHEAD_BYTES = 100
-"""What a waiting message costs besides its bytes: an object and its place in a queue."""
+"""Memory overhead of one buffered message: the object and its queue slot."""
 
 GATHERED_BYTES_MAX = 64 * 1024
-"""Frames that wait for more are written at this size; it is also asyncio's limit for a full transport."""
+"""Size at which coalesced frames are flushed. Equal to asyncio's default write buffer limit."""
 
 _PONG = bytes([0x80 | Opcode.PONG])
 """First byte of a pong (RFC 6455, 5.2)."""
 
 
 def read_response(response: Response) -> Answer:
-    """The answer to a handshake."""
+    """Convert the HTTP response to a WebSocket handshake into an `Answer`."""
     return Answer.read(response.status_code, response.headers.raw_items(), response.body)
 
 
 class ClientSocket(asyncio.Protocol):
-    """One connection; `dialling.dial` makes it.
+    """A client WebSocket connection, created by `dialling.dial`.
 
     Attributes:
-        transport: of the connection.
-        answer: of the relay to the handshake; there is one when `handshake` has returned.
-        on_ping: called with the number of messages that came before the ping, and its payload. With a subprotocol the
-            ping is answered already, else the caller has to.
-        on_pong: called with the payload.
+        transport: the underlying asyncio transport.
+        answer: the relay's handshake response; set once `handshake` has returned.
+        on_ping: called with the number of messages received before a ping, and its payload. With a subprotocol the pong
+            has already been sent; otherwise the caller must send it.
+        on_pong: called with the payload of each pong.
     """
 
     transport: asyncio.Transport
     answer: Answer
 
     def __init__(self, protocol: ClientProtocol) -> None:
-        """Drive this; its handshake has not begun."""
         self.on_ping: Callable[[int, bytes], None] = lambda messages_before, payload: None
         self.on_pong: Callable[[bytes], None] = lambda payload: None
         self._protocol = protocol
@@ -84,28 +83,27 @@ class ClientSocket(asyncio.Protocol):
         self._cut: asyncio.TimerHandle | None = None
 
     async def __aenter__(self) -> Self:
-        """Close the connection at the end of the block."""
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Close; an error that leaves the block is told as 1011."""
+        """Close the connection, with code 1011 if the block raised an exception."""
         await self.close(CloseCode.NORMAL_CLOSURE if error is None else CloseCode.INTERNAL_ERROR)
 
     @property
     def subprotocol(self) -> str | None:
-        """The one that the relay selected."""
+        """The WebSocket subprotocol that the relay selected, if any."""
         return self._protocol.subprotocol
 
     async def handshake(self, headers: Mapping[str, str]) -> None:
-        """Ask for the WebSocket.
+        """Perform the WebSocket opening handshake.
 
         Args:
-            headers: sent besides those that the handshake needs.
+            headers: extra request headers.
 
         Raises:
-            InvalidHandshake: the answer was another one.
+            InvalidHandshake: the server did not accept the upgrade.
         """
         request = self._protocol.connect()
         request.headers["User-Agent"] = f"rmb-peer/{__version__}"
@@ -121,11 +119,11 @@ class ClientSocket(asyncio.Protocol):
             raise
 
     async def recv(self) -> bytes | str:
-        """The next message.
+        """Wait for the next message and return it.
 
         Raises:
-            ConnectionClosed: there is none, and there will be none.
-            ConcurrencyError: another task is waiting for it.
+            ConnectionClosed: the connection is closed and no buffered message is left.
+            ConcurrencyError: another task is already waiting in `recv`.
         """
         while not self._unread:
             if self._lost.done():
@@ -144,39 +142,42 @@ class ClientSocket(asyncio.Protocol):
         return message
 
     async def send(self, message: bytes, *, more: bool = False) -> None:
-        """Send one binary message; waits while the relay's side takes no more.
+        """Send one binary message, waiting while the write buffer is full.
 
         Args:
-            message: what to send.
-            more: another message follows at once, or `flush`: they leave in one write.
+            message: the message to send.
+            more: coalesce the write; the caller must follow up immediately with another message or `flush`.
 
         Raises:
-            ConnectionClosed: the connection is gone, or going.
+            ConnectionClosed: the connection is closed or closing.
         """
         await self._send(self._protocol.send_binary, message, more=more)
 
     def flush(self) -> None:
-        """No more messages follow at once."""
+        """Write the messages that were buffered by `send(more=True)`."""
         self._write()
 
     async def ping(self, payload: bytes) -> None:
         """Send a ping.
 
         Raises:
-            ConnectionClosed: the connection is gone, or going.
+            ConnectionClosed: the connection is closed or closing.
         """
         await self._send(self._protocol.send_ping, payload)
 
     async def pong(self, payload: bytes) -> None:
-        """Answer a ping.
+        """Send a pong.
 
         Raises:
-            ConnectionClosed: the connection is gone, or going.
+            ConnectionClosed: the connection is closed or closing.
         """
         await self._send(self._protocol.send_pong, payload)
 
     async def close(self, code: int = CloseCode.NORMAL_CLOSURE, reason: str = "") -> None:
-        """Close, and wait for the end. Unread messages are dropped: they could hold up the relay's Close."""
+        """Close the connection and wait until it is closed.
+
+        Unread messages are discarded, because they could delay the relay's Close frame.
+        """
         self._closing = True
         self._unread.clear()
         self._unread_bytes = 0
@@ -187,18 +188,17 @@ class ClientSocket(asyncio.Protocol):
         await asyncio.shield(self._lost)
 
     async def close_broken(self, error: LinkBroken) -> None:
-        """Tell the relay which rule of the link it broke (protocol/link, rule 7)."""
+        """Close with code 1002 and report which link rule the relay violated (protocol/link, rule 7)."""
         reason = str(error).encode()[:CLOSE_REASON_BYTES_MAX].decode(errors="ignore")
         await self.close(CloseCode.PROTOCOL_ERROR, reason)
 
     # --- called by asyncio --------------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport."""
-        self.transport = cast(asyncio.Transport, transport)  # uvloop's are no subclasses
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Wake everything that waits."""
+        """Wake all tasks that are waiting on the connection."""
         self._protocol.receive_eof()
         if self._cut is not None:
             self._cut.cancel()
@@ -208,20 +208,20 @@ class ClientSocket(asyncio.Protocol):
         self._wake(self._reader)
 
     def pause_writing(self) -> None:
-        """Make senders wait."""
+        """Block senders until the write buffer drains."""
         self._writable.clear()
 
     def resume_writing(self) -> None:
-        """Let senders go on."""
+        """Unblock senders."""
         self._writable.set()
 
     def data_received(self, data: bytes) -> None:
-        """Hand out what came."""
+        """Parse received bytes and dispatch the complete frames."""
         self._protocol.receive_data(data)
         self._received()
 
     def eof_received(self) -> None:
-        """No more bytes come: asyncio closes the connection."""
+        """Pass EOF to the WebSocket parser; asyncio then closes the connection."""
         self._protocol.receive_eof()
         self._received()
 
@@ -294,11 +294,11 @@ class ClientSocket(asyncio.Protocol):
         raise self._protocol.close_exc
 
     def _write(self, *, more: bool = False, answers: bool = True) -> None:
-        """Write what the library has to say.
+        """Write the pending output of the WebSocket library to the transport.
 
         Args:
-            more: more follows at once.
-            answers: whether its pongs are sent.
+            more: keep small output buffered, because more follows immediately.
+            answers: whether to send the library's automatic pongs.
         """
         for data in self._protocol.data_to_send():
             if answers or data[:1] != _PONG:
@@ -309,7 +309,7 @@ class ClientSocket(asyncio.Protocol):
         frames, self._gathered, self._gathered_bytes = self._gathered, [], 0
         if frames and not self.transport.is_closing():
             self.transport.write(frames[0] if len(frames) == 1 else b"".join(frames))
-            if not frames[-1]:  # nothing more is said
+            if not frames[-1]:  # an empty chunk signals EOF
                 self.transport.close()
         if self._protocol.close_expected() and self._cut is None:
             self._cut = self._loop.call_later(CLOSE_S_MAX, self.transport.abort)

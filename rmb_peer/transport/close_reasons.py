@@ -1,4 +1,4 @@
-"""How long a relay's Close keeps us away ("Close codes" in relay/connections/DESIGN.md). Pure."""
+"""Reconnect delays for a relay's WebSocket close codes ("Close codes" in relay/connections/DESIGN.md). No I/O."""
 
 import re
 from collections.abc import Callable
@@ -9,50 +9,52 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 GOING_AWAY = 1001
-"""The relay is shutting down (RFC 6455, 7.4.1). Its text may say when to come back."""
+"""Close code: the relay is shutting down (RFC 6455, 7.4.1). The reason may include a retry delay."""
 
 TRY_AGAIN_LATER = 1013
-"""The relay is full (IANA's registry of close codes). Its text may say when to come back."""
+"""Close code: the relay is at capacity (IANA close code registry). The reason may include a retry delay."""
 
 SUPERSEDED = 4001
-"""Close code of our relay: another connection with this identity has taken this one's place."""
+"""Close code of rmb-relay: another connection with the same identity has replaced this one."""
 
 SUPERSEDED_RETRY_S, SUPERSEDED_RETRY_S_MAX = 60.0, 900.0
-"""Pauses after that, each shortened by up to half at random: two gateways with one identity must not evict each other
-all the time. After a few turns that is four times an hour."""
+"""Backoff range after a `SUPERSEDED` close; jitter shortens each delay by up to half.
+
+Two gateways with the same identity must not evict each other constantly. After a few rounds they do so about four
+times an hour.
+"""
 
 SUPERSEDED_FORGOTTEN_S = 2 * SUPERSEDED_RETRY_S_MAX
-"""After a connection that held this long the pauses begin anew: the other gateway would have come back by then."""
+"""Connection age that resets the `SUPERSEDED` backoff: a competing gateway would have reconnected by then."""
 
 ASKED_S_MAX = 60.0
-"""Longest pause that a relay can ask for."""
+"""Maximum retry delay that a relay can request in a close reason."""
 
 _RETRY_AFTER = re.compile(r"retry after ([0-9]{1,4}(?:\.[0-9]{1,3})?) s")
 
 
 def asked_pause_s(reason: str) -> float:
-    """The seconds in a text such as "relay is shutting down; retry after 2 s"; 0 if there are none."""
+    """Parse the delay in a close reason such as "relay is shutting down; retry after 2 s". Return 0 if it has none."""
     found = _RETRY_AFTER.search(reason)
     return min(float(found[1]), ASKED_S_MAX) if found else 0.0
 
 
 class ReconnectPolicy:
-    """How long to stay away after each Close."""
+    """A policy that chooses the reconnect delay after a relay closes the connection."""
 
     def __init__(self, random: Callable[[], float]) -> None:
-        """`random` returns numbers in [0, 1)."""
+        """Create the policy. `random` returns numbers in [0, 1), for jitter."""
         self._random = random
         self._superseded = Backoff(SUPERSEDED_RETRY_S, SUPERSEDED_RETRY_S_MAX, random)
 
     def closed(self, code: int, reason: str, held_s: float) -> float:
-        """A connection was closed by the relay.
+        """Return the minimum delay in seconds before reconnecting after the relay closed the connection.
+
+        The delay has jitter, so that gateways do not all reconnect at once.
 
         Args:
-            code, reason: of its Close.
-            held_s: how long the connection was there.
-
-        Returns:
-            seconds to stay away at least; never the same for two gateways, so that not all come back at once.
+            code, reason: from the relay's Close frame.
+            held_s: how long the connection was open.
         """
         if code == SUPERSEDED:
             if held_s > SUPERSEDED_FORGOTTEN_S:

@@ -1,4 +1,4 @@
-"""Connects to a relay: one of its addresses or a proxy, TLS, and the handshake of the WebSocket."""
+"""Connection setup for a relay: TCP (direct or through a proxy), TLS and the WebSocket handshake."""
 
 import asyncio
 import ssl
@@ -14,7 +14,7 @@ from rmb_peer.transport.proxy import connect_through
 from rmb_peer.transport.tcp import connect_tcp
 
 DIAL_S_MAX = 10.0
-"""Longest wait for a connection with all its handshakes; the relay's own limit is of this order."""
+"""Connect timeout, including all handshakes. The relay's own timeout is similar."""
 
 
 async def dial(
@@ -26,19 +26,21 @@ async def dial(
     dial_s_max: float = DIAL_S_MAX,
     addresses: Sequence[str] = (),
 ) -> ClientSocket:
-    """Connect to a relay. Redirects are refusals: our record names this relay, and it must not choose another one.
+    """Open a WebSocket connection to a relay.
+
+    Redirects are treated as rejections: the twin's record names this relay, so the relay must not choose another.
 
     Args:
-        url: with the token.
-        offered: subprotocols; with none of them the handshake has no header for it.
-        frame_bytes_max: larger messages from the relay end the connection.
-        headers: sent with the handshake, besides those that it needs.
-        dial_s_max: longest wait for the connection, handshakes included.
+        url: the relay's URL, including the token if it is sent in the query.
+        offered: subprotocols to offer; if empty, the header is omitted.
+        frame_bytes_max: a larger message from the relay closes the connection.
+        headers: extra handshake headers.
+        dial_s_max: connect timeout, including handshakes.
         addresses: connect to one of these instead of the URL's host, without a proxy.
 
     Raises:
-        OSError: there is no connection; `TimeoutError` when it took too long.
-        InvalidHandshake: the answer opens no WebSocket; `InvalidStatus` when it is a refusal.
+        OSError: the connection failed; `TimeoutError` if it timed out.
+        InvalidHandshake: the response is not a valid upgrade; `InvalidStatus` if the server rejected the request.
     """
     uri = parse_uri(url)
     subprotocols = [Subprotocol(name) for name in offered] or None

@@ -1,4 +1,4 @@
-"""The contract of `Rmb1` and `Rmb2`, which carry envelopes on one connection."""
+"""The interface of the protocol drivers `Rmb1` and `Rmb2`, which send and receive envelopes on one connection."""
 
 import asyncio
 import logging
@@ -18,16 +18,16 @@ _LOG = get_logger("link")
 
 @dataclass(frozen=True, slots=True)
 class DriverContext:
-    """What a speaker is joined to.
+    """The callbacks and settings that connect a protocol driver to its owner.
 
     Attributes:
-        url: of the relay, for log lines.
-        next_parcel: the next parcel that may go out here now, or `None`.
-        arrived: hears of a parcel how far it has come; it has ended here.
-        refused: hears of a parcel that it goes nowhere from here, and why.
-        inbox: where envelopes go.
-        clock: monotonic seconds.
-        rhythm: of the pings.
+        url: the relay's URL, for logging.
+        next_parcel: returns the next envelope to send on this connection, or `None`.
+        arrived: called when an envelope is acknowledged, with its delivery state.
+        refused: called when the relay rejects an envelope, with the reason.
+        inbox: the queue for received envelopes.
+        clock: returns monotonic seconds.
+        rhythm: ping intervals and timeout.
         message_bytes_max: largest envelope to accept.
     """
 
@@ -41,19 +41,19 @@ class DriverContext:
     message_bytes_max: int
 
     def log_sent(self, parcel: OutgoingEnvelope) -> None:
-        """Write the log line of a parcel that goes out."""
+        """Log a sent envelope at debug level."""
         if _LOG.isEnabledFor(logging.DEBUG):
             about = {"uid": parcel.uid, "destination": parcel.destination, "relay": self.url, "bytes": len(parcel.data)}
             event(_LOG, logging.DEBUG, "sent", **about)
 
 
 class Speaker(Protocol):
-    """Parcels and envelopes on one connection.
+    """A protocol driver: sends and receives envelopes on one relay connection.
 
     Attributes:
-        name: of the protocol.
-        pulse: the pings of this connection.
-        understood: whether the relay has shown that it speaks this protocol.
+        name: the protocol name.
+        pulse: the connection's keepalive.
+        understood: whether the relay has shown that it implements this protocol.
     """
 
     name: str
@@ -63,31 +63,34 @@ class Speaker(Protocol):
 
     @property
     def in_flight(self) -> int:
-        """Parcels taken that have not ended."""
+        """The number of envelopes accepted for sending that have no outcome yet."""
         ...
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """Whether a parcel of this size may go out now."""
+        """Return whether the send window has capacity for an envelope of this size."""
         ...
 
     def wake(self) -> None:
-        """There may be something to send."""
+        """Wake the writer task to check for envelopes to send."""
         ...
 
     def probe(self) -> None:
-        """Ask the relay for a sign of life soon, unless that is under way."""
+        """Schedule a ping to check that the relay is alive, unless one is outstanding."""
         ...
 
     def take_unended(self) -> list[OutgoingEnvelope]:
-        """Every parcel taken that has not ended, in order; the connection is gone."""
+        """Remove and return all unacknowledged envelopes, in order. Call after the connection has closed."""
         ...
 
     async def run(self) -> None:
-        """Read and write until the connection fails, with the error."""
+        """Read and write until the connection fails, then raise the error."""
         ...
 
     async def _put_in_inbox(self, frame: Received) -> None:
-        """Hand on what arrived, after waiting for room. Meanwhile nothing is read, so the relay's silence is ours."""
+        """Add a received frame to the inbox, waiting for capacity.
+
+        Reading is paused during the wait, so the keepalive does not count that time against the relay.
+        """
         inbox = self._around.inbox
         self.pulse.reading_held_up = not inbox.has_room()
         await inbox.put(frame)
@@ -95,10 +98,10 @@ class Speaker(Protocol):
 
 
 async def until_one_fails(*parts: Coroutine[None, None, None]) -> None:
-    """Run endless parts together; the first error ends them all. Of several at once, that of the first part counts.
+    """Run coroutines concurrently until one finishes, then cancel the rest and propagate its exception, if any.
 
-    No task group: before Python 3.13 one that is ending with an error swallows a cancellation, and the link would dial
-    again instead of ending.
+    If several finish together, the earliest argument wins. This avoids `TaskGroup`: before Python 3.13, a group that is
+    exiting with an error swallows a cancellation, so the link would reconnect instead of stopping.
     """
     tasks = [asyncio.create_task(part) for part in parts]
     try:

@@ -1,36 +1,43 @@
-"""Whether a relay can be relied upon at the moment: well, sick, or on probation after having been sick.
+"""A failure detector that classifies a relay as healthy, unhealthy or on probation after a failure.
 
-Pure: times come in, seconds of a monotonic clock."""
+No I/O; callers pass in monotonic seconds.
+"""
 
 from enum import IntEnum
 
 SILENT_S_MIN = 0.5
-"""A ping that is unanswered for so long, while nothing else comes, makes a relay sick. Together with the
-pings' rhythm (`rmb2.PING_GAP_S`) and the time between two looks it leaves a reserve within one second."""
+"""Minimum ping timeout: a relay that sends nothing for this long after a ping is unhealthy.
+
+Added to the ping interval (`rmb2.PING_GAP_S`) and the health check interval, it keeps failover under one second.
+"""
 
 SILENT_S_MAX = 3.0
-"""The same on a line with long round trips."""
+"""Maximum ping timeout, reached on high-latency connections."""
 
 SILENT_ROUND_TRIPS = 4
-"""On a slow line, silence is as many round trips as this: above the usual jitter."""
+"""Ping timeout as a multiple of the round-trip time; large enough to absorb normal jitter."""
 
 STUCK_S = 1.0
-"""A relay whose window stays full this long is sick, too. The Rust gateway moves on after 500 ms without a
-free slot (spec rmb 5.5)."""
+"""A relay whose send window stays full for this long is unhealthy.
+
+The Rust gateway fails over after 500 ms without a free slot (spec rmb 5.5).
+"""
 
 LOOK_S_MAX = 0.25
-"""Longest time that one look adds to a silence. If we ourselves stood still for longer, an answer may lie unread in our
-own socket, and the relay is not to blame."""
+"""Maximum time that one health check adds to a relay's measured silence.
+
+If this process stalled for longer, the pong may be unread in the local socket, which is not the relay's fault.
+"""
 
 PROBATION_S_FIRST, PROBATION_S_MAX = 2.0, 60.0
-"""After being sick: second choice for this long, twice as long each time it is sick again."""
+"""Range of the probation period, during which a recovered relay has lower priority. Doubles with each failure."""
 
 STEADY_S = 120.0
-"""After so long without being sick the next probation is a short one: twice the longest."""
+"""Time without a failure after which the probation period resets to its minimum: twice the maximum period."""
 
 
 class State(IntEnum):
-    """How a relay is doing; the lower, the better."""
+    """The health state of a relay. Lower values are better."""
 
     WELL = 0
     PROBATION = 1
@@ -38,23 +45,22 @@ class State(IntEnum):
 
 
 def silence_patience_s(round_trip_s: float | None) -> float:
-    """How long a ping may stay unanswered.
+    """Return the ping timeout in seconds, scaled to the round-trip time.
 
     Args:
-        round_trip_s: of the last ping that was answered; `None` before the first.
+        round_trip_s: the latest measured round-trip time; `None` before the first pong.
     """
     return min(max(SILENT_ROUND_TRIPS * (round_trip_s or 0.0), SILENT_S_MIN), SILENT_S_MAX)
 
 
 class Health:
-    """The health of one relay.
+    """The health tracker of one relay. The initial state is healthy.
 
     Attributes:
-        silent: whether it is sick because it does not answer, and not only because it takes nothing.
+        silent: whether the relay is unhealthy because of a ping timeout, and not only a full send window.
     """
 
     def __init__(self) -> None:
-        """Begin well."""
         self.silent = False
         self._sick = False
         self._silence_s = 0.0
@@ -63,19 +69,19 @@ class Health:
         self._probation_s = PROBATION_S_FIRST
 
     def state(self, now_s: float) -> State:
-        """How it is doing."""
+        """Return the relay's health state at time `now_s`."""
         if self._sick:
             return State.SICK
         return State.PROBATION if now_s < self._probation_until_s else State.WELL
 
     def look(self, now_s: float, unanswered_s: float, round_trip_s: float | None, *, stuck: bool = False) -> None:
-        """Look at it; to be called several times a second.
+        """Run a health check and update the state. Call several times per second.
 
         Args:
-            now_s: the time.
-            unanswered_s: for how long a ping has not been answered while nothing moved; 0 while none is on its way.
-            round_trip_s: see `silence_patience_s`.
-            stuck: whether it has taken nothing for `STUCK_S`.
+            now_s: monotonic seconds.
+            unanswered_s: how long a ping has been outstanding without any traffic; 0 if none is outstanding.
+            round_trip_s: the latest measured round-trip time, if any.
+            stuck: whether the send window has been full for `STUCK_S`.
         """
         passed_s = 0.0 if self._looked_at_s is None else min(now_s - self._looked_at_s, LOOK_S_MAX)
         self._looked_at_s = now_s
@@ -88,7 +94,7 @@ class Health:
             self._recovered(now_s)
 
     def connected(self, now_s: float) -> None:
-        """A new connection to it was made, which is a sign of life."""
+        """Record a new connection to the relay. An unhealthy relay moves to probation."""
         self._silence_s = 0.0
         self._looked_at_s = now_s
         self.silent = False

@@ -1,4 +1,4 @@
-"""Frames between the sockets that read them and the one task that works on them: bounded by count and bytes."""
+"""A queue of received frames, bounded by count and bytes, between the socket readers and one consumer task."""
 
 import asyncio
 from collections import deque
@@ -6,18 +6,18 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 INBOX_FRAMES_MAX = 2048
-"""Several batches. The Rust gateway holds 200 frames for each relay (spec rmb 5.7)."""
+"""Default inbox capacity in frames: several batches. The Rust gateway buffers 200 frames per relay (spec rmb 5.7)."""
 
 INBOX_BYTES_MAX = 64 * 1024 * 1024
-"""Four of the largest messages."""
+"""Default inbox capacity in bytes: four maximum-size messages."""
 
 
 class Received(NamedTuple):
-    """One frame.
+    """A received frame and its acknowledgement callback.
 
     Attributes:
-        data: its content.
-        done: to be called once, when what it holds has been delivered or it is settled that it will not be.
+        data: the frame's content.
+        done: call exactly once, after the message has been delivered or permanently dropped.
     """
 
     data: bytes
@@ -25,10 +25,10 @@ class Received(NamedTuple):
 
 
 class Inbox:
-    """A queue of frames. A full one makes its writers wait, and with them the sockets they read."""
+    """A bounded queue of received frames. When full it applies backpressure: producers stop reading their sockets."""
 
     def __init__(self, frames_max: int = INBOX_FRAMES_MAX, bytes_max: int = INBOX_BYTES_MAX) -> None:
-        """Set the bounds; an empty inbox accepts a frame of any size."""
+        """Set the limits. An empty inbox accepts a frame of any size."""
         self._frames: deque[Received] = deque()
         self._bytes = 0
         self._frames_max = frames_max
@@ -40,17 +40,17 @@ class Inbox:
         return len(self._frames)
 
     def has_room(self) -> bool:
-        """Whether `put` would return at once."""
+        """Return whether `put` would complete without waiting."""
         return not self._frames or (len(self._frames) < self._frames_max and self._bytes < self._bytes_max)
 
     async def put(self, frame: Received) -> None:
-        """Add a frame, after waiting for room."""
+        """Add a frame, waiting while the inbox is full."""
         while not self.offer(frame):
             self._room.clear()
             await self._room.wait()
 
     def offer(self, frame: Received) -> bool:
-        """Add a frame if there is room; whether there was."""
+        """Add a frame without waiting. Return `False` if the inbox is full."""
         if not self.has_room():
             return False
         self._frames.append(frame)
@@ -59,11 +59,11 @@ class Inbox:
         return True
 
     async def wait_filled(self) -> None:
-        """Return when there is at least one frame."""
+        """Wait until the inbox holds at least one frame."""
         await self._filled.wait()
 
     def take(self, count_max: int) -> list[Received]:
-        """Up to `count_max` frames, oldest first; none when it is empty."""
+        """Remove and return up to `count_max` frames, oldest first, without waiting."""
         if len(self._frames) <= count_max:
             frames, self._bytes = list(self._frames), 0
             self._frames.clear()

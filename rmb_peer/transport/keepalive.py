@@ -1,4 +1,4 @@
-"""The pings of one connection on a real socket: `protocol/heartbeat.py` decides, this sends and measures."""
+"""WebSocket keepalive: sends the pings that `protocol/heartbeat.py` schedules and measures the round-trip time."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,11 +12,11 @@ Entry = TypeVar("Entry")
 
 
 class Pulse(Generic[Entry]):
-    """Notices a dead connection, and which entries a pong proves to be read.
+    """The keepalive of one connection: detects a dead peer, and uses pongs to confirm that written entries were read.
 
     Attributes:
-        round_trip_s: of the last ping that was answered.
-        reading_held_up: whether we do not read at the moment; then silence does not count.
+        round_trip_s: the latest measured round-trip time.
+        reading_held_up: whether reading is paused locally; the timeout does not run during that time.
     """
 
     def __init__(
@@ -26,13 +26,13 @@ class Pulse(Generic[Entry]):
         clock: Callable[[], float],
         confirmed: Callable[[list[Entry]], None],
     ) -> None:
-        """Begin with a connection that was just made.
+        """Attach to a newly opened connection.
 
         Args:
             socket: the connection.
-            rhythm: when to ping, when to give up.
-            clock: monotonic seconds.
-            confirmed: hears which entries a pong confirmed.
+            rhythm: ping intervals and timeout.
+            clock: returns monotonic seconds.
+            confirmed: called with the entries that a pong confirmed.
         """
         self.round_trip_s: float | None = None
         self.reading_held_up = False
@@ -48,36 +48,36 @@ class Pulse(Generic[Entry]):
 
     @property
     def unconfirmed(self) -> int:
-        """Entries that no pong has confirmed."""
+        """The number of written entries that no pong has confirmed yet."""
         return self._heartbeat.unconfirmed
 
     def take_unconfirmed(self) -> list[Entry]:
-        """These entries, when the connection is gone."""
+        """Remove and return all unconfirmed entries. Call after the connection has closed."""
         return self._heartbeat.take_unconfirmed()
 
     def unanswered_s(self) -> float:
-        """How long a ping has been waiting for its answer while nothing moved; as of the last look, see `soon`."""
+        """Return how long a ping has been outstanding without any traffic, as of the last check (see `soon`)."""
         return self._heartbeat.unanswered_s(self._clock())
 
     def heard(self) -> None:
-        """A complete frame came."""
+        """Record that a complete frame was received."""
         self._heartbeat.heard(self._clock())
 
     def writes(self, size_bytes: int, *entries: Entry) -> None:
-        """These entries, of so many bytes, are being written; call `soon` when they are."""
+        """Record entries totalling `size_bytes` before they are written. Call `soon` after the write."""
         self._sent_bytes += size_bytes
         for entry in entries:
             self._heartbeat.wrote(entry)
 
     def soon(self) -> None:
-        """Look at the connection now, and ping if that is due."""
+        """Wake the keepalive task to check the connection and send a ping if one is due."""
         self._soon.set()
 
     async def run(self) -> None:
-        """Send the pings that are due, in a task of its own, because the writer may wait for a slow line.
+        """Send pings when they are due. Runs as a separate task, because the writer may block on a slow connection.
 
         Raises:
-            TimeoutError: the other end is dead.
+            TimeoutError: the peer did not respond to a ping in time.
         """
         while True:
             self._soon.clear()

@@ -7,7 +7,10 @@ from nats.aio.client import Client
 
 
 class TlsEnforcingClient(Client):
-    """Never logs in to a `tls://` server without TLS. nats-py 2.16 does so unless the server requires TLS."""
+    """A NATS client that never logs in to a `tls://` server without TLS.
+
+    nats-py 2.16 logs in unencrypted unless the server requires TLS.
+    """
 
     async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
         await super()._process_info(info, initial_connection)

@@ -1,9 +1,9 @@
-"""Whether to offer rmb.2 to a relay: always, except for a while after the offer may have caused a failure.
+"""Subprotocol negotiation: offer rmb.2, and fall back temporarily if the offer may have caused a failure.
 
-A server that does not know a subprotocol ignores the offer (RFC 6455, 4.2.2). Some refuse the handshake instead, and
-some select the first protocol offered and then do not speak it. The next attempt goes without; if that fails as well,
-it was not the offer. A web server may have refused for another reason, such as a relay that was away just then. So a
-relay that turns out to speak rmb.2 is offered it again at once, and later each time that it is refused again.
+A server should ignore an unknown subprotocol (RFC 6455, 4.2.2). Some reject the handshake instead, and some select the
+first protocol offered without implementing it. The next attempt then omits the offer; if that also fails, the offer was
+not the cause. A reverse proxy may also have rejected the request for another reason, such as a brief relay outage. So
+if the server turns out to be rmb-relay, rmb.2 is offered again shortly, with a longer delay after each rejection.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,29 +14,26 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.transport.client_socket import read_response
 
 WITHOUT_S = 600.0
-"""How long a relay is spared the offer. Relays are seldom replaced by ours, and rmb.1 works meanwhile."""
+"""How long the rmb.2 offer is omitted after a failure. Servers are rarely replaced, and rmb.1 works meanwhile."""
 
 DOUBT_S_FIRST, DOUBT_GROWTH = 0.5, 8
-"""How long a connection to a relay of ours goes without it: the fifth in a row for `WITHOUT_S`."""
+"""Initial delay and growth factor for offering rmb.2 again to an rmb-relay. The fifth delay reaches `WITHOUT_S`."""
 
 _MAY_BE_THE_OFFER = frozenset({400, 403, 426, 500, 501})
-"""What servers answer that dislike a header, or fail because of it. Other statuses have other reasons: a relay that is
-away is 404 for Traefik, 502 to 504 for most, and 520 to 530 for Cloudflare."""
+"""HTTP statuses that may mean the server rejected the subprotocol header or failed because of it.
+
+An unavailable relay causes other statuses: 404 from Traefik, 502 to 504 from most proxies, 520 to 530 from Cloudflare.
+"""
 
 _NOT_UNDERSTOOD = frozenset({1002, 1003, 1007})
-"""Close codes of a server that cannot make sense of our first frame (RFC 6455, 7.4.1)."""
+"""Close codes of a server that cannot parse the first rmb.2 frame (RFC 6455, 7.4.1)."""
 
 
 class Offer:
-    """What is offered to one relay."""
+    """The subprotocol negotiation state for one relay: decides whether a connection attempt offers rmb.2."""
 
     def __init__(self, protocols: Sequence[str], clock: Callable[[], float]) -> None:
-        """Offer these.
-
-        Args:
-            protocols: subprotocols.
-            clock: monotonic seconds.
-        """
+        """Start by offering `protocols`. `clock` returns monotonic seconds."""
         self._protocols = tuple(protocols)
         self._clock = clock
         self._without_until_s = clock()
@@ -44,34 +41,31 @@ class Offer:
         self._doubt_s = DOUBT_S_FIRST
 
     def make(self) -> tuple[str, ...]:
-        """What to offer in the attempt that begins now."""
+        """Return the subprotocols to offer in a new connection attempt; empty during a fallback period."""
         self._offered = self._protocols if self._clock() >= self._without_until_s else ()
         return self._offered
 
     def accepted(self, by_our_relay: bool) -> None:
-        """The attempt has made a connection."""
+        """Record a successful handshake. Shorten the fallback period if the server is rmb-relay."""
         if by_our_relay and not self._offered:
             self._without_until_s = min(self._without_until_s, self._clock() + self._doubt_s)
             self._doubt_s = min(self._doubt_s * DOUBT_GROWTH, WITHOUT_S)
 
     def due(self) -> None:
-        """The time of `again_s` is over, even if a timer went off a moment early."""
+        """End the fallback period, even if the timer set from `again_s` fired slightly early."""
         self._without_until_s = self._clock()
 
     def again_s(self) -> float | None:
-        """When to offer it again, in seconds from now, if it was left out of the last attempt."""
+        """Return the seconds until rmb.2 is offered again, or `None` if the last attempt did not omit it."""
         left_out = self._protocols and not self._offered
         return max(0.0, self._without_until_s - self._clock()) if left_out else None
 
     def failed(self, error: Exception, understood: bool) -> bool:
-        """An attempt, or the connection made by it, has failed.
+        """Record a failed attempt or connection, and return whether it starts a fallback period without the offer.
 
         Args:
-            error: how.
-            understood: whether the relay had shown that it speaks what it selected.
-
-        Returns:
-            whether the next attempt goes without the offer because of this.
+            error: the cause of the failure.
+            understood: whether the relay had shown that it implements the protocol it selected.
         """
         if understood and self._offered:
             self._doubt_s = DOUBT_S_FIRST

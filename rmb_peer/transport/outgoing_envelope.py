@@ -1,4 +1,4 @@
-"""An envelope on its way to a relay, and how far it is known to have come."""
+"""Data types for outgoing envelopes, their delivery state, and the status of a relay link."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -8,33 +8,34 @@ from rmb_peer.protocol.link.outcomes import LinkOutcome
 
 
 class Reached(StrEnum):
-    """Where a message is, as far as the link tells. The names of the states are those of architecture 4."""
+    """The delivery state of a message, as acknowledged on the link. The state names are those of architecture 4."""
 
     READ_BY_RELAY = "read-by-relay"
-    """rmb.1: the relay has read it; what it did with it, it cannot say."""
+    """rmb.1: the relay has read the message, but the protocol cannot report what happened next."""
     STORED_AT_RELAY = "stored-at-relay"
-    """rmb.2: in the destination's mailbox."""
+    """rmb.2: the message is stored in the destination's mailbox."""
     STORED_AT_PEER = "stored-at-peer"
-    """rmb.2: the destination gateway has it in a list."""
+    """rmb.2: the destination gateway has stored the message in a Redis list."""
 
 
 @dataclass(slots=True, eq=False)
 class OutgoingEnvelope:
-    """One envelope to send. Exactly one of its three callbacks is called, once, by its owner: usually the pool.
+    """An envelope to send. Its owner, usually the relay pool, calls exactly one of the three callbacks, once.
 
     Attributes:
-        data: serialised envelope.
-        expires_at_s: Unix seconds after which sending it is pointless.
-        arrived: the relay has it, or the peer.
-        refused: the relay says that it goes nowhere (rmb.2 only), and why.
-        expired: its time ran out before a relay took it; true when a connection that died may have carried it.
-        uid, destination: for log lines.
-        relays: names of the relays in the destination's record, if they are known.
-        number: its place in the order of sending; the pool sets it.
-        tried: whether a connection has taken it.
-        places: the relays that have it, or that it waits for, as bits; the pool's.
-        ended: whether a callback has been called; the pool's.
-        body: the end of `data`, if other envelopes have it, too.
+        data: the serialised envelope.
+        expires_at_s: expiry time in Unix seconds.
+        arrived: called when the relay or the destination has received the envelope.
+        refused: called with the reason when the relay rejects the envelope (rmb.2 only).
+        expired: called if the envelope expires before a relay accepts it; the argument is true if a failed connection
+            may have delivered it.
+        uid, destination: for logging.
+        relays: names of the relays in the destination's record, if known.
+        number: sequence number in send order, set by the pool.
+        tried: whether the envelope was passed to a connection.
+        places: bit mask of the relays on which the envelope is queued or in flight, set by the pool.
+        ended: whether a callback has been called, set by the pool.
+        body: the suffix of `data` that is shared with other envelopes, if any.
     """
 
     data: bytes
@@ -54,18 +55,18 @@ class OutgoingEnvelope:
 
 @dataclass(frozen=True, slots=True)
 class LinkStatus:
-    """How one link is doing, for people.
+    """A snapshot of one relay link, for status output.
 
     Attributes:
-        url: of the relay, without the token.
+        url: the relay's URL, without the token.
         connected: whether a WebSocket is open.
         protocol: "rmb.1" or "rmb.2" while connected.
-        round_trip_s: of the last ping that was answered, also of an earlier connection; `None` before the first.
-        in_flight: parcels that went out and have not ended.
-        last_error: the last trouble, such as the end of a connection: when (monotonic seconds), and what.
-        let_in: whether the relay has taken our session. Over rmb.1 a connection is all that it says.
-        sent_away_s: how long we stay away because the relay said so.
-        wrong_clock: how our clock differs from the time that the relay gave at the last connection attempt.
+        round_trip_s: the latest round-trip time, possibly of an earlier connection; `None` before the first pong.
+        in_flight: number of sent envelopes that have no outcome yet.
+        last_error: time (monotonic seconds) and description of the latest error, such as a disconnect.
+        let_in: whether the relay has accepted the session. With rmb.1 this equals `connected`.
+        sent_away_s: remaining reconnect delay that the relay requested.
+        wrong_clock: description of the clock skew against the relay at the last connection attempt, if any.
     """
 
     url: str

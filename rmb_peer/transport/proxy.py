@@ -1,4 +1,4 @@
-"""Connects to a relay through a proxy, by CONNECT or SOCKS."""
+"""Connections to a relay through an HTTP CONNECT or SOCKS proxy."""
 
 import asyncio
 import re
@@ -9,7 +9,7 @@ from rmb_peer.runtime.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed
 from rmb_peer.transport.tcp import connect_tcp
 
 ANSWER_BYTES_MAX = 16 * 1024
-"""Longest answer of a proxy to CONNECT."""
+"""Maximum size of a proxy's response to CONNECT."""
 
 _CONNECTED = re.compile(rb"HTTP/1\.[01] 2\d\d\b")
 
@@ -20,14 +20,14 @@ async def connect_through(
     """Connect to a relay through a proxy.
 
     Args:
-        proxy: see `proxies.proxy_for`.
-        host: of the relay.
-        port: of the relay.
-        connection: what the connection is for.
-        tls: for TLS with the relay.
+        proxy: the result of `proxies.proxy_for`.
+        host: the relay's host.
+        port: the relay's port.
+        connection: the asyncio protocol to attach to the tunnel.
+        tls: context for TLS with the relay, or `None` for no TLS.
 
     Raises:
-        OSError: there is no connection; `ProxyFailed` when the proxy makes none.
+        OSError: the connection failed; `ProxyFailed` if the proxy did not open the tunnel.
     """
     loop, name = asyncio.get_running_loop(), host if tls else None
     if proxy.is_socks:
@@ -58,7 +58,7 @@ async def _socks(proxy: Proxy, host: str, port: int) -> socket.socket:
 
 
 async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
-    """A connection to the relay by CONNECT (RFC 9110, 9.3.6)."""
+    """Open a tunnel to the relay with HTTP CONNECT (RFC 9110, 9.3.6)."""
     line = await connect_tcp([proxy.host], proxy.port)
     secure = proxy.scheme == "https"
     name = proxy.host if secure else None
@@ -82,7 +82,7 @@ async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
 
 
 class _Answer(asyncio.Protocol):
-    """The head of a proxy's answer; nothing follows it before we speak."""
+    """A reader for the headers of a proxy's CONNECT response. No data follows them until the client sends some."""
 
     def __init__(self) -> None:
         self.complete: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()

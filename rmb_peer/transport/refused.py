@@ -1,4 +1,4 @@
-"""What a relay means by refusing a connection, and how long to stay away. Pure."""
+"""Classification of rejected WebSocket handshakes into a log message and a retry delay. No I/O."""
 
 from dataclasses import dataclass
 
@@ -6,29 +6,31 @@ from rmb_peer.runtime.http_response import REFUSAL_HEADER, Answer
 from rmb_peer.runtime.http_response import TICKET_HEADER as TICKET_HEADER
 
 RETRY_AFTER_S_MAX = 600.0
-"""Longest time that we stay away because a relay says so. With a longer pause a mistake
-there would look like ours, and one attempt in ten minutes is no burden."""
+"""Cap on a relay's `Retry-After`.
+
+With a longer delay, a misconfigured relay would look like a gateway fault. One attempt in ten minutes costs little.
+"""
 
 NOT_ADMITTED_S = 60.0
-"""How long we stay away from a relay that does not let us in: its operator has to act first."""
+"""Retry delay after a relay denies this twin admission, which only the relay's operator can change."""
 
 _NOT_ADMITTED = "not_admitted"
 _NO_UPGRADE = ": the WebSocket upgrade did not arrive; the web server in front of the relay has to pass it on"
-"""A relay takes upgrades on any path (spec rmb 6.1), so what it does not find was none."""
+"""Hint appended to a relay's 404. A relay accepts upgrades on any path (spec rmb 6.1), so the upgrade was lost."""
 
 _LATER = frozenset({429, 503})
 _AWAY = 500
-"""From here on a web server means that what is behind it is away; below, that it has nothing at this address."""
+"""Lowest status by which a reverse proxy reports an unavailable backend. Lower statuses suggest a wrong URL."""
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """How to take a refusal.
+    """The diagnosis of a rejected handshake.
 
     Attributes:
-        event: short and fixed, for the log.
-        reason: what was answered, and what to do if waiting is not all.
-        wait_s: do not try again earlier; 0 when the ordinary pauses do.
+        event: a short, fixed log message.
+        reason: the server's response, with advice if retrying is not enough.
+        wait_s: minimum retry delay; 0 if the normal backoff applies.
     """
 
     event: str
@@ -37,7 +39,7 @@ class Refused:
 
 
 def understand(answer: Answer) -> Refused:
-    """What an answer other than 101 means."""
+    """Diagnose a handshake response whose status is not 101."""
     wait_s = _seconds(answer.headers.get("retry-after"))
     if answer.headers.get(REFUSAL_HEADER.lower()) == _NOT_ADMITTED:
         return Refused("relay does not admit this twin", answer.text, max(wait_s, NOT_ADMITTED_S))
@@ -52,7 +54,7 @@ def understand(answer: Answer) -> Refused:
 
 
 def _seconds(text: str | None) -> float:
-    """Of `Retry-After`. Only seconds are understood, not dates (RFC 9110, 10.2.3): no relay sends those."""
+    """Parse a `Retry-After` header in seconds; return 0 for anything else. No relay sends dates (RFC 9110, 10.2.3)."""
     if text is None or not (text.isascii() and text.strip().isdigit()):
         return 0.0
     return min(float(text.strip()[:9]), RETRY_AFTER_S_MAX)

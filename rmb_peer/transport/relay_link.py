@@ -1,7 +1,7 @@
-"""Keeps one relay connected: one WebSocket after another (spec rmb 5.7).
+"""The connection to one relay, with automatic reconnection (spec rmb 5.7).
 
-On each connection `Rmb1` or `Rmb2` carries the envelopes, as the relay selects. What a connection has not finished goes
-back to the pool.
+Each connection is driven by `Rmb1` or `Rmb2`, as the relay selects. When a connection closes, its unacknowledged
+envelopes return to the pool.
 """
 
 import asyncio
@@ -38,28 +38,30 @@ if TYPE_CHECKING:
     from rmb_peer.transport.relay_pool import RelayPool
 
 RHYTHM = Rhythm(gap_s=0.05)
-"""What a gateway sends within 50 ms is proven together: a ping and its pong wake both programs once each, which costs a
-lone message as much as the message itself. A thousand parcels of a window in that time are more than a gateway
-signs, and a silent relay is given up after seconds."""
+"""Keepalive timing for relay links: one ping confirms all envelopes sent within 50 ms.
+
+A ping and its pong wake each program once, which costs as much as a single message. The window of about a thousand
+envelopes is more than a gateway can sign in 50 ms, and an unresponsive relay takes seconds to time out.
+"""
 
 _NOT_NOW = frozenset({CloseCode.TRY_AGAIN_LATER, CloseCode.POLICY_VIOLATION})
-"""The relay is full, or we have too many sessions there, or are not admitted any more."""
+"""Close codes that call for a long backoff: the relay is full, the twin has too many sessions, or access was revoked.
+"""
 
 _LOG = get_logger("link")
 
 
 def no_ticket(url: str) -> str | None:
-    """For gateways whose relays ask for none."""
+    """Return `None`: the default ticket lookup, for relays that require no ticket."""
     return None
 
 
 class RelayLink:
-    """The connection to one relay.
+    """A reconnecting link to one relay.
 
     Attributes:
-        url: of the relay, without the token.
+        url: the relay's URL, without the token.
         connected: whether a WebSocket is open.
-        version: of the link protocol that is spoken.
     """
 
     def __init__(
@@ -78,21 +80,21 @@ class RelayLink:
         wall_clock: Callable[[], float] = time.time,
         sign_in: SignIn | None = None,
     ) -> None:
-        """Describe the link; `run` makes it.
+        """Configure the link. `run` opens the connection.
 
         Args:
             url: `ws://…` or `wss://…`.
-            pool: where messages come from, and what hears how they end.
-            inbox: where envelopes go.
-            make_token: a fresh token for each attempt, which any relay accepts; only without `sign_in`.
-            clock: monotonic seconds.
-            random: numbers in [0, 1), for jitter.
-            message_bytes_max: larger envelopes from the relay end the connection.
-            twin: whose link it is, for log lines.
-            offers: what is offered to the relay besides rmb.1.
-            ticket_of: the ticket for a relay, by its URL.
-            wall_clock: Unix seconds.
-            sign_in: shows the relay who we are.
+            pool: supplies the envelopes to send and receives their outcomes.
+            inbox: the queue for received envelopes.
+            make_token: returns a new token, valid at any relay, for each attempt; used only without `sign_in`.
+            clock: returns monotonic seconds.
+            random: returns numbers in [0, 1), for jitter.
+            message_bytes_max: a larger envelope from the relay closes the connection.
+            twin: the local twin id, for logging.
+            offers: subprotocols to offer in addition to rmb.1.
+            ticket_of: returns the ticket for a relay URL.
+            wall_clock: returns Unix seconds.
+            sign_in: authenticates the gateway to the relay.
         """
         self.url = url
         self.connected = False
@@ -122,39 +124,39 @@ class RelayLink:
         self._speaker: Speaker | None = None
         self._understood = False
         self._held_s = 0.0
-        """How long the last connection stood, after its handshake."""
+        """How long the last connection stayed open after its handshake."""
         self._round_trip_s: float | None = None
         self._last_error: tuple[float, str] | None = None
         self._dated: tuple[float, Answer] | None = None
-        """The relay's last response, and when it came on the monotonic clock."""
+        """The monotonic time and content of the relay's last handshake response, used to detect clock skew."""
 
     @property
     def unconfirmed(self) -> int:
-        """Parcels that went out on the connection and have not ended."""
+        """The number of envelopes sent on the current connection that have no outcome yet."""
         return self._speaker.in_flight if self._speaker else 0
 
     @property
     def has_room(self) -> bool:
-        """Whether the window lets a parcel out, a small one at least."""
+        """Whether the send window has capacity for at least a small envelope."""
         return self.fits(0)
 
     def fits(self, size_bytes: int) -> bool:
-        """Whether the window lets a parcel of this size out now."""
+        """Return whether the link is connected and its send window has capacity for an envelope of this size."""
         return self._speaker is not None and self._speaker.has_room(size_bytes)
 
     @property
     def unanswered_s(self) -> float:
-        """How long the relay has not answered a ping while nothing moved in either direction."""
+        """How long a ping has been outstanding without traffic in either direction."""
         return self._speaker.pulse.unanswered_s() if self._speaker else 0.0
 
     @property
     def round_trip_s(self) -> float | None:
-        """Of the last ping that was answered, also of an earlier connection; `None` before the first."""
+        """The latest round-trip time, possibly of an earlier connection; `None` before the first pong."""
         latest_s = self._speaker.pulse.round_trip_s if self._speaker else None
         return self._round_trip_s if latest_s is None else latest_s
 
     def status(self) -> LinkStatus:
-        """How the link is doing."""
+        """Return a snapshot of the link's state."""
         speaker = self._speaker
         return LinkStatus(
             url=self.url,
@@ -175,22 +177,22 @@ class RelayLink:
         return answer.wrong_clock(self._wall_clock() - (self._clock() - at_s))
 
     def wake(self) -> None:
-        """There may be something to send."""
+        """Wake the writer task to check for envelopes to send."""
         if self._speaker is not None:
             self._speaker.wake()
 
     def look(self) -> None:
-        """Look at the connection now: `unanswered_s` is as old as the last look."""
+        """Trigger a keepalive check, which refreshes `unanswered_s`."""
         if self._speaker is not None:
             self._speaker.pulse.soon()
 
     def probe(self) -> None:
-        """Ask the relay for a sign of life."""
+        """Schedule a ping to check that the relay is alive."""
         if self._speaker is not None:
             self._speaker.probe()
 
     async def run(self) -> None:
-        """Keep the link up until cancelled."""
+        """Connect, and reconnect with backoff after each failure, until cancelled."""
         while True:
             self._understood = False
             self._held_s = 0.0
@@ -215,14 +217,14 @@ class RelayLink:
                 away = False
             except (OSError, TimeoutError, WebSocketException) as error:
                 self._failed(error, "no connection to the relay", why_unreachable(error))
-            # Not all at once when the relay told many to come back at the same time.
+            # Add jitter in case the relay gave many gateways the same retry delay.
             stay_away_s = self._stay_away_s * (1.0 + self._random() / 4)
             pause_s = max(self._retries.pause_s(away=away), stay_away_s)
             self._sent_away_until_s = self._clock() + pause_s if not_now or stay_away_s else 0.0
             await asyncio.sleep(pause_s)
 
     def _after_close(self, error: ConnectionClosed) -> float:
-        """How long the relay's Close keeps us away."""
+        """Return the reconnect delay in seconds for the relay's Close frame, and warn if the session was superseded."""
         if error.rcvd is None:
             return 0.0
         pause_s = self._manners.closed(error.rcvd.code, error.rcvd.reason, self._held_s)
@@ -232,7 +234,7 @@ class RelayLink:
         return pause_s
 
     def _refused(self, error: InvalidStatus, answer: Answer) -> bool:
-        """Whether it was the relay itself that refused."""
+        """Log a rejected handshake and set the retry delay. Return whether the relay, not a proxy, rejected it."""
         refused = understand(answer)
         self._stay_away_s = refused.wait_s
         self._failed(error, refused.event, refused.reason)
@@ -292,7 +294,7 @@ class RelayLink:
             self._set_connected(False)
 
     def _refuse_largest(self, parcels: list[OutgoingEnvelope], reason: str) -> None:
-        """The relay ended the connection because of a message's size; sending it again would end the next one, too."""
+        """Fail the largest envelope after a "message too big" close, so that it does not close the next connection."""
         if not parcels:
             return
         largest = max(parcels, key=lambda parcel: len(parcel.data))

@@ -1,13 +1,12 @@
-"""Chooses a relay for each message, keeps their order, and moves on when a relay fails.
+"""Relay selection, per-destination ordering and failover for outgoing envelopes.
 
-A *conversation* is everything for one destination that has not ended. It goes through one relay, so that its order is
-kept: the best one when it begins (`_best`), another when that one fails. Then its parcels leave again by the new one in
-their old order, before younger ones.
+A *conversation* is the set of unfinished envelopes for one destination. To preserve order it uses a single relay: the
+best one when it starts (`_best`). If that relay fails, the envelopes are resent through another in their original
+order, before newer ones.
 
-A relay fails in two ways. Its connection ends: what it had is given back. Or it is *sick* (`health`): silent, or it
-takes nothing any more, while the connection stands. Whether what it has will arrive cannot be known, so copies of it
-are offered to another relay; gateways of ours recognise repeats. The original stays where it is, and whichever ends
-first counts.
+A relay can fail in two ways. If its connection closes, its unacknowledged envelopes are requeued. If it is still
+connected but unhealthy (`health`: ping timeout or full send window), their fate is unknown, so copies are sent through
+another relay; rmb-peer gateways deduplicate them. The originals stay in flight, and the first outcome wins.
 """
 
 import asyncio
@@ -29,23 +28,28 @@ from rmb_peer.transport.relay_queue import RelayQueue
 from rmb_peer.transport.sign_in import SignIn, TokenFor, is_exposed
 
 SWEEP_S = 0.25
-"""How often expired parcels are looked for."""
+"""Interval between scans for expired envelopes."""
 
 SWEEP_WATCHFUL_S = 0.1
-"""The same, and at the relays, while there are several of them and something has not ended: a tenth of the
-second within which sending moves on."""
+"""Interval between expiry scans and health checks while there are several relays and messages or pings are pending.
+
+This is a tenth of the one-second failover target.
+"""
 
 PROBE_AFTER_S = 0.25
-"""When the oldest parcel of a link has not ended for so long, its relay is asked for a sign of life."""
+"""Age of a link's oldest unacknowledged envelope at which the relay is pinged."""
 
 LARGE_BYTES = 64 * 1024
-"""Larger messages stay with a relay that takes nothing more but answers: another one is reached over the same line."""
+"""Size above which an envelope is not failed over from a relay that is congested but responds to pings.
+
+Another relay would be reached over the same network connection.
+"""
 
 _LOG = get_logger("link")
 
 
 class _Conversation:
-    """What has not ended for one destination: how many parcels, and the lane that they go through."""
+    """The number of unfinished envelopes for one destination, and the relay queue that they use."""
 
     __slots__ = ("lane", "open")
 
@@ -55,13 +59,13 @@ class _Conversation:
 
 
 class RelayPool:
-    """Connections to 1..4 relays, all open at once (spec rmb 5.7).
+    """A pool of simultaneous connections to one to four relays, with failover (spec rmb 5.7).
 
     Attributes:
-        inbox: frames from all of them.
+        inbox: frames received from all relays.
         anyone_connected: set while at least one link is up.
-        links_changed: set when one came up or went down; for one task, which clears it.
-        copies: parcels that were offered to a second relay while the first still had them.
+        links_changed: set when a link connects or disconnects; a single consumer task clears it.
+        copies: number of envelopes sent to a second relay while still in flight on the first.
     """
 
     def __init__(
@@ -79,20 +83,20 @@ class RelayPool:
         ticket_of: Callable[[str], str | None] = no_ticket,
         token_for: TokenFor | None = None,
     ) -> None:
-        """Describe the links; `run` makes them.
+        """Configure the links. `run` opens the connections.
 
         Args:
-            urls: relays, the preferred one first.
-            inbox: where frames go.
-            make_token: a fresh token for each attempt to connect, which any relay accepts; only without `token_for`.
-            clock: monotonic seconds.
-            wall_clock: Unix seconds.
-            random: numbers in [0, 1).
+            urls: relay URLs, the preferred one first.
+            inbox: the queue for received frames.
+            make_token: returns a new token, valid at any relay, for each attempt; used only without `token_for`.
+            clock: returns monotonic seconds.
+            wall_clock: returns Unix seconds.
+            random: returns numbers in [0, 1), for jitter.
             message_bytes_max: largest frame to accept.
-            twin: whose links they are, for log lines.
-            offers: what is offered to the relays besides rmb.1.
-            ticket_of: the ticket for a relay, by its URL.
-            token_for: a fresh token that one relay accepts, by its name.
+            twin: the local twin id, for logging.
+            offers: subprotocols to offer in addition to rmb.1.
+            ticket_of: returns the ticket for a relay URL.
+            token_for: returns a new token that is valid only at the named relay.
         """
         self.inbox = inbox
         self.anyone_connected = asyncio.Event()
@@ -122,27 +126,27 @@ class RelayPool:
             for url in urls
         ]
         self._lanes = [RelayQueue(link, 1 << number) for number, link in enumerate(links)]
-        """The one that is preferred at the moment first."""
+        """One queue per relay, the currently preferred relay first."""
         self._lane_of = {lane.link: lane for lane in self._lanes}
 
     @property
     def idle(self) -> bool:
-        """Whether every parcel has ended."""
+        """Whether no envelope is queued or in flight."""
         return self._open == 0
 
     def status(self) -> list[LinkStatus]:
-        """How each link is doing, the preferred one first."""
+        """Return the status of each link, the preferred relay first."""
         return [lane.link.status() for lane in self._lanes]
 
     @property
     def pending(self) -> int:
-        """Parcels that wait for a relay."""
+        """The number of queued envelopes that have not been passed to a connection."""
         return sum(len(lane.queue) for lane in self._lanes)
 
     def send(self, parcel: OutgoingEnvelope) -> None:
-        """Put a parcel at the end of the queue. How it ends is told through its callbacks.
+        """Queue an envelope for sending. The outcome is reported through the envelope's callbacks.
 
-        The queue has no limit of its own: the sender bounds what it has under way.
+        The queue is unbounded: the caller must limit the number of envelopes in flight.
         """
         parcel.number = next(self._numbers)
         self._open += 1
@@ -154,10 +158,10 @@ class RelayPool:
             conversation.lane = self._best(parcel.relays, self._clock())
         conversation.lane.append(parcel)
 
-    # --- what links ask and tell --------------------------------------------------------------------------------------
+    # --- called by links ----------------------------------------------------------------------------------------------
 
     def next_parcel(self, link: RelayLink) -> OutgoingEnvelope | None:
-        """The next message for this link; `None` when there is none that fits."""
+        """Dequeue the link's next unexpired envelope. Return `None` if there is none or the send window is full."""
         lane = self._lane_of[link]
         queue = lane.queue
         while queue:
@@ -177,21 +181,21 @@ class RelayPool:
         return None
 
     def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: Reached) -> None:
-        """A message has ended on this link: it has come so far."""
+        """Handle an acknowledgement from a link: report the delivery state, unless the envelope is already finished."""
         self._ended_on(self._lane_of[link], parcel)
         if not parcel.ended:
             self._end(parcel)
             parcel.arrived(reached)
 
     def refused(self, link: RelayLink, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:
-        """This relay refuses a message. While another relay has it, or is to get it, that one decides."""
+        """Handle a relay's rejection of an envelope. Report it only if no copy is queued or in flight elsewhere."""
         self._ended_on(self._lane_of[link], parcel)
         if not parcel.ended and not parcel.places:
             self._end(parcel)
             parcel.refused(outcome)
 
     def give_back(self, link: RelayLink, parcels: list[OutgoingEnvelope]) -> None:
-        """A connection died with these: they go out again, before younger ones, unless a healthy relay has them."""
+        """Requeue the unacknowledged envelopes of a closed connection in order, unless a healthy relay has a copy."""
         lane, now_s = self._lane_of[link], self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))
         again = []
@@ -203,7 +207,7 @@ class RelayPool:
         lane.add(again)
 
     def link_changed(self, link: RelayLink) -> None:
-        """A link was connected or disconnected."""
+        """Handle a connect or disconnect: choose the preferred relay and fail over from disconnected ones."""
         self.links_changed.set()
         lane, now_s = self._lane_of[link], self._clock()
         if link.connected:
@@ -218,7 +222,7 @@ class RelayPool:
                     self._leave(other)
         link.wake()
 
-    # --- time passes --------------------------------------------------------------------------------------------------
+    # --- periodic tasks -----------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Keep all links up until cancelled."""
@@ -231,7 +235,10 @@ class RelayPool:
             tasks.create_task(self._sweep_for_ever())
 
     def sweep(self) -> None:
-        """Expire what waits, look at the relays, and leave those that are sick; to be called a few times a second."""
+        """Expire queued envelopes, check relay health and fail over from unhealthy relays.
+
+        Call a few times a second.
+        """
         self._expire()
         if len(self._lanes) == 1:
             return
@@ -263,7 +270,7 @@ class RelayPool:
                         lane.queue.append(parcel)
 
     def _expired(self, parcel: OutgoingEnvelope, lane: RelayQueue) -> None:
-        """Its time is over while it waits here. If a relay has it, that relay says how it ends."""
+        """Drop an expired envelope from one queue. Report the expiry only if no other relay holds a copy."""
         parcel.places &= ~lane.bit
         if not parcel.ended and not parcel.places:
             self._end(parcel)
@@ -287,10 +294,10 @@ class RelayPool:
         else:
             link.look()
 
-    # --- which relay --------------------------------------------------------------------------------------------------
+    # --- relay selection ----------------------------------------------------------------------------------------------
 
     def _route(self, parcels: Iterable[OutgoingEnvelope]) -> None:
-        """Let parcels, in the order of their numbers, wait for the lanes of their conversations."""
+        """Queue each envelope on the relay of its conversation. `parcels` must be sorted by sequence number."""
         groups: dict[RelayQueue, list[OutgoingEnvelope]] = {}
         now_s = self._clock()
         for parcel in parcels:
@@ -303,24 +310,24 @@ class RelayPool:
             lane.add(group)
 
     def _best(self, relays: frozenset[str], now_s: float) -> RelayQueue:
-        """The best relay for a destination: one that is well; of those one in its record; of those the preferred."""
+        """Choose a relay for a destination: by health, then presence in its record (`relays`), then preference."""
         lanes = self._lanes
         if len(lanes) == 1:
             return lanes[0]
         return min(lanes, key=lambda lane: (not lane.link.connected, lane.state(now_s), not lane.serves(relays)))
 
     def _put_best_first(self, now_s: float) -> None:
-        """The preferred relay stays the preferred one until it fails (spec rmb 5.5)."""
+        """Move the healthiest relay to the front. The preferred one stays first until it fails (spec rmb 5.5)."""
         best = self._best(frozenset(), now_s)
         if best is not self._lanes[0]:
             self._lanes.remove(best)
             self._lanes.insert(0, best)
 
     def _leave(self, lane: RelayQueue) -> None:
-        """The conversations of a sick lane go on by others, if there are any: the sick relay keeps what it has.
+        """Fail over the conversations of an unhealthy or disconnected relay, sending copies of its in-flight envelopes.
 
-        Large messages stay, with their conversations, while the relay is merely stuck or slow to take it: another
-        one is reached over the same line.
+        Conversations with a large envelope in flight stay if the relay is only congested, because another relay would
+        be reached over the same network connection.
         """
         now_s = self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))
@@ -344,7 +351,7 @@ class RelayPool:
         self.copies += len(copies)
         self._route(merge(copies, waiting, key=lambda parcel: parcel.number))
 
-    # --- how parcels end ----------------------------------------------------------------------------------------------
+    # --- completion ---------------------------------------------------------------------------------------------------
 
     def _ended_on(self, lane: RelayQueue, parcel: OutgoingEnvelope) -> None:
         del lane.offered[parcel.number]

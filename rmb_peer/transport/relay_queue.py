@@ -1,4 +1,4 @@
-"""The messages that wait for one relay, those that it has, and its health; `relay_pool` decides."""
+"""Per-relay state of the relay pool: queued envelopes, in-flight envelopes and health."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -12,21 +12,20 @@ from rmb_peer.transport.relay_link import RelayLink
 
 
 class RelayQueue:
-    """The way through one relay.
+    """The send queue and health of one relay.
 
     Attributes:
         link: the connection.
-        bit: stands for this lane in `OutgoingEnvelope.places`.
-        health: whether it can be relied upon.
-        queue: what waits for the link, in the order of the parcels' numbers.
-        offered: what the link has and has not ended, with the time it was taken at, oldest first.
-        full_since_s: since when the first of the queue finds no room.
+        bit: this relay's bit in `OutgoingEnvelope.places`.
+        health: the relay's health tracker.
+        queue: envelopes waiting to be sent, sorted by sequence number.
+        offered: in-flight envelopes with their send times, oldest first.
+        full_since_s: when the head of the queue was first blocked by a full send window.
     """
 
     __slots__ = ("_names", "bit", "full_since_s", "health", "link", "offered", "queue")
 
     def __init__(self, link: RelayLink, bit: int) -> None:
-        """Begin with nothing."""
         self.link = link
         self.bit = bit
         self.health = Health()
@@ -36,25 +35,25 @@ class RelayQueue:
         self._names = _names(link.url)
 
     def serves(self, relays: frozenset[str]) -> bool:
-        """Whether this relay is one of those in a record (spec rmb 6.4, 10.8), so that no other has to forward."""
+        """Return whether this relay is listed in a twin's record, which avoids forwarding (spec rmb 6.4, 10.8)."""
         return not self._names.isdisjoint(relays)
 
     def state(self, now_s: float) -> State:
-        """How it is doing; a link that is not connected is sick."""
+        """Return the relay's health state. A disconnected relay is unhealthy."""
         return self.health.state(now_s) if self.link.connected else State.SICK
 
     def takes(self, now_s: float) -> bool:
-        """Whether it is fit to take over from another."""
+        """Return whether this relay can be a failover target: it is not unhealthy and its send window has capacity."""
         return self.state(now_s) is not State.SICK and self.link.has_room
 
     def append(self, parcel: OutgoingEnvelope) -> None:
-        """Let a parcel wait here that is younger than all others."""
+        """Queue an envelope that is newer than all queued ones, and wake the writer."""
         parcel.places |= self.bit
         self.queue.append(parcel)
         self.link.wake()
 
     def add(self, parcels: Sequence[OutgoingEnvelope]) -> None:
-        """Let parcels wait here, each in its old place; they are in the order of their numbers."""
+        """Merge envelopes into the queue by sequence number, and wake the writer. `parcels` must be sorted."""
         for parcel in parcels:
             parcel.places |= self.bit
         if self.queue and parcels and self.queue[-1].number > parcels[0].number:
@@ -64,7 +63,7 @@ class RelayQueue:
         self.link.wake()
 
     def full_s(self, now_s: float) -> float:
-        """How long the next parcel has found no room."""
+        """Return how many seconds the head of the queue has been blocked by a full send window."""
         if not self.queue or self.link.fits(len(self.queue[0].data)):
             self.full_since_s = None
         elif self.full_since_s is None:
@@ -73,7 +72,7 @@ class RelayQueue:
 
 
 def _names(url: str) -> frozenset[str]:
-    """Names under which records list a relay: with its port, and without, as tfchain keeps them (spec rmb 7.2)."""
+    """Return the names by which records may list a relay: with its port, and without as on tfchain (spec rmb 7.2)."""
     try:
         name = relay_of_url(url)
     except BadRequest:

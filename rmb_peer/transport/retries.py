@@ -1,50 +1,47 @@
-"""When to dial a relay again. Pure but for the clock and the random numbers that come in."""
+"""Reconnect backoff for a relay. No I/O; the clock and the random source are injected."""
 
 from collections.abc import Callable
 
 from rmb_peer.protocol.backoff import Backoff
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.2, 30.0
-"""Pauses between attempts. The Rust gateway waits 2 s each time; ours begins sooner and backs off further."""
+"""Range of the reconnect backoff. The Rust gateway uses a fixed 2 s."""
 
 STEADY_S = 1.0
-"""After a connection that held this long the next pause is the shortest one."""
+"""Connection age that resets the reconnect backoff."""
 
 AWAY_S_MIN, AWAY_SHARE = 1.0, 0.1
-"""A relay that nobody hears from is dialled again after a tenth of the time that it has been away, or after a second:
-one that restarts again and again is met while it is there, and one that is gone for good is left alone."""
+"""Cap on the reconnect delay for an unreachable relay: a tenth of the outage so far, but at least one second.
+
+A relay in a restart loop is then reached while it is up, and one that is permanently down is rarely dialled.
+"""
 
 
 class Retries:
-    """The pauses between the connections to one relay."""
+    """The reconnect backoff of one relay link."""
 
     def __init__(self, clock: Callable[[], float], random: Callable[[], float]) -> None:
-        """Begin without a connection.
-
-        Args:
-            clock: monotonic seconds.
-            random: numbers in [0, 1), for jitter.
-        """
+        """Start disconnected. `clock` returns monotonic seconds; `random` returns numbers in [0, 1), for jitter."""
         self._clock = clock
         self._random = random
         self._backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random)
         self._gone_at_s = clock()
 
     def lost(self, held_s: float) -> None:
-        """A connection has ended, after so long."""
+        """Record that a connection closed after `held_s` seconds. Reset the backoff if the connection was stable."""
         self._gone_at_s = self._clock()
         if held_s >= STEADY_S:
             self._backoff.reset()
 
     def refused(self) -> None:
-        """The relay wants no connection of ours for now: the next pause is a long one."""
+        """Raise the backoff to its maximum, because the relay is currently rejecting this gateway."""
         self._backoff.raise_to(RETRY_S_MAX)
 
     def pause_s(self, *, away: bool) -> float:
-        """How long to wait before the next attempt.
+        """Return the delay in seconds before the next connection attempt.
 
         Args:
-            away: whether the relay itself has said nothing; else each attempt costs it a refusal.
+            away: whether the relay was unreachable. If so, the delay is capped, since attempts cost the relay nothing.
         """
         pause_s = self._backoff.next_s()
         if not away:

@@ -1,7 +1,7 @@
-"""One connection to a relay in rmb.1 (spec rmb 5.7): one envelope in each binary message, and no acknowledgement.
+"""The rmb.1 protocol driver (spec rmb 5.7): one envelope per binary message, without explicit acknowledgements.
 
-What a relay has provably read is known from the answers to WebSocket pings (`protocol/heartbeat.py`), and our own
-answers wait until what came before is safe (`protocol/held_pongs.py`).
+Pongs serve as acknowledgements. The relay's pong confirms that it has read earlier messages (`protocol/heartbeat.py`),
+and the gateway delays its own pongs until earlier messages are stored (`protocol/held_pongs.py`).
 """
 
 import asyncio
@@ -21,22 +21,21 @@ from rmb_peer.transport.keepalive import Pulse
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
 
 WINDOW_PARCELS = 1024
-"""Parcels on one connection that are not yet proven to be read: about what a relay reads in 50 ms."""
+"""Maximum number of unconfirmed envelopes on one connection: about what a relay reads in 50 ms."""
 
 WINDOW_BYTES = 32 * 1024 * 1024
-"""The same in bytes: two of the largest messages."""
+"""Maximum size of the unconfirmed envelopes on one connection: two maximum-size messages."""
 
 _LOG = get_logger("link")
 
 
 class Rmb1(Speaker):
-    """One envelope in each message, over one WebSocket."""
+    """The rmb.1 driver for one WebSocket connection: one envelope per message."""
 
     name = "rmb.1"
     understood = True
 
     def __init__(self, socket: ClientSocket, around: DriverContext) -> None:
-        """Begin with a connection that was just made."""
         self._socket = socket
         self._around = around
         self.pulse: Pulse[OutgoingEnvelope] = Pulse(socket, around.rhythm, around.clock, self._confirmed)
@@ -48,18 +47,18 @@ class Rmb1(Speaker):
 
     @property
     def in_flight(self) -> int:
-        """Sent, and not yet proven to be read."""
+        """The number of sent envelopes that no pong has confirmed yet."""
         return self.pulse.unconfirmed
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """The last parcel may exceed the window."""
+        """Return whether the send window is open. `size_bytes` is ignored, so the last envelope may overshoot it."""
         return self.pulse.unconfirmed < WINDOW_PARCELS and self._unconfirmed_bytes < WINDOW_BYTES
 
     def wake(self) -> None:
         self._wake.set()
 
     def probe(self) -> None:
-        """A ping already follows everything that is in flight."""
+        """Trigger a keepalive check. No extra ping is needed, because one follows every in-flight envelope."""
         self.pulse.soon()
 
     def take_unended(self) -> list[OutgoingEnvelope]:
@@ -97,7 +96,7 @@ class Rmb1(Speaker):
             await self._wake.wait()
 
     async def _answer(self) -> None:
-        """Send the pongs that are due; a task of its own, because the writer may wait for a slow line."""
+        """Send pongs when they are due. Runs as a separate task, because the writer may block on a slow connection."""
         while True:
             self._answer_soon.clear()
             for payload in self._pongs.take_answerable():

@@ -1,7 +1,7 @@
-"""One connection to a relay in rmb.2 (protocol/link/DESIGN.md): frames of envelopes, acknowledged in both directions.
+"""The rmb.2 protocol driver (protocol/link/DESIGN.md): batched envelopes, acknowledged in both directions.
 
-All envelopes of one turn of the loop go into one frame. An envelope that arrived is settled when it is in the list of a
-local program together with its marks. `protocol/link` has the rules; this moves the frames.
+All envelopes of one event loop iteration share a frame. A received envelope is acknowledged once it is stored in a
+Redis list together with its deduplication keys. `protocol/link` implements the protocol; this module does the I/O.
 """
 
 import asyncio
@@ -21,34 +21,34 @@ from rmb_peer.transport.keepalive import Pulse
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
 
 WINDOW = Window(1024, 32 * 1024 * 1024)
-"""What the relay may send before earlier envelopes are in local lists: what a gateway with a local store
-settles in 50 ms; two of the largest messages."""
+"""The gateway's receive window: the messages it can store in a local Redis in 50 ms, or two maximum-size messages."""
 
 PING_GAP_S = 0.2
-"""While frames go out, pings do so this often: the relay's silence is noticed, and the round-trip time known;
-well below the second in which another relay is to take over (`relay_pool`)."""
+"""Ping interval while frames are being sent, to detect an unresponsive relay and measure the round-trip time.
+
+It is well below the one-second failover target (`relay_pool`).
+"""
 
 LAST_WORDS_S_MAX = 0.5
-"""How long a relay that takes nothing holds up our end, as for its Close."""
+"""Timeout for sending the final acknowledgements at shutdown."""
 
 _REACHED = {OutcomeCode.SAFE: Reached.STORED_AT_RELAY, OutcomeCode.AT_PEER: Reached.STORED_AT_PEER}
 
 _WRITTEN = None
-"""What the pings need to know: that something was written."""
+"""Placeholder keepalive entry. In rmb.2 the keepalive only needs to know that something was written."""
 
 
 def frame_bytes_max(message_bytes_max: int) -> int:
-    """The largest frame that can come, when envelopes have at most this size."""
+    """Return the maximum frame size for a given maximum envelope size."""
     return max(message_bytes_max, FRAME_BYTES_MAX) + FRAME_OVERHEAD_BYTES
 
 
 class Rmb2(Speaker):
-    """Frames of envelopes, over one WebSocket."""
+    """The rmb.2 driver for one WebSocket connection: batched, acknowledged envelopes."""
 
     name = SUBPROTOCOL
 
     def __init__(self, socket: ClientSocket, around: DriverContext) -> None:
-        """Begin with a connection that was just made."""
         self._socket = socket
         self._around = around
         rhythm = replace(around.rhythm, gap_s=PING_GAP_S)
@@ -70,7 +70,7 @@ class Rmb2(Speaker):
         return self._link.unended
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """As the relay's window allows."""
+        """Return whether the relay's window has capacity for an envelope of this size."""
         if self._link.outgoing.has_room(size_bytes):
             return True
         self._wants_room = True
@@ -91,7 +91,7 @@ class Rmb2(Speaker):
         """Read and write until the connection fails.
 
         Raises:
-            LinkBroken: the relay does not keep to the rules.
+            LinkBroken: the relay violated the protocol.
         """
         try:
             await until_one_fails(self.pulse.run(), self._read(), self._write())
@@ -119,7 +119,7 @@ class Rmb2(Speaker):
                 frame = Received(envelope, partial(self._settle, number))
                 if not self._around.inbox.offer(frame):
                     await self._put_in_inbox(frame)
-            del heard  # or the payloads of what has ended stay until the next frame
+            del heard  # release acknowledged payloads before waiting for the next frame
 
     async def _write(self) -> None:
         while True:
@@ -129,7 +129,7 @@ class Rmb2(Speaker):
                 await self._soon.wait()
                 continue
             while (frame := self._link.take_frame()) is not None:
-                # One mark is enough: what is written while a ping is on its way or due needs no other.
+                # One keepalive entry is enough while a ping is outstanding or due.
                 marks = () if self.pulse.unconfirmed else (_WRITTEN,)
                 self.pulse.writes(len(frame), *marks)
                 await self._socket.send(frame)
@@ -137,13 +137,13 @@ class Rmb2(Speaker):
                     self.pulse.soon()
                 self._fill()
                 if self._link.outgoing.in_parts:
-                    await asyncio.sleep(0)  # so that others get there between two parts
+                    await asyncio.sleep(0)  # let other tasks queue envelopes between two parts
             await self._soon.wait()
 
     def _may_wait(self) -> bool:
-        """Whether nothing has to be written now. A timer sees to what has to be later."""
+        """Return whether writing can be deferred, and start a timer for any delayed acknowledgements."""
         wait_s = self._link.wait_s(self._around.clock())
-        if wait_s and self._timer is None:  # one that comes too early costs less than moving it
+        if wait_s and self._timer is None:  # an early timer is cheaper than rescheduling it
             self._timer = asyncio.get_running_loop().call_later(wait_s, self._waited)
         return wait_s != 0
 
@@ -153,16 +153,16 @@ class Rmb2(Speaker):
             self._soon.set()
 
     async def _last_words(self) -> None:
-        """We end the connection: say what is in local lists by now, or the relay would keep it and send it again."""
+        """Send pending acknowledgements before closing, so that the relay does not redeliver stored messages."""
         try:
             async with asyncio.timeout(LAST_WORDS_S_MAX):
                 while (frame := self._link.take_last_frame()) is not None:
                     await self._socket.send(frame)
         except (TimeoutError, ConnectionClosed):
-            return  # its marks recognise it
+            return  # redelivered messages are deduplicated
 
     def _fill(self) -> None:
-        """Take what one frame holds, and no more: what is not here can still leave by another relay."""
+        """Dequeue at most one frame's worth of envelopes, so that the rest can still fail over to another relay."""
         messages = size_bytes = 0
         while messages < FRAME_MESSAGES_MAX and size_bytes < FRAME_BYTES_MAX:
             parcel = self._around.next_parcel()
@@ -175,7 +175,7 @@ class Rmb2(Speaker):
 
     def _settle(self, number: int) -> None:
         self._link.settle(number, IS_SAFE)
-        if self._link.unsettled or not self._may_wait():  # of several, the writer asks once
+        if self._link.unsettled or not self._may_wait():  # for a batch, the writer checks the delay once
             self._soon.set()
 
     def _end(self, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:

@@ -1,10 +1,10 @@
-"""How a gateway shows a relay who it is: with a token that only this relay accepts (spec rmb 4.2, 10.12).
+"""Authentication of a gateway to a relay, with a token that is valid only at that relay (spec rmb 4.2, 10.12).
 
-A relay of ours takes it in a header, where no web server on the way writes it into its log. What takes none there, such
-as a relay of another make, refuses; then it is asked again at once, with the token in the query.
+rmb-relay accepts the token in the `Authorization` header, which keeps it out of proxy logs. Other implementations
+reject that, and the gateway then retries immediately with the token in the query string.
 
-A relay may be reached by a name that it does not know. Then it says which names it knows, and gets a token for one of
-these. Names of our other relays do not count: it could use the token there.
+A relay that is reached under an unknown name responds with its own names, and the gateway retries with a token for one
+of them. It does not if the list includes another of the gateway's relays, because the token could be replayed there.
 """
 
 import re
@@ -17,36 +17,36 @@ from rmb_peer.protocol.names import normalize_relay, relay_of_url
 from rmb_peer.runtime.http_response import Answer
 
 TokenFor = Callable[[str], str]
-"""Makes a fresh token for the relay of this name alone."""
+"""A function that returns a new token, valid only at the named relay."""
 
 _MAY_MISS_THE_QUERY = frozenset({400, 401, 403, 500, 501})
-"""What a relay or a web server answers that reads no token in a header."""
+"""HTTP statuses that a relay or proxy may return if it does not read the token from the header."""
 
 _MISSING = b"missing jwt"
 _KNOWN_AS = re.compile(rb"made out to another relay; this one is known as ([^\s,]+(?:, [^\s,]+)*)\s*$")
 
 
 def is_exposed(url: str) -> bool:
-    """Whether strangers on the way to a relay can read along: no TLS, and a public address or name."""
+    """Return whether traffic to a relay URL is open to eavesdropping: no TLS, and a public address or host name."""
     parts = urlsplit(url)
     host = parts.hostname or ""
     try:
         return parts.scheme != "wss" and ip_address(host).is_global
     except ValueError:
-        return parts.scheme != "wss" and "." in host  # one word is a name of the local network, or of a container
+        return parts.scheme != "wss" and "." in host  # a name without dots is a LAN host or a container
 
 
 class SignIn:
-    """What to send to one relay."""
+    """The authentication state for one relay: the token's audience, and whether it goes in a header or the query."""
 
     def __init__(self, url: str, token_for: TokenFor, others: Collection[str] = (), takes_header: bool = True) -> None:
-        """Begin with the name in the URL.
+        """Start with the URL's host as the token's audience.
 
         Args:
-            url: of the relay.
-            token_for: makes the tokens.
-            others: names of our other relays.
-            takes_header: whether to try the header; only a token with an audience is taken there.
+            url: the relay's URL.
+            token_for: creates the tokens.
+            others: names of the gateway's other relays.
+            takes_header: whether to try the header, where relays accept only tokens with an audience.
         """
         self._url = url
         self._token_for = token_for
@@ -58,10 +58,10 @@ class SignIn:
         self._renamed = False
 
     def request(self, offered: Collection[str]) -> tuple[str, Mapping[str, str]]:
-        """URL and headers of the next attempt.
+        """Return the URL and headers for the next connection attempt, with a new token.
 
         Args:
-            offered: subprotocols. Relays look into the header only when there are some.
+            offered: subprotocols. Relays read the token from the header only if a subprotocol is offered.
         """
         token = self._token_for(self._name)
         self._in_header = self._takes_header and bool(offered)
@@ -70,13 +70,13 @@ class SignIn:
         return f"{self._url}?{token}", {}
 
     def accepted(self, answer: Answer) -> None:
-        """The relay has let us in."""
+        """Record successful authentication. Use the header from now on if the relay supports it."""
         self._renamed = False
         if answer.by_our_relay and not self._loses_header:
-            self._takes_header = True  # from the next time on, if another relay stood there before
+            self._takes_header = True  # in case rmb-relay has replaced another implementation
 
     def other_way(self, answer: Answer) -> bool:
-        """After a refusal: whether there is another way, which is worth an attempt at once."""
+        """Switch to the query string or another audience after a rejection. Return whether to retry immediately."""
         missed = not answer.by_our_relay or answer.body.startswith(_MISSING)
         if self._in_header and missed and answer.status in _MAY_MISS_THE_QUERY:
             self._takes_header, self._loses_header = False, answer.by_our_relay

@@ -1,6 +1,6 @@
-"""TCP below any protocol: connect to one of several addresses; whether bytes are leaving and arriving.
+"""TCP helpers: Happy Eyeballs connection setup, and detection of send and receive progress.
 
-Without the latter a link that is busy with one large message on a slow line looks dead (`protocol/heartbeat.py`).
+Without progress detection, a slow link that is transferring one large message looks dead (`protocol/heartbeat.py`).
 """
 
 import asyncio
@@ -14,29 +14,27 @@ from itertools import chain
 from aiohappyeyeballs import start_connection
 
 NEXT_ADDRESS_S = 0.25
-"""When an address is silent for so long, the next one is tried beside it (RFC 8305, section 5)."""
+"""Happy Eyeballs delay before the next address is tried in parallel (RFC 8305, section 5)."""
 
 UNSENT_BYTES_MAX = 128 * 1024
-"""Bytes that the kernel may hold unsent, so that progress on a slow link is seen; a few round trips' worth."""
+"""Limit on unsent bytes in the kernel, so that progress on a slow link is visible; a few round trips' worth."""
 
 PARTIAL_S = 0.5
-"""Bytes that came this much after the last whole frame belong to an unfinished one; far above scheduling
-delays."""
+"""Bytes received this long after the last complete frame belong to a partial frame. Far above scheduling delays."""
 
 _LAST_DATA_RECEIVED_OFFSET = 52  # tcpi_last_data_recv in struct tcp_info, Linux; milliseconds
 
 _GONE = (OSError, ValueError)
-"""What asking a closed connection raises: with asyncio the first, with uvloop the second."""
+"""Exceptions raised by socket calls on a closed connection: `OSError` with asyncio, `ValueError` with uvloop."""
 
 
 async def answering_address(host: str, port: int) -> str:
-    """Which address of a name takes connections, for libraries that try one after the other, each for minutes.
+    """Return the first address of `host` that accepts a connection, or `host` itself if it has only one address.
 
-    Returns:
-        the address that answers first; the name itself when it has only one.
+    This is for libraries that try addresses one at a time, with a timeout of minutes for each.
 
     Raises:
-        OSError: none of them does.
+        OSError: no address accepts a connection.
     """
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     if len(found) < 2:
@@ -47,23 +45,23 @@ async def answering_address(host: str, port: int) -> str:
 
 
 async def connect_tcp(hosts: Sequence[str], port: int) -> socket.socket:
-    """Connect to the first of all addresses that answers.
+    """Connect to the first address that responds (Happy Eyeballs).
 
     Args:
-        hosts: names, which may have several addresses, or addresses.
-        port: the same for all.
+        hosts: host names or IP addresses; all their addresses are tried.
+        port: the port for all hosts.
 
     Raises:
-        OSError: none of them takes the connection.
+        OSError: no address accepts the connection.
     """
     loop = asyncio.get_running_loop()
     found = [await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM) for host in hosts]
-    # `create_connection` could do it, too, but for that of uvloop.
+    # uvloop's `create_connection` does not support Happy Eyeballs.
     return await start_connection(list(chain.from_iterable(found)), happy_eyeballs_delay=NEXT_ADDRESS_S)
 
 
 def limit_unsent(transport: asyncio.Transport) -> None:
-    """Keep what is not yet on the wire in our own buffers, where it can be counted. A closed connection is no error."""
+    """Set `TCP_NOTSENT_LOWAT`, so that unsent data stays in user space and can be counted. Ignore a closed socket."""
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         tcp = transport.get_extra_info("socket")
         with contextlib.suppress(*_GONE):
@@ -71,7 +69,7 @@ def limit_unsent(transport: asyncio.Transport) -> None:
 
 
 def silent_s(transport: asyncio.Transport) -> float | None:
-    """How long ago the last byte arrived, in seconds; `None` if the system does not tell, or it is gone."""
+    """Return the seconds since the last byte was received; `None` if the OS cannot tell or the socket is closed."""
     if sys.platform != "linux":
         return None
     try:
@@ -83,15 +81,15 @@ def silent_s(transport: asyncio.Transport) -> float | None:
 
 
 def arriving_at(now_s: float, heard_s: float, silence_s: float | None) -> float:
-    """When bytes last came that do not make a frame yet, for `Heartbeat.expire`.
+    """Return when bytes of a partial frame were last received, for `Heartbeat.expire`.
 
     Args:
         now_s: monotonic seconds.
-        heard_s: when the last complete frame came.
-        silence_s: see `silent_s`.
+        heard_s: when the last complete frame was received.
+        silence_s: the result of `silent_s`.
 
     Returns:
-        a time after `heard_s` if there are such bytes, else one before it.
+        a time after `heard_s` if a partial frame is arriving, otherwise a time before it.
     """
     if silence_s is None or now_s - silence_s < heard_s + PARTIAL_S:
         return heard_s - 1.0

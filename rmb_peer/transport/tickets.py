@@ -1,7 +1,7 @@
-"""Reads tickets, which some relays ask for, from a file or the environment.
+"""Loading of relay admission tickets from a file or an environment variable.
 
-A ticket is shown to the relay that it is for and to no other. It goes out in a header (`refused.TICKET_HEADER`), over
-rmb.1 and rmb.2 alike, and is in no log line and no error text.
+A ticket is sent only to the relay that it is for, in a header (`TICKET_HEADER`), with both rmb.1 and rmb.2. Tickets
+never appear in logs or error messages.
 """
 
 import logging
@@ -19,30 +19,30 @@ from rmb_peer.runtime.setting_values import first_field, plain, variable
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 TICKET_VARIABLE = "RMB_RELAY_TICKET"
-"""Environment variable that may hold a ticket, or what the file would hold."""
+"""Environment variable that holds a ticket, or text in the format of the ticket file."""
 
 FILE_BYTES_MAX = 64 * 1024
-"""Four relays need less than 3 KiB."""
+"""Maximum size of the ticket file. Four relays need less than 3 KiB."""
 
 TICKET_CHARS_MAX = 512
-"""What relays of ours read."""
+"""Maximum ticket length that rmb-relay accepts."""
 
 _LOG = get_logger("link")
 
 
 class Tickets:
-    """The ticket for each relay. The file is read again for each attempt to connect, so that a new ticket is used."""
+    """The admission ticket of each relay. The file is reread for every connection attempt, to pick up new tickets."""
 
     def __init__(self, file: Path | None, relays: Sequence[str]) -> None:
-        """Read what there is.
+        """Load the tickets.
 
         Args:
-            file: lines of a relay's name and its ticket, or with one relay the ticket alone; `None` means that the
-                environment variable holds it, or that there is none.
+            file: lines of the form `RELAY TICKET`, or only the ticket if there is one relay. With `None`, tickets are
+                read from the environment variable, if set.
             relays: URLs of all relays.
 
         Raises:
-            BadRequest: the file cannot be used; says why, and never shows a ticket.
+            BadRequest: the file is unreadable or malformed. The message never contains a ticket.
         """
         self._file = file
         self._relays = tuple(relays)
@@ -53,7 +53,7 @@ class Tickets:
                 event(_LOG, logging.WARNING, "the ticket goes to this relay without TLS: use wss://", relay=url)
 
     def of(self, url: str) -> str | None:
-        """The ticket for the relay with this URL."""
+        """Return the ticket for a relay URL, or `None`. Rereads the ticket file."""
         if self._file is not None:
             try:
                 self._tickets = self._read()
@@ -73,9 +73,9 @@ class Tickets:
             except (NotText, TooLarge) as error:
                 raise BadRequest(f"the ticket file {self._file} {error}") from None
         tickets, foreign = _parse(text, origin, self._relays)
-        if foreign != self._foreign:  # once, and not at each attempt to connect
+        if foreign != self._foreign:  # warn once, not on every connection attempt
             self._foreign = foreign
-            for line in foreign:  # its words are not shown: one is the ticket, perhaps the first
+            for line in foreign:  # do not log the line: any of its words could be the ticket
                 event(
                     _LOG, logging.WARNING, "the ticket in this line is for none of the relays", origin=origin, line=line
                 )
@@ -83,10 +83,10 @@ class Tickets:
 
 
 def check_ticket(ticket: str) -> str:
-    """A ticket, if it can be one.
+    """Validate a ticket's format and return the ticket.
 
     Raises:
-        BadRequest: it has characters that no header can carry, or too many.
+        BadRequest: it is empty, too long or has characters that are not allowed in an HTTP header.
     """
     if not (ticket.isascii() and ticket.isprintable()) or not 0 < len(ticket) <= TICKET_CHARS_MAX:
         raise BadRequest(f"a ticket is at most {TICKET_CHARS_MAX} ASCII characters")
@@ -94,7 +94,7 @@ def check_ticket(ticket: str) -> str:
 
 
 def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str], tuple[int, ...]]:
-    """Tickets by the names of relays, as `relay_of_url` gives them, and the lines that name none of `relays`."""
+    """Parse a ticket file. Return the tickets by relay name, and the numbers of lines that match none of `relays`."""
     own_names = _names(relays)
     tickets, foreign = {}, list[int]()
     for number, line in enumerate(text.splitlines(), 1):
@@ -103,7 +103,7 @@ def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str
             continue
         name, ticket = first_field(line)
         if len(relays) == 1 and len(line.split()) == 1 and (not ticket or _name(name) not in own_names):
-            name, ticket = relays[0], line  # the ticket alone, which may hold any mark
+            name, ticket = relays[0], line  # a bare ticket, which may contain any punctuation
         if not ticket or " " in ticket:
             raise BadRequest(
                 f"{origin}, line {number}: expected the name of a relay and its ticket, as HOST[:PORT] TICKET"
@@ -120,7 +120,7 @@ def _parse(text: str, origin: str, relays: Sequence[str]) -> tuple[dict[str, str
 
 
 def _names(relays: Sequence[str]) -> dict[str, str]:
-    """What people may call a relay, and its name: its URL, and the host with the port that its URL implies."""
+    """Map each accepted spelling of a relay (its URL, or host with the default port) to its canonical name."""
     names = dict[str, str]()
     for url in relays:
         name = relay_of_url(url)
@@ -130,7 +130,7 @@ def _names(relays: Sequence[str]) -> dict[str, str]:
 
 
 def _name(text: str) -> str:
-    """A relay's name out of its URL; what is none stays as it is."""
+    """Return the relay name for a URL or host, or the lower-cased input if it is neither."""
     try:
         return relay_name(text.rstrip(":"))
     except BadRequest:
@@ -138,7 +138,7 @@ def _name(text: str) -> str:
 
 
 def _is_private(url: str) -> bool:
-    """Whether the way there is encrypted, or does not leave this machine."""
+    """Return whether a relay URL uses TLS or a loopback address."""
     parts = urlsplit(url)
     host = parts.hostname or ""
     try:
