@@ -1,5 +1,5 @@
-"""The pure core that gateway and relay share: bytes and values in, bytes and values out.
+"""The Sans-I/O protocol core shared by the gateway and the relay.
 
-Nothing in this package does I/O or reads the clock, the environment or a random source: `now`, keys and random bytes
-come in as arguments. It imports the standard library, protobuf and the cryptography libraries; nothing else of ours.
+Nothing in this package does I/O or reads the clock, the environment or a random source: the time, keys and random
+bytes are arguments. It imports only the standard library, protobuf and the cryptography libraries.
 """

@@ -1,10 +1,10 @@
-"""Growing, jittered pauses between attempts: fixed ones bring everybody back at the same instant (spec rmb 10.11 l)."""
+"""Exponential backoff with jitter, so that clients do not all retry at the same time (spec rmb 10.11 l)."""
 
 from collections.abc import Callable
 
 
 class Backoff:
-    """Pauses that double from `first_s` to `most_s`, each shortened by up to half at random."""
+    """Exponential backoff: the delay doubles from `first_s` to `most_s`, and jitter shortens it by up to half."""
 
     def __init__(self, first_s: float, most_s: float, random: Callable[[], float]) -> None:
         """Set the bounds in seconds; `random` returns numbers in [0, 1)."""
@@ -14,15 +14,15 @@ class Backoff:
         self._next_s = first_s
 
     def next_s(self) -> float:
-        """The pause before the next attempt."""
+        """Return the next retry delay in seconds, and double the following one."""
         pause_s = self._next_s * (1.0 - self._random() / 2)
         self._next_s = min(2 * self._next_s, self._most_s)
         return pause_s
 
     def reset(self) -> None:
-        """Begin anew after a success."""
+        """Reset the delay to its initial value, after a success."""
         self._next_s = self._first_s
 
     def raise_to(self, pause_s: float) -> None:
-        """Make the next pause at least about this long."""
+        """Raise the next delay (before jitter) to at least `pause_s`, without exceeding the maximum."""
         self._next_s = max(self._next_s, min(pause_s, self._most_s))

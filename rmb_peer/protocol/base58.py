@@ -1,11 +1,11 @@
-"""Base58 with Bitcoin's alphabet and without a checksum: keys and signatures of remaphore, and the body of SS58."""
+"""Base58 with Bitcoin's alphabet and no checksum, used for remaphore's keys and signatures and for SS58."""
 
 _ALPHABET = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 _VALUE = {character: value for value, character in enumerate(_ALPHABET)}
 
 
 def encode(raw: bytes) -> str:
-    """Write bytes; each leading zero byte becomes one leading `1`."""
+    """Encode bytes as base58. Each leading zero byte becomes a leading `1`."""
     zeros = len(raw) - len(raw.lstrip(b"\0"))
     number = int.from_bytes(raw)
     digits = bytearray()
@@ -17,14 +17,11 @@ def encode(raw: bytes) -> str:
 
 
 def decode(text: bytes, chars_max: int) -> bytes:
-    """Read base58.
+    """Decode base58. Return empty bytes if the input is invalid or too long.
 
     Args:
-        text: what was received or configured.
-        chars_max: longer text is refused before any arithmetic, whose cost is quadratic.
-
-    Returns:
-        the bytes; none for anything that is no base58.
+        text: the encoded input.
+        chars_max: length limit, checked first because decoding takes quadratic time.
     """
     if len(text) > chars_max:
         return b""

@@ -1,8 +1,8 @@
-"""Finds messages whose fields were moved into each other on the way (spec rmb 10.2).
+"""Detection of messages in which bytes were shifted between adjacent fields in transit (spec rmb 10.2).
 
-A signature covers the contents of the fields one after another, without marks between them. So a relay can move the end
-of a command into the content type, or a piece of a plain payload into the fields beside it, and the signature still
-fits. What lands there is seldom what belongs there.
+A signature covers the concatenated fields without separators. A relay can therefore move the end of a command into the
+content type, or part of a plaintext payload into adjacent fields, without invalidating the signature. The result is
+rarely a valid value for the field, which these checks detect.
 """
 
 import re
@@ -18,25 +18,25 @@ _MEDIA_TYPE = re.compile(
     rf"(\s*;\s*{_WORD}=({_WORD}|\"[^\"]*\"))*\s*;?",
     re.ASCII | re.IGNORECASE,
 )
-"""RFC 9110, 8.3.1, with the registered types: another word in front may be the end of a command."""
+"""A media type (RFC 9110, 8.3.1). Only registered top-level types match; another prefix could be part of a command."""
 
 _ERROR_TEXT = re.compile(r"^[0-9]|\s")
-"""An error's code and message, or the end of them."""
+"""Matches a string that looks like an error's code and message, or a suffix of them."""
 
 _EMPTY_CIPHER_BYTES = 28
-_BETWEEN_RELAYS = "_"  # as tfchain writes several (spec rmb 7.2)
+_BETWEEN_RELAYS = "_"  # tfchain's separator for relay names (spec rmb 7.2)
 
 
 def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bool = False) -> None:
-    """Refuse a message with something in a field that does not belong there.
+    """Reject a message whose field values suggest that bytes were shifted between fields.
 
     Args:
-        envelope: whose signature fits.
-        any_schema: take any text as content type.
-        sealed: its payload is encrypted, so the checks for a reused ciphertext apply.
+        envelope: an envelope with a valid signature.
+        any_schema: accept any string as the content type.
+        sealed: the payload is encrypted, so the checks for a reused ciphertext apply.
 
     Raises:
-        Displaced: the text names the field.
+        Displaced: a field is invalid; the message names it.
     """
     is_request = envelope.WhichOneof("message") == "request"
     if envelope.schema and is_request and not any_schema and not _MEDIA_TYPE.fullmatch(envelope.schema):

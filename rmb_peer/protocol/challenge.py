@@ -1,9 +1,8 @@
-"""The exact bytes that an envelope's signature covers (spec rmb 2.6).
+"""The challenge: the exact bytes that an envelope's signature covers (spec rmb 2.6).
 
-They are the fields' contents one after another, without lengths or separators, then MD5 over them. Both choices are
-weak (spec rmb 10.2) and fixed by every existing implementation; see DESIGN.md for what we do around them.
-
-Not covered: the signature itself, the kind, which payload member is used, unknown fields, and `once`.
+It is the MD5 digest of the concatenated fields, without lengths or separators. Both choices are weak (spec rmb 10.2)
+but required by all existing implementations; DESIGN.md lists the mitigations.
+Not covered: the signature itself, the message kind, which payload field is used, unknown fields, and `once`.
 """
 
 import hashlib
@@ -12,27 +11,27 @@ from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 def challenge_text(envelope: Envelope) -> bytes:
-    """The concatenation, in the order of the table in spec rmb 2.6.
+    """Return the concatenation of the envelope's signed fields, in the order of the table in spec rmb 2.6.
 
-    An absent address contributes `0`, as the Rust gateway does; that matters for unsigned messages only.
+    An absent address contributes `0`, as in the Rust gateway. This matters only for unsigned messages.
     """
     return b"".join(_parts(envelope))
 
 
 def challenge(envelope: Envelope) -> bytes:
-    """The 16 bytes that are given to the signature scheme."""
+    """Return the 16-byte MD5 digest of the envelope's signed fields: the input to the signature scheme."""
     before, payload, after = _parts(envelope)
     digest = hashlib.md5(before, usedforsecurity=False)
-    digest.update(payload)  # by itself: it may be 16 MiB, which are not copied for this
+    digest.update(payload)  # hashed separately to avoid copying up to 16 MiB
     if after:
         digest.update(after)
     return digest.digest()
 
 
 def _parts(envelope: Envelope) -> tuple[bytes, bytes, bytes]:
-    """What comes before the payload, the payload, and what follows it.
+    """Return the signed bytes in three parts: the fields before the payload, the payload, and the fields after it.
 
-    An absent text reads as an empty one, and both contribute nothing; so presence need not be asked for.
+    Absent and empty strings both contribute nothing, so field presence need not be checked.
     """
     source, destination = envelope.source, envelope.destination
     before = (
@@ -45,6 +44,6 @@ def _parts(envelope: Envelope) -> tuple[bytes, bytes, bytes]:
     elif kind == "error":
         before += f"{envelope.error.code}{envelope.error.message}"
     before += envelope.schema + envelope.federation
-    # One payload at most is present; the other one reads as empty.
+    # At most one payload field is set; the other reads as empty.
     relays = envelope.relays
     return before.encode(), envelope.cipher or envelope.plain, "".join(relays).encode() if relays else b""

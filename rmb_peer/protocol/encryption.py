@@ -1,6 +1,6 @@
-"""End-to-end sealing of payloads between two twins (spec rmb 3.4, 3.5).
+"""End-to-end payload encryption between two twins, with ECDH and AES-GCM (spec rmb 3.4, 3.5).
 
-The key of a pair of twins is static: computed once, kept in a bounded cache.
+The shared key of a pair of twins is static, so it is computed once and kept in an LRU cache.
 """
 
 import hashlib
@@ -18,31 +18,31 @@ NONCE_BYTES = 12
 TAG_BYTES = 16
 OVERHEAD_BYTES = NONCE_BYTES + TAG_BYTES
 PUBLIC_KEY_BYTES = 33
-"""Compressed SEC1 point."""
+"""Size of a public encryption key: a compressed SEC1 point."""
 
 SHARED_KEYS_MAX = 8192
-"""Pairs whose AES object is kept: about 1 kB each, and more partners than a busy gateway has at a time."""
+"""Size of the LRU cache of AES ciphers, one per peer (about 1 kB each); more than a busy gateway's active peers."""
 
 _CURVE = ec.SECP256K1()
 _NO_POINT = "k256: the twin's published key is not a secp256k1 point"
 
 
 class EncryptionKey:
-    """The secp256k1 key of one twin, and the shared keys made from it.
+    """A twin's secp256k1 encryption key, with a cache of the shared keys derived from it.
 
     Attributes:
-        public_key: what the twin publishes, 33 bytes.
+        public_key: the 33-byte public key that the twin publishes.
     """
 
     def __init__(
         self, mini: bytes, random_bytes: Callable[[int], bytes], shared_keys_max: int = SHARED_KEYS_MAX
     ) -> None:
-        """Take the mini-secret as private scalar, without hashing.
+        """Use the mini-secret as the private scalar, without hashing.
 
         Args:
-            mini: 32 bytes.
-            random_bytes: source of nonces; the operating system's in production.
-            shared_keys_max: pairs to remember; the least recently used is forgotten first.
+            mini: the 32-byte mini-secret.
+            random_bytes: the source of nonces; the operating system's in production.
+            shared_keys_max: size of the LRU cache of shared keys.
 
         Raises:
             BadSecret: the value is not in 1..n-1.
@@ -57,23 +57,23 @@ class EncryptionKey:
         self._ciphers: OrderedDict[bytes, AESGCM] = OrderedDict()
 
     def shared_key(self, other_public_key: bytes) -> bytes:
-        """SHA-256 of the X coordinate of the agreed point: 32 bytes, the same for both sides.
+        """Return the 32-byte key shared with another twin: SHA-256 of the X coordinate of the ECDH point.
 
         Raises:
-            ValueError: `other_public_key` is no point of the curve.
+            ValueError: `other_public_key` is not a point on the curve.
         """
         other = ec.EllipticCurvePublicKey.from_encoded_point(_CURVE, other_public_key)
         return hashlib.sha256(self._key.exchange(ec.ECDH(), other)).digest()
 
     def new_nonce(self) -> bytes:
-        """A new nonce, for one message."""
+        """Return a random nonce for one message."""
         return self._random_bytes(NONCE_BYTES)
 
     def cipher_to_seal(self, other_public_key: bytes) -> AESGCM:
-        """The cipher of a pair of twins; by itself for large payloads (`large_envelope`).
+        """Return the AES-GCM cipher for encrypting to another twin. `large_envelope` uses it directly.
 
         Raises:
-            CannotEncrypt: the published key is no key.
+            CannotEncrypt: the other twin's public key is invalid.
         """
         try:
             return self._cipher(other_public_key)
@@ -81,10 +81,10 @@ class EncryptionKey:
             raise CannotEncrypt(_NO_POINT) from None
 
     def cipher_to_open(self, other_public_key: bytes) -> AESGCM:
-        """The same cipher, for what the other twin sealed.
+        """Return the AES-GCM cipher for decrypting from another twin.
 
         Raises:
-            CannotDecrypt: the published key is no key.
+            CannotDecrypt: the other twin's public key is invalid.
         """
         try:
             return self._cipher(other_public_key)
@@ -92,23 +92,23 @@ class EncryptionKey:
             raise CannotDecrypt(_NO_POINT) from None
 
     def seal(self, plain: bytes, other_public_key: bytes) -> bytes:
-        """Encrypt for the holder of `other_public_key`.
+        """Encrypt for the owner of `other_public_key`.
 
         Returns:
             nonce (12) || ciphertext || tag (16).
 
         Raises:
-            CannotEncrypt: the published key is no key.
+            CannotEncrypt: the public key is invalid.
         """
         cipher = self.cipher_to_seal(other_public_key)
         nonce = self.new_nonce()
         return nonce + cipher.encrypt(nonce, plain, None)
 
     def open(self, sealed: bytes, other_public_key: bytes) -> bytes:
-        """Decrypt what the holder of `other_public_key` sealed for us.
+        """Decrypt a payload that the owner of `other_public_key` encrypted for this twin.
 
         Raises:
-            CannotDecrypt: with the text of spec rmb 3.6.
+            CannotDecrypt: decryption failed; the message is that of spec rmb 3.6.
         """
         cipher = self.cipher_to_open(other_public_key)
         if len(sealed) < OVERHEAD_BYTES:

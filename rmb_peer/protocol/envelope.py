@@ -1,6 +1,6 @@
-"""Envelopes: parse, sign, verify, seal, and the few that relays and gateways make themselves (spec rmb 2, 6.3, 6.5).
+"""Envelope parsing, signing, verification and encryption, and generated errors and pongs (spec rmb 2, 6.3, 6.5).
 
-Lifetimes are in `lifetime`, the signed bytes in `challenge`.
+See `lifetime` for expiry and `challenge` for the signed bytes.
 """
 
 import re
@@ -21,29 +21,31 @@ from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import Signer, verify
 
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
-"""Largest serialised envelope. The Rust gateway and relay send each as one WebSocket frame and read frames up to
-16 MiB, so more than this cannot reach one of them (spec rmb 2.2)."""
+"""Maximum size of a serialised envelope.
+
+The Rust gateway and relay send each envelope as one WebSocket frame and accept frames up to 16 MiB (spec rmb 2.2).
+"""
 
 MESSAGE_BYTES_MIN = 128
-"""A signed request with an empty payload; below such a limit no message could pass."""
+"""Lowest usable message size limit: the size of a signed request with an empty payload."""
 
 FAIL_FAST = "fail-fast"
-"""Tag that asks relays to refuse at once when the receiver is offline (spec rmb 6.6)."""
+"""Tag that makes relays reject a message immediately if the destination is offline (spec rmb 6.6)."""
 
 PONG_TEXT = b"hello world"
-"""What a relay appends to the payload of an envelope ping (spec rmb 6.5)."""
+"""The bytes that a relay appends to the payload of an envelope ping (spec rmb 6.5)."""
 
 _TAG_SEPARATOR = re.compile(r"[,\t-\r \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000]+")
-"""Commas and Unicode's White_Space (PropList.txt), as in the Rust relay; Python's `\\s` also takes U+001C to U+001F."""
+"""Commas and Unicode White_Space (PropList.txt), as in the Rust relay. Python's `\\s` also matches U+001C to U+001F."""
 
 _parse = Envelope.FromString
 
 
 def parse_envelope(data: bytes) -> Envelope:
-    """Read a serialised envelope.
+    """Parse a serialised envelope.
 
     Raises:
-        InvalidPayloadData: the bytes are no envelope.
+        InvalidPayloadData: the bytes are not a valid envelope.
     """
     try:
         return _parse(data)
@@ -52,17 +54,17 @@ def parse_envelope(data: bytes) -> Envelope:
 
 
 def source_of(envelope: Envelope) -> Address:
-    """The sender; twin 0 when absent."""
+    """Return the envelope's source address; twin 0 if it is absent."""
     return Address.from_message(envelope.source)
 
 
 def destination_of(envelope: Envelope) -> Address:
-    """The receiver; twin 0 when absent."""
+    """Return the envelope's destination address; twin 0 if it is absent."""
     return Address.from_message(envelope.destination)
 
 
 def is_fail_fast(envelope: Envelope) -> bool:
-    """Whether one of the tags, split at commas and white space, is exactly `fail-fast` (spec rmb 6.6)."""
+    """Return whether one of the tags, split at commas and whitespace, is exactly `fail-fast` (spec rmb 6.6)."""
     return FAIL_FAST in envelope.tags and FAIL_FAST in _TAG_SEPARATOR.split(envelope.tags)
 
 
@@ -73,21 +75,21 @@ def seal_and_sign(
     receiver_public_key: bytes | None,
     now_s: int,
 ) -> None:
-    """Make an envelope ready to leave: encrypt if the receiver publishes a key, stamp, sign (spec rmb 5.5).
+    """Prepare an envelope for sending: timestamp it, encrypt it if the receiver has a key, and sign it (spec rmb 5.5).
 
-    Source and destination are set before, and the payload is in clear: to send to several twins, or again, start from
-    the clear message each time. An absent payload becomes the 28 bytes that the empty text encrypts to.
+    Source and destination must be set, and the payload must be plaintext. To resend, or to send to several twins, start
+    from the plaintext message each time. An absent payload is encrypted as an empty one (28 bytes).
 
     Args:
-        envelope: is changed in place; when this raises, its payload is still in clear and it is not signed.
-        signer: key of the source twin.
-        encryption: key of the source twin.
-        receiver_public_key: what the destination publishes; `None` leaves the payload in clear.
+        envelope: modified in place; after an exception it is still unencrypted and unsigned.
+        signer: the source twin's signing key.
+        encryption: the source twin's encryption key.
+        receiver_public_key: the destination's public key; `None` leaves the payload unencrypted.
         now_s: Unix seconds.
 
     Raises:
-        CannotEncrypt: the receiver's key is no key.
-        MessageExpired: no lifetime is left.
+        CannotEncrypt: the receiver's key is invalid.
+        MessageExpired: the envelope has expired.
     """
     if stamp_envelope(envelope, now_s) is None:
         raise MessageExpired
@@ -98,10 +100,10 @@ def seal_and_sign(
 
 
 def verify_envelope(envelope: Envelope, account: bytes) -> None:
-    """Check the signature against the account of the source twin.
+    """Verify the envelope's signature against the account of the source twin.
 
     Raises:
-        InvalidSignature: with the text of spec rmb 2.7.
+        InvalidSignature: the signature is missing or wrong; the message is that of spec rmb 2.7.
     """
     if not envelope.HasField("signature"):
         raise InvalidSignature("message is not signed")
@@ -109,11 +111,11 @@ def verify_envelope(envelope: Envelope, account: bytes) -> None:
 
 
 def open_payload(envelope: Envelope, encryption: EncryptionKey, sender_public_key: bytes | None) -> bytes:
-    """The payload in clear, empty when there is none.
+    """Return the envelope's payload, decrypted if necessary; empty if it has none.
 
     Raises:
-        SenderHasNoPublicKey: it is encrypted, but the sender publishes no key.
-        CannotDecrypt: it does not open.
+        SenderHasNoPublicKey: the payload is encrypted, but the sender publishes no key.
+        CannotDecrypt: decryption failed.
     """
     if envelope.WhichOneof("payload") != "cipher":
         return envelope.plain
@@ -123,14 +125,14 @@ def open_payload(envelope: Envelope, encryption: EncryptionKey, sender_public_ke
 
 
 def error_reply(request: Envelope, code: int, text: str, expiration: int | None = None) -> Envelope:
-    """The unsigned, unstamped error that answers a request (spec rmb 5.9).
+    """Build the error response to a request, without a timestamp or signature (spec rmb 5.9).
 
     Args:
-        request: what is answered; gives uid and receiver.
-        code: wire code.
-        text: what people read.
-        expiration: seconds; by default the request's own, which starts anew, or 300 if it has none. Unlike in the Rust
-            gateway it is capped, so that an absurd lifetime in a request does not make its error unsendable.
+        request: supplies the uid and the destination.
+        code: the wire error code.
+        text: the error message.
+        expiration: lifetime in seconds; defaults to the request's full lifetime, or 300 if it has none. Unlike in the
+            Rust gateway it is capped, so that a huge lifetime cannot make the error unsendable.
     """
     lifetime_s = min(expiration or request.expiration or ERROR_LIFETIME_S, LIFETIME_S_MAX)
     reply = Envelope(uid=request.uid, expiration=lifetime_s)
@@ -141,15 +143,15 @@ def error_reply(request: Envelope, code: int, text: str, expiration: int | None 
 
 
 def relay_error(uid: str, text: str, now_s: int, receiver: Address | None) -> Envelope:
-    """The error that a relay makes: code 0, no source, no signature, no payload (spec rmb 6.3).
+    """Build an error generated by a relay: code 0, with no source, signature or payload (spec rmb 6.3).
 
-    The *absence* of the source is how Go clients recognise it.
+    Go clients recognise relay errors by the absent source.
 
     Args:
-        uid: of the request that failed.
-        text: what people read.
+        uid: the uid of the failed request.
+        text: the error message.
         now_s: Unix seconds.
-        receiver: the requester's session; `None` for federation errors (spec rmb 6.8).
+        receiver: the caller's address; `None` for federation errors (spec rmb 6.8).
     """
     envelope = Envelope(uid=uid, timestamp=now_s, expiration=ERROR_LIFETIME_S)
     if receiver is not None:
@@ -160,10 +162,10 @@ def relay_error(uid: str, text: str, now_s: int, receiver: Address | None) -> En
 
 
 def turn_ping(ping: Envelope) -> Envelope:
-    """The pong for an envelope ping: addresses swapped, `hello world` appended to the plain payload (spec rmb 6.5).
+    """Build the pong for an envelope ping: swap the addresses and append `hello world` to the payload (spec rmb 6.5).
 
-    Everything else stays as it is, a stale signature included; a cipher payload is replaced. An absent address stays
-    absent on its new side.
+    All other fields are copied, including the stale signature. An encrypted payload is replaced. An absent address
+    remains absent after the swap.
     """
     pong = Envelope()
     pong.CopyFrom(ping)

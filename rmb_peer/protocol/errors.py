@@ -1,57 +1,57 @@
-"""Every way in which a message can fail, with its code on the wire.
+"""Message errors and their wire codes.
 
-Two branches, because they are answered differently:
+There are two branches, which are handled differently:
 
     RmbError
-    ├── LocalError   our mistake or the local program's: raised, and told on the caller's `ret` list
-    └── PeerError    the other side's mistake: counted, answered with the wire code, never allowed to crash us
+    ├── LocalError   caused by the gateway or a local program: raised, and reported on the caller's `ret` list
+    └── PeerError    caused by the remote side: counted and returned with its wire code; must never cause a crash
 
-Codes 100 to 106 and 500, with their texts, are those of the existing network (spec rmb 5.9). The codes in the 400s and
-504 are ours; they follow HTTP's meaning so that nobody has to look them up.
+Codes 100 to 106 and 500, and their messages, come from the existing network (spec rmb 5.9). The 4xx codes and 504 are
+rmb-peer extensions with their HTTP meanings.
 """
 
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 class RmbError(Exception):
-    """A failure with a wire code.
+    """The base class of errors that have a wire code.
 
     Attributes:
-        code: the number put into `err.code` or `Error.code`.
+        code: the value for `err.code` or `Error.code`.
     """
 
     code: int = 500
 
 
 class LocalError(RmbError):
-    """Our mistake, or that of the program that handed us the message."""
+    """An error caused by this process or by the local program that submitted the message."""
 
 
 class PeerError(RmbError):
-    """A mistake of the other side: a gateway, a relay, or a program that pretends to be one."""
+    """An error caused by the remote side: a gateway, a relay, or a program posing as one."""
 
 
 # --- local ------------------------------------------------------------------------------------------------------------
 
 
 class BadRequest(LocalError):
-    """A local program pushed something that cannot be a message; the text says what to change."""
+    """Invalid input from a local program. The message explains what to change."""
 
     code = 400
 
 
 class BadSecret(BadRequest):
-    """The mnemonic or seed cannot be used. The text never contains any part of it."""
+    """An invalid mnemonic or seed. The message never contains any part of the secret."""
 
 
 class MessageTooLarge(LocalError):
-    """The message exceeds what the link carries."""
+    """A message that exceeds the link's size limit."""
 
     code = 413
 
 
 class RequestExpired(LocalError):
-    """A local request whose lifetime is over before it was sent, or that never had one (`exp: 0`)."""
+    """A local request that expired before it was sent, or had no lifetime (`exp: 0`)."""
 
     code = 102
 
@@ -66,7 +66,7 @@ class UnknownDestination(LocalError):
 
 
 class NoAnswer(LocalError):
-    """A destination did not answer before the request's lifetime was over. The text is what clients may read."""
+    """A request that expired without a response from its destination. Clients may parse the message."""
 
     code = 504
 
@@ -75,7 +75,7 @@ class NoAnswer(LocalError):
 
 
 class CannotEncrypt(LocalError):
-    """The payload could not be sealed for its destination, for example because the published key is no key."""
+    """A failure to encrypt a payload, for example because the destination's public key is invalid."""
 
     code = 106
 
@@ -84,10 +84,10 @@ class CannotEncrypt(LocalError):
 
 
 class OtherError(LocalError):
-    """Anything else, in the form that existing clients know: `other: <detail>`.
+    """A local error without a more specific code, in the format that existing clients expect: `other: <detail>`.
 
     Attributes:
-        detail: the text without that prefix.
+        detail: the message without the prefix.
     """
 
     code = 500
@@ -98,10 +98,10 @@ class OtherError(LocalError):
 
 
 class RefusedByRelay(LocalError):
-    """A relay says over the acknowledged link that the message goes nowhere; code and text are the relay's.
+    """A relay's rejection of a message over rmb.2, with the relay's code and reason.
 
     Attributes:
-        retry_after_ms: sending it again before that is pointless; 0: at any time, or always.
+        retry_after_ms: minimum delay before a retry; 0 if the relay gave none.
     """
 
     def __init__(self, code: int, reason: str, retry_after_ms: int = 0) -> None:
@@ -110,11 +110,11 @@ class RefusedByRelay(LocalError):
         self.retry_after_ms = retry_after_ms
 
 
-# --- the peer's -------------------------------------------------------------------------------------------------------
+# --- remote -----------------------------------------------------------------------------------------------------------
 
 
 class InvalidPayloadType(PeerError):
-    """A frame that is not binary."""
+    """A received WebSocket message that is not binary."""
 
     code = 100
 
@@ -123,7 +123,7 @@ class InvalidPayloadType(PeerError):
 
 
 class InvalidPayloadData(PeerError):
-    """A binary frame that is no envelope."""
+    """A received binary message that is not a valid envelope."""
 
     code = 101
 
@@ -132,10 +132,10 @@ class InvalidPayloadData(PeerError):
 
 
 class MessageExpired(PeerError):
-    """An envelope without remaining lifetime.
+    """An envelope that has expired.
 
     Attributes:
-        about: the envelope, where its sender may have to be told.
+        about: the envelope, if its sender may need to be notified.
     """
 
     code = 102
@@ -146,7 +146,7 @@ class MessageExpired(PeerError):
 
 
 class ClockSkew(PeerError):
-    """An envelope from too far in the future, or with a longer life than repeats are remembered.
+    """An envelope dated too far in the future, or with a lifetime longer than the deduplication window.
 
     Attributes:
         about: the envelope.
@@ -160,7 +160,7 @@ class ClockSkew(PeerError):
 
 
 class UnknownSender(PeerError):
-    """The source twin is not in the registry; an answer could not be addressed either."""
+    """The source twin is not in the registry, so no response can be sent either."""
 
     code = 103
 
@@ -169,10 +169,10 @@ class UnknownSender(PeerError):
 
 
 class InvalidSignature(PeerError):
-    """Signature absent, malformed, or not made by the source twin.
+    """A signature that is missing, malformed or not made by the source twin.
 
     Attributes:
-        detail: the part of the text after the prefix, as spec rmb 2.7 lists it.
+        detail: the message without its prefix, as listed in spec rmb 2.7.
     """
 
     code = 104
@@ -192,7 +192,7 @@ class SenderHasNoPublicKey(PeerError):
 
 
 class CannotDecrypt(PeerError):
-    """The payload does not open with the key that the sender publishes."""
+    """A payload that cannot be decrypted with the sender's published key."""
 
     code = 106
 
@@ -201,20 +201,20 @@ class CannotDecrypt(PeerError):
 
 
 class CommandRefused(PeerError):
-    """A command that must not become the name of a list, such as one of our own queues."""
+    """A command name that must not be used as a Redis list name, such as the name of a gateway queue."""
 
     code = 403
 
 
 class NotAllowed(CommandRefused):
-    """The operator's rules do not let this twin ask for the command."""
+    """The access rules do not allow this twin to call the command."""
 
     def __init__(self, twin: int, command: str) -> None:
         super().__init__(f"twin {twin} may not ask for '{command}' here")
 
 
 class Displaced(PeerError):
-    """A field holds what cannot be its own: the end of a neighbour may have been moved there (spec rmb 10.2)."""
+    """A field with an invalid value, which suggests that bytes were shifted between signed fields (spec rmb 10.2)."""
 
     code = 400
 
@@ -223,7 +223,7 @@ class Displaced(PeerError):
 
 
 class NotSealed(PeerError):
-    """A payload in clear for a twin that takes only sealed ones. Its code makes a sender look for our key again."""
+    """An unencrypted payload for a twin that requires encryption. The code makes the sender refetch the public key."""
 
     code = 106
 
@@ -239,7 +239,7 @@ class UnexpectedPlaintext(NotSealed):
 
 
 class UnsafeToSign(PeerError):
-    """A request whose reply could be turned into another message with our format 1 signature."""
+    """A request whose signed format 1 reply could be reinterpreted as a different message."""
 
     code = 400
 
@@ -248,7 +248,7 @@ class UnsafeToSign(PeerError):
 
 
 class OldFormat(PeerError):
-    """A message of format 1 for a twin that takes only format 2."""
+    """A format 1 message for a twin that accepts only format 2."""
 
     code = 106
 
@@ -257,7 +257,7 @@ class OldFormat(PeerError):
 
 
 class UnknownBuiltin(PeerError):
-    """A command in the `rmb.` name space that this gateway does not offer."""
+    """A command in the `rmb.` namespace that this gateway does not implement."""
 
     code = 404
 
@@ -266,7 +266,7 @@ class UnknownBuiltin(PeerError):
 
 
 class ServiceQueueFull(PeerError):
-    """The service's list holds as many requests as it may."""
+    """The service's request list has reached its maximum length."""
 
     code = 429
 
@@ -275,7 +275,7 @@ class ServiceQueueFull(PeerError):
 
 
 class NoRoom(PeerError):
-    """As much waits for the services here as may wait: of one twin, or of all."""
+    """The limit on queued requests is reached: either one twin's quota or the gateway's total."""
 
     code = 429
 
@@ -285,13 +285,13 @@ class NoRoom(PeerError):
 
 
 class NotForUs(PeerError):
-    """An envelope addressed to somebody else, or of a kind that a gateway does not handle."""
+    """An envelope addressed to another twin or session, or of a kind that gateways do not handle."""
 
     code = 400
 
 
 class UnsignedMessage(PeerError):
-    """A request or response without source twin: only errors may be anonymous (spec rmb 10.1)."""
+    """A request or response without a source twin. Only errors may be anonymous (spec rmb 10.1)."""
 
     code = 104
 
@@ -300,7 +300,7 @@ class UnsignedMessage(PeerError):
 
 
 class PeerSideFailure(PeerError):
-    """We could not handle a valid message, through no fault of its sender: `other: <detail>` (spec rmb 5.9)."""
+    """An internal failure while handling a valid message, reported as `other: <detail>` (spec rmb 5.9)."""
 
     code = 500
 

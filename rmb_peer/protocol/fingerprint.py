@@ -1,19 +1,15 @@
-"""A short form of an account, which two people can compare by telephone."""
+"""Account fingerprints: short digit strings that two people can compare by telephone."""
 
 import hashlib
 
 GROUPS, GROUP_DIGITS = 6, 5
-"""30 digits: nobody finds another key with the same ones."""
+"""Fingerprint layout. With 30 digits, finding another key with the same fingerprint is infeasible."""
 
 _LABEL = b"rmb-fingerprint-1"
 
 
 def fingerprint(account: bytes) -> str:
-    """Groups of digits, such as `01234 56789 01234 56789 01234 56789`.
-
-    Args:
-        account: 32 bytes.
-    """
+    """Return the fingerprint of a 32-byte account, such as `01234 56789 01234 56789 01234 56789`."""
     number = int.from_bytes(hashlib.sha256(_LABEL + account).digest()) % 10 ** (GROUPS * GROUP_DIGITS)
     digits = f"{number:0{GROUPS * GROUP_DIGITS}}"
     return " ".join(digits[start : start + GROUP_DIGITS] for start in range(0, len(digits), GROUP_DIGITS))

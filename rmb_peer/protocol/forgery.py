@@ -1,8 +1,8 @@
-"""Keeps callers from choosing the text that we sign in format 1 (spec sealed 9).
+"""Protection against chosen-message attacks on format 1 signatures (spec sealed 9).
 
 A format 1 signature covers the fields without separators, so the same bytes can be split into another envelope. A reply
-repeats the caller's uid and session, and an error may repeat its command. These checks find values that spell parts of
-an envelope. `boundaries` has the receiver's checks.
+echoes the caller's uid and session, and an error may echo its command. These checks detect values that resemble parts
+of an envelope. The receiver's checks are in `boundaries`.
 """
 
 import re
@@ -11,10 +11,10 @@ from rmb_peer.protocol.names import BUILTIN_PREFIX, COMMAND_CHARS_MAX
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 PLAINTEXT_TAG = "rmb-plaintext"
-"""Signed as the `tags` of an unencrypted message whose bytes could contain a ciphertext."""
+"""Signed tag that marks an unencrypted message whose bytes could contain a ciphertext."""
 
 _TIME_DIGITS_MIN = 11
-"""Fewest digits of a timestamp and an expiration that add up to a time after 2001."""
+"""Minimum combined digit count of a timestamp and an expiration whose sum is a time after 2001."""
 
 _DIGIT_RUN = re.compile(rf"[0-9]{{{_TIME_DIGITS_MIN + 1},}}")
 _LETTER = re.compile(r"[A-Za-z]")
@@ -45,7 +45,7 @@ def is_safe_to_repeat(uid: str, session: str | None, signer_twin: int) -> bool:
 
 
 def is_simple_session(session: str | None) -> bool:
-    """Return whether a session cannot spell a dotted command, whichever twin id precedes it."""
+    """Return whether a session id cannot be misread as a dotted command name, whichever twin id precedes it."""
     return session is None or _SIMPLE_NAME.fullmatch(session) is not None
 
 
@@ -61,11 +61,11 @@ def tag_plaintext(envelope: Envelope, *, large: bool = False) -> None:
     """Set `PLAINTEXT_TAG` on a message that is sent unencrypted, unless it is printable ASCII.
 
     A caller could otherwise have a recorded ciphertext echoed, and present the result as an encrypted message. Requests
-    of local programs keep their own tags.
+    from local programs keep their own tags.
 
     Args:
-        envelope: changed in place.
-        large: its payload is not in the envelope.
+        envelope: modified in place.
+        large: the payload is held outside the envelope, so the tag is set without inspecting it.
     """
     if envelope.HasField("request") and not envelope.request.command.startswith(BUILTIN_PREFIX):
         return

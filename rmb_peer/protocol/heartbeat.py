@@ -1,21 +1,21 @@
-"""When to ping the other end of a link, what its pong proves, when the link is dead (rmb.1; gateway and relay).
+"""The keepalive state machine of a link: ping scheduling, confirmation by pong, and dead peer detection (rmb.1).
 
-TCP keeps the order, and a WebSocket endpoint answers a ping when it reads it (RFC 6455, 5.5.2). So a pong proves that
-the other end has read everything that was written before the ping: only then may it be forgotten here. A write that
-returned proves nothing, because writes to a dead connection succeed until the kernel's buffer is full (spec rmb 10.7
-f). At most one ping is on its way at a time.
+TCP preserves order, and a WebSocket endpoint replies to a ping when it reads it (RFC 6455, 5.5.2). A pong therefore
+proves that the peer has read everything written before the ping, and only then may the sender discard it. A completed
+write proves nothing, because writes to a dead connection succeed until the kernel buffer is full (spec rmb 10.7 f).
+At most one ping is outstanding at a time.
 
-A link is dead when a ping stays unanswered although the other end could have answered: the clock of the limit stands
-still while written bytes drain, while a large message is still arriving, and while we ourselves do not read.
+A link is dead when a ping times out. The timeout does not run while written bytes are draining, while a large message
+is arriving, or while reading is paused locally.
 
-No I/O; times are seconds of a monotonic clock.
+Used by both gateway and relay. No I/O; times are monotonic seconds.
 """
 
 from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
 CHECK_S = 5.0
-"""How often a link with an unanswered ping is looked at; well below the limit."""
+"""Interval between progress checks while a ping is outstanding; well below the ping timeout."""
 
 
 Entry = TypeVar("Entry")
@@ -23,14 +23,14 @@ Entry = TypeVar("Entry")
 
 @dataclass(frozen=True, slots=True)
 class Rhythm:
-    """How often, how long.
+    """Keepalive settings: ping intervals and timeout.
 
     Attributes:
-        idle_s: an end that is silent for this long gets a ping (spec rmb 5.7).
-        dead_s: an unanswered ping ends the connection after this time (spec rmb 5.7).
-        gap_s: shortest time between two pings; what is written in between is confirmed together.
-        calm_s: how long entries may wait for their ping, as long as they are few.
-        few_entries, few_bytes: with more unconfirmed than this they are not few.
+        idle_s: send a ping after receiving nothing for this long (spec rmb 5.7).
+        dead_s: ping timeout, after which the connection is closed (spec rmb 5.7).
+        gap_s: minimum interval between pings; one ping confirms all writes in between.
+        calm_s: how long the ping for unconfirmed entries may be delayed, below the two thresholds.
+        few_entries, few_bytes: thresholds of unconfirmed data above which `calm_s` does not apply.
     """
 
     idle_s: float = 20.0
@@ -41,26 +41,25 @@ class Rhythm:
     few_bytes: int = 4 * 1024 * 1024
 
     def within(self, entries: int, size_bytes: int) -> "Rhythm":
-        """The same, but no more than this counts as few."""
+        """Return a copy with `few_entries` and `few_bytes` capped at the given values."""
         return replace(self, few_entries=min(self.few_entries, entries), few_bytes=min(self.few_bytes, size_bytes))
 
 
 class LinkDead(Exception):
-    """The other end does not answer."""
+    """The peer did not respond to a ping within the timeout."""
 
 
 class Heartbeat(Generic[Entry]):
-    """The pings of one connection, and what was written on it and is not yet proven to be read."""
+    """The keepalive state of one connection: the outstanding ping, and written entries that await confirmation."""
 
     def __init__(self, now: float, rhythm: Rhythm) -> None:
-        """Start with the handshake just done."""
         self._rhythm = rhythm
         self._unconfirmed: list[Entry] = []
         self._covered = 0
-        """How many of the unconfirmed entries the ping on its way follows."""
+        """The number of unconfirmed entries that were written before the outstanding ping."""
         self._uncovered_bytes = 0
         self._calm_until: float | None = None
-        """When entries that no ping follows have waited for long enough; `None` while there are none."""
+        """Deadline for sending a ping for entries that no ping covers yet; `None` if there are none."""
         self._number = 0
         self._outstanding: bytes | None = None
         self._pinged_at = now - rhythm.gap_s
@@ -71,46 +70,46 @@ class Heartbeat(Generic[Entry]):
 
     @property
     def unconfirmed(self) -> int:
-        """Entries written and not confirmed."""
+        """The number of written entries that are not yet confirmed."""
         return len(self._unconfirmed)
 
     def take_unconfirmed(self) -> list[Entry]:
-        """Everything that was not confirmed, when the connection has ended."""
+        """Remove and return all unconfirmed entries. Call after the connection has closed."""
         entries, self._unconfirmed, self._covered, self._outstanding = self._unconfirmed, [], 0, None
         return entries
 
     @property
     def waiting(self) -> bool:
-        """Whether a ping is on its way."""
+        """Whether a ping is outstanding."""
         return self._outstanding is not None
 
     @property
     def heard_at(self) -> float:
-        """When the last complete frame came."""
+        """The time at which the last complete frame was received."""
         return self._heard_at
 
     def unanswered_s(self, now: float) -> float:
-        """How long a ping has been on its way while nothing came or left; 0 while none is.
+        """Return how long a ping has been outstanding without traffic in either direction; 0 if none is outstanding.
 
-        Bytes that leave, or arrive without making a frame, count as of the last call of `expire`.
+        Sent bytes and partial frames are counted as of the last call to `expire`.
         """
         return now - max(self._progress_at, self._heard_at) if self.waiting else 0.0
 
     def wrote(self, entry: Entry, size_bytes: int = 0) -> None:
-        """An entry has been written."""
+        """Record a written entry as unconfirmed."""
         self._unconfirmed.append(entry)
         self._uncovered_bytes += size_bytes
 
     def hurry(self) -> None:
-        """What is unconfirmed gets its ping as soon as the gap allows."""
+        """Schedule the ping for unconfirmed entries as soon as the minimum ping interval allows."""
         if self._unconfirmed:
             self._calm_until = 0.0
 
     def read(self, entry: Entry) -> list[Entry]:
-        """The other end has shown that it has read an entry, for example by an answer: no ping is needed for it.
+        """Confirm an entry without a ping, because the peer has shown that it read it (for example by responding).
 
         Returns:
-            the entries that this confirms: it, and all that were written before.
+            the confirmed entries: this one and all that were written before it.
         """
         try:
             count = self._unconfirmed.index(entry) + 1
@@ -124,15 +123,11 @@ class Heartbeat(Generic[Entry]):
         return confirmed
 
     def heard(self, now: float) -> None:
-        """A complete frame came."""
+        """Record that a complete frame was received."""
         self._heard_at = now
 
     def pong(self, payload: bytes) -> list[Entry]:
-        """A pong came.
-
-        Returns:
-            the entries that it confirms; none if it answers no ping of ours.
-        """
+        """Handle a pong and return the entries that it confirms; none if it does not match the outstanding ping."""
         if self._outstanding is None or payload != self._outstanding:
             return []
         self._outstanding = None
@@ -142,7 +137,7 @@ class Heartbeat(Generic[Entry]):
         return confirmed
 
     def ping(self, now: float) -> bytes:
-        """Make a ping now; its payload, to be written after everything that was reported as written."""
+        """Start a ping and return its payload. The caller must send it after all entries recorded so far."""
         assert self._outstanding is None
         self._number += 1
         self._outstanding = self._number.to_bytes(8)
@@ -152,18 +147,18 @@ class Heartbeat(Generic[Entry]):
         return self._outstanding
 
     def expire(self, now: float, drained_bytes: int, arriving_at: float) -> bytes | None:
-        """The time has come, or something was written.
+        """Advance the keepalive timers. Call at `deadline()` and after each write.
 
         Args:
-            now: the time.
-            drained_bytes: bytes that have left our own buffers so far, ever.
-            arriving_at: when bytes last came that do not make a frame yet; `now` while we do not read.
+            now: monotonic seconds.
+            drained_bytes: total bytes that have left the local write buffer.
+            arriving_at: when bytes of a partial frame were last received; `now` while reading is paused.
 
         Returns:
-            the payload of the ping that is due, if one is.
+            the payload of a ping to send, or `None` if no ping is due.
 
         Raises:
-            LinkDead: the other end could have answered and did not.
+            LinkDead: the outstanding ping timed out.
         """
         if self._outstanding is None:
             self._drained = drained_bytes
@@ -181,14 +176,14 @@ class Heartbeat(Generic[Entry]):
         return None
 
     def deadline(self) -> float:
-        """When to call `expire` if nothing else happens."""
+        """Return the time at which `expire` must next be called."""
         if self._outstanding is not None:
             return min(self._progress_at + self._rhythm.dead_s, self._checked_at + CHECK_S)
         idle_at = self._heard_at + self._rhythm.idle_s
         return min(idle_at, self._confirm_at()) if self._unconfirmed else idle_at
 
     def _confirm_at(self) -> float:
-        """When the unconfirmed entries need a ping."""
+        """Return the time at which the ping for the unconfirmed entries is due."""
         gap_at, rhythm = self._pinged_at + self._rhythm.gap_s, self._rhythm
         many = len(self._unconfirmed) > rhythm.few_entries or self._uncovered_bytes > rhythm.few_bytes
         return gap_at if many or self._calm_until is None else max(gap_at, self._calm_until)

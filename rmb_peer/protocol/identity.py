@@ -1,4 +1,4 @@
-"""Everything one secret gives: the signing key and the encryption key of a twin (spec rmb 3)."""
+"""A twin's identity: the signing key and encryption key derived from one secret (spec rmb 3)."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -10,12 +10,12 @@ from rmb_peer.protocol.signatures import KeyType, Signer, make_signer
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Identity:
-    """The keys of one twin. Its `repr` shows public parts only.
+    """The keys of one twin. `repr` shows only public parts.
 
     Attributes:
         signer: signs envelopes, tokens and registry records.
-        encryption: seals and opens payloads.
-        mini: what both are made of, secret; for processes of ours that act in the twin's name.
+        encryption: encrypts and decrypts payloads.
+        mini: the mini-secret from which both keys are derived; passed to processes that act as the twin.
     """
 
     signer: Signer
@@ -37,18 +37,18 @@ class Identity:
 
     @classmethod
     def from_secret(cls, secret: str, key_type: KeyType, random_bytes: Callable[[int], bytes]) -> "Identity":
-        """Derive the keys of a mnemonic or `0x` seed.
+        """Derive an identity from a mnemonic or `0x` seed.
 
         Raises:
-            BadSecret: the secret cannot be used.
+            BadSecret: the secret is invalid.
         """
         return cls.from_mini(mini_secret(secret), key_type, random_bytes)
 
     @classmethod
     def from_mini(cls, mini: bytes, key_type: KeyType, random_bytes: Callable[[int], bytes]) -> "Identity":
-        """The same from the mini-secret (`secret.mini_secret`).
+        """Derive an identity from a mini-secret (see `secret.mini_secret`).
 
         Raises:
-            BadSecret: it is no secp256k1 scalar.
+            BadSecret: the value is not a valid secp256k1 scalar.
         """
         return cls(signer=make_signer(mini, key_type), encryption=EncryptionKey(mini, random_bytes), mini=mini)

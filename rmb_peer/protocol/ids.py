@@ -1,4 +1,4 @@
-"""Identifiers of messages, derived from the outbox entry they were made from: the same again after a restart."""
+"""Message identifiers derived from outbox entry ids, so that they are stable across restarts."""
 
 import hashlib
 from functools import lru_cache
@@ -9,27 +9,27 @@ _VARIANTS = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 
 
 def request_uid(key: bytes, entry: str) -> str:
-    """The uid of the request in an outbox entry, in the form of a random UUID (version 4, RFC 9562) as others use.
+    """Derive the uid for the request in an outbox entry, formatted like other clients' UUIDs (version 4, RFC 9562).
 
     Args:
-        key: the store's uid key, so that uids of two gateways differ and cannot be guessed.
-        entry: outbox id.
+        key: the secret uid key kept in Redis, which makes uids unguessable and unique per gateway.
+        entry: the outbox entry id.
     """
     hashed = _keyed(key, b"rmb uid").copy()
     hashed.update(entry.encode())
     digits = hashed.hexdigest()
-    # By hand: making a `UUID` for this costs twice the hash. Version 4 and variant 1 (RFC 9562, 4 and 5.4).
+    # Set version 4 and variant 1 (RFC 9562, 4 and 5.4) by hand: a `UUID` object costs twice as much as the hash.
     variant = _VARIANTS[digits[16]]
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
 
 
 def once_id(key: bytes, entry: str, index: int) -> bytes:
-    """The 16 bytes by which a receiver recognises a message that had to be signed and sent anew.
+    """Derive a message's 16-byte deduplication id, which stays the same when the message is re-signed and resent.
 
     Args:
-        key: the store's uid key.
-        entry: outbox id.
-        index: position among the messages made from this entry.
+        key: the secret uid key kept in Redis.
+        entry: the outbox entry id.
+        index: the message's position among those created from this entry.
     """
     hashed = _keyed(key, b"rmb once").copy()
     hashed.update(f"{entry}/{index}".encode())
@@ -38,5 +38,5 @@ def once_id(key: bytes, entry: str, index: int) -> bytes:
 
 @lru_cache(maxsize=8)
 def _keyed(key: bytes, purpose: bytes) -> hashlib.blake2b:
-    """To be copied, which costs less than to set one up."""
+    """Return a cached keyed BLAKE2b hasher. Callers must copy it, which is cheaper than creating one."""
     return hashlib.blake2b(key=key, digest_size=ONCE_BYTES, person=purpose)

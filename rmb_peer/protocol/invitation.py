@@ -1,10 +1,10 @@
-"""An invitation to a relay as one text, to be pasted or scanned. Pure.
+"""Encoding of a relay invitation as a single string that can be pasted or scanned. No I/O.
 
     rmbjoin<base58 of: fields, checksum>
 
-A field is its number (one byte), the length of its value (two bytes, big-endian) and the value; unknown ones are
-skipped, so that later releases can add some. The checksum is the beginning of the SHA-256 of the fields: it finds a
-letter that was lost, not a forgery. Who invites is trusted because of the way on which the text came.
+Each field is a number (one byte), a length (two bytes, big-endian) and a value. Unknown fields are skipped, so later
+releases can add more. The checksum is a prefix of the SHA-256 of the fields. It detects copying errors, not forgery:
+an invitation is only as trustworthy as the channel that delivered it.
 """
 
 import hashlib
@@ -18,10 +18,10 @@ from rmb_peer.protocol.pasted import find_tokens
 PREFIX = "rmbjoin"
 
 CHARS_MAX = 4096
-"""Longest text. One with a registry and a long ticket has under 1000."""
+"""Maximum length of an invitation. One with a registry and a long ticket has under 1000 characters."""
 
 RELAY_KEY_BYTES = 32
-"""Of an ed25519 public key (RFC 8032)."""
+"""Size of a relay's ed25519 public key (RFC 8032)."""
 
 _CHECKSUM_BYTES = 4
 _RELAY, _RELAY_KEY, _REGISTRY, _TICKET = range(1, 5)
@@ -30,13 +30,13 @@ _HEAD_BYTES = 3
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """What a gateway needs to know before its first connection.
+    """The settings that a gateway needs for its first connection to a relay.
 
     Attributes:
-        relay: its WebSocket URL.
-        relay_key: the key that the relay shows at `/.well-known/rmb`.
-        registry: who is twin N, when another host than the relay says so: URLs for `--registry` or `--substrate`.
-        ticket: what the relay lets its guest in by; `None` when everybody may come.
+        relay: the relay's WebSocket URL.
+        relay_key: the public key that the relay serves at `/.well-known/rmb`.
+        registry: URLs for `--registry` or `--substrate`, if the relay does not host the registry itself.
+        ticket: the admission ticket; `None` if the relay is open to all.
     """
 
     relay: str
@@ -45,7 +45,7 @@ class Invitation:
     ticket: str | None = field(default=None, repr=False)
 
     def text(self) -> str:
-        """The invitation as it is handed on."""
+        """Encode the invitation as an `rmbjoin…` string."""
         fields = [(_RELAY, self.relay.encode()), (_RELAY_KEY, self.relay_key)]
         fields += [(_REGISTRY, url.encode()) for url in self.registry]
         if self.ticket is not None:
@@ -55,10 +55,11 @@ class Invitation:
 
 
 def read_invitation(text: str) -> Invitation:
-    """Read the invitation in a pasted text; see `pasted` for what may surround and interrupt it.
+    """Find and parse the invitation in pasted text. See `pasted` for the tolerated noise.
 
     Raises:
-        BadRequest: it is none, or not whole. The text of the error shows no part of it, since it may hold a ticket.
+        BadRequest: there is not exactly one valid invitation. The message never quotes the input, which may contain a
+            ticket.
     """
     tokens = find_tokens(text, PREFIX, _checked_body)
     if not tokens:
@@ -93,10 +94,10 @@ def _checked_body(text: str) -> bytes | None:
 
 
 def _fields(body: bytes) -> dict[int, list[bytes]]:
-    """The values by number.
+    """Parse an invitation's body into lists of values by field number.
 
     Raises:
-        ValueError: the last one is cut off.
+        ValueError: the last field is truncated.
     """
     found: dict[int, list[bytes]] = {}
     while body:

@@ -1,9 +1,8 @@
-"""Envelopes with large payloads: what `envelope` does, without copying the payload and without needing the event loop.
+"""Variants of the `envelope` functions for large payloads, which avoid copies and can run off the event loop.
 
-An envelope is kept in two here: a light one, which has everything but the payload, and the payload. The functions that
-work on all of the payload are meant for a thread: they spend their time in ciphers and hashes, which let others run.
-The bytes on the wire are those of an ordinary envelope whose payload comes last (the order of fields is free, see
-`schemas/envelope.proto`).
+The payload is kept separately from the rest of the envelope. Functions that process the whole payload are meant for a
+worker thread: their time goes into ciphers and hashes, which release the GIL. The wire format is an ordinary envelope
+with the payload as its last field (field order is free, see `schemas/envelope.proto`).
 """
 
 import hashlib
@@ -25,8 +24,7 @@ from rmb_peer.protocol.lifetime import stamp_envelope
 from rmb_peer.protocol.signatures import Signer, verify
 
 LARGE_BYTES = 256 * 1024
-"""Envelopes and messages above this are handled as large ones. Below, all steps together block for about 5 ms, and the
-detour would cost more than it saves."""
+"""Size above which a message takes the large-payload path. Smaller ones block for about 5 ms, not worth a thread."""
 
 PLAIN_FIELD = Envelope.DESCRIPTOR.fields_by_name["plain"].number
 CIPHER_FIELD = Envelope.DESCRIPTOR.fields_by_name["cipher"].number
@@ -34,10 +32,10 @@ PAYLOAD_FIELDS = (PLAIN_FIELD, CIPHER_FIELD)
 
 
 def for_routing(data: bytes) -> Envelope:
-    """What a relay reads of an envelope: all of it for an envelope ping, which is sent back; else all but the payload.
+    """Parse an envelope for routing, omitting a large payload. Pings are parsed in full, because they are echoed.
 
     Raises:
-        InvalidPayloadData: the bytes are no envelope.
+        InvalidPayloadData: the bytes are not a valid envelope.
     """
     pieces = cut(data, PAYLOAD_FIELDS) if len(data) > LARGE_BYTES else None
     if pieces is None:
@@ -47,13 +45,13 @@ def for_routing(data: bytes) -> Envelope:
 
 
 def destination_twin(data: bytes) -> int | None:
-    """To whom an envelope goes; `None` if that cannot be read."""
+    """Return the destination twin id of a serialised envelope, or `None` if it cannot be parsed."""
     envelope = _readable(data)
     return None if envelope is None else envelope.destination.twin
 
 
 def source_twin(data: bytes) -> int | None:
-    """From whom an envelope says that it comes; `None` if that cannot be read."""
+    """Return the unverified source twin id of a serialised envelope, or `None` if it cannot be parsed."""
     envelope = _readable(data)
     return None if envelope is None else envelope.source.twin
 
@@ -61,20 +59,20 @@ def source_twin(data: bytes) -> int | None:
 def seal_and_sign_large(
     envelope: Envelope, plain: bytes | bytearray, signer: Signer, cipher: AESGCM | None, nonce: bytes, now_s: int
 ) -> bytes:
-    """Make an envelope ready to leave, as `envelope.seal_and_sign` does, and serialise it. For a thread.
+    """Timestamp, encrypt, sign and serialise an envelope with a large payload. Meant for a worker thread.
 
     Args:
-        envelope: with everything but the payload; is changed in place.
+        envelope: all fields except the payload; modified in place.
         plain: the payload.
-        signer: key of the source twin.
-        cipher: of the pair of twins; `None` leaves the payload in clear.
+        signer: the source twin's signing key.
+        cipher: the cipher shared with the destination; `None` leaves the payload unencrypted.
         nonce: 12 random bytes.
         now_s: Unix seconds.
 
     Raises:
-        MessageExpired: no lifetime is left.
+        MessageExpired: the envelope has expired.
     """
-    envelope.ClearField("payload")  # an empty one would be there beside the large one
+    envelope.ClearField("payload")  # otherwise an empty payload would be serialised too
     if stamp_envelope(envelope, now_s) is None:
         raise MessageExpired
     parts = [bytes(plain)] if cipher is None else [nonce, cipher.encrypt(nonce, plain, None)]
@@ -84,15 +82,15 @@ def seal_and_sign_large(
 
 
 def verify_large(envelope: Envelope, payload: memoryview, account: bytes) -> None:
-    """Check the signature, as `envelope.verify_envelope` does. For a thread.
+    """Verify the signature of an envelope with a separate large payload. Meant for a worker thread.
 
     Args:
-        envelope: without its payload.
-        payload: as it came.
-        account: of the source twin.
+        envelope: all fields except the payload.
+        payload: the payload as received.
+        account: the source twin's account.
 
     Raises:
-        InvalidSignature: with the text of spec rmb 2.7.
+        InvalidSignature: the signature is missing or wrong; the message is that of spec rmb 2.7.
     """
     if not envelope.HasField("signature"):
         raise InvalidSignature("message is not signed")
@@ -100,10 +98,10 @@ def verify_large(envelope: Envelope, payload: memoryview, account: bytes) -> Non
 
 
 def open_large(sealed: memoryview, cipher: AESGCM) -> bytes:
-    """Decrypt, as `EncryptionKey.open` does. For a thread.
+    """Decrypt a large payload, like `EncryptionKey.open`. Meant for a worker thread.
 
     Raises:
-        CannotDecrypt: with the text of spec rmb 3.6.
+        CannotDecrypt: decryption failed; the message is that of spec rmb 3.6.
     """
     if len(sealed) < OVERHEAD_BYTES:
         raise CannotDecrypt("invalid cipher data")
@@ -121,7 +119,7 @@ def _readable(data: bytes) -> Envelope | None:
 
 
 def _challenge(envelope: Envelope, *payload: bytes | memoryview) -> bytes:
-    """`challenge.challenge` of the whole: the payload is signed before the relays, which come last (spec rmb 2.6)."""
+    """Return the digest to sign for an envelope and its separate payload, which precedes `relays` (spec rmb 2.6)."""
     text = challenge_text(envelope)
     relays = b"".join(relay.encode() for relay in envelope.relays)
     digest = hashlib.md5(text[: len(text) - len(relays)], usedforsecurity=False)

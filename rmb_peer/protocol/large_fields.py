@@ -1,8 +1,8 @@
-"""A serialised protobuf message without its one large field, so that the large one is never copied.
+"""Zero-copy extraction of one large field from a serialised protobuf message.
 
-Parsing copies what it parses, and on the event loop a copy of 16 MiB is a pause of 10 ms. This walks over the outermost
-fields only (protobuf encoding: tag, then a number, 4 or 8 bytes, or a length and that many bytes). Anything unusual
-is left to the real parser.
+The protobuf parser copies its input, and copying 16 MiB blocks the event loop for 10 ms. This module scans only the
+top-level fields (a tag followed by a varint, 4 or 8 bytes, or a length and that many bytes). Anything unusual is left
+to the full parser.
 """
 
 from collections.abc import Collection
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from rmb_peer.protocol.leb128 import unsigned
 
 FIELDS_MAX = 64
-"""Outermost fields that are walked over: above what an envelope has; each takes about a microsecond."""
+"""Maximum number of top-level fields to scan: more than an envelope has. Each takes about a microsecond."""
 
 _VARINT, _FIXED64, _LENGTH, _FIXED32 = 0, 1, 2, 5
 _TAG_BITS = 3
@@ -20,12 +20,12 @@ _VARINT_BYTES_MAX = 10
 
 
 class Cut(NamedTuple):
-    """A message, split into one large field and the rest.
+    """A serialised protobuf message, split into one large field and the rest.
 
     Attributes:
-        rest: everything but the field: a message, too.
-        number: of the field.
-        content: of the field; not copied.
+        rest: the message without that field; itself a valid message.
+        number: the field number.
+        content: a zero-copy view of the field's value.
     """
 
     rest: bytes
@@ -34,21 +34,21 @@ class Cut(NamedTuple):
 
     @property
     def whole(self) -> bytes:
-        """The message that was split."""
+        """The original serialised message."""
         whole = self.content.obj
         assert isinstance(whole, bytes)
         return whole
 
 
 def cut(data: bytes, numbers: Collection[int]) -> Cut | None:
-    """Cut out the one field among these.
+    """Split one large bytes field from a serialised protobuf message, without copying the field.
 
     Args:
-        data: serialised message.
-        numbers: of fields with bytes, of which only one may be there, and once.
+        data: the serialised message.
+        numbers: candidate field numbers; exactly one of them must occur, once.
 
     Returns:
-        `None` when there is none, or more than one, or anything that this does not understand.
+        the parts, or `None` if no candidate or several occur, or the encoding is unexpected.
     """
     at, fields, found = 0, 0, None
     while at < len(data):
@@ -79,12 +79,12 @@ def cut(data: bytes, numbers: Collection[int]) -> Cut | None:
 
 @lru_cache(maxsize=1024)
 def head_of(number: int, size: int) -> bytes:
-    """What stands before the `size` bytes of a field."""
+    """Return the protobuf tag and length prefix for a bytes field of `size` bytes."""
     return unsigned(number << _TAG_BITS | _LENGTH) + unsigned(size)
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """A number and where it ends; beyond the end of the data when it does not."""
+    """Decode the varint at `at`. Return its value and end offset; the offset exceeds the data if it is malformed."""
     value = 0
     for shift in range(_VARINT_BYTES_MAX):
         if at + shift >= len(data):

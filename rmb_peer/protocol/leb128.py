@@ -1,11 +1,11 @@
-"""Unsigned integers in LEB128: seven bits in a byte, the lowest first (WebAssembly 5.2.2; in protobuf: varint).
+"""Unsigned LEB128 encoding: seven bits per byte, least significant first (WebAssembly 5.2.2; protobuf's varint).
 
-Each parser reads them itself, because their limits differ.
+Each parser has its own decoder, because their limits differ.
 """
 
 
 def unsigned(value: int) -> bytes:
-    """The shortest form of an integer that is not negative."""
+    """Return the shortest LEB128 encoding of a non-negative integer."""
     out = bytearray()
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)

@@ -1,4 +1,4 @@
-"""Checks names of commands, which become Redis keys, and of relays (spec rmb 7.2, 10.6)."""
+"""Validation of command names (which become Redis keys), topic names and relay names (spec rmb 7.2, 10.6)."""
 
 import re
 from functools import lru_cache
@@ -8,26 +8,26 @@ from urllib.parse import urlsplit
 from rmb_peer.protocol.errors import BadRequest, CommandRefused
 
 COMMAND_CHARS_MAX = 255
-"""Several times the longest command of the existing network."""
+"""Maximum length of a command name: several times the longest in the existing network."""
 
 TOPIC_BYTES_MAX = 255
-"""Bytes of a topic's name."""
+"""Maximum size of a topic name in UTF-8."""
 
 RELAYS_MAX = 4
-"""Relays of one gateway (spec rmb 7.3)."""
+"""Maximum number of relays per gateway (spec rmb 7.3)."""
 
 RELAY_CHARS_MAX = 253
 """A DNS name has at most 253 characters (RFC 1035)."""
 
 BUILTIN_PREFIX = "rmb."
-"""Commands that a gateway answers itself (spec rmb 5.8)."""
+"""Prefix of the commands that a gateway handles itself (spec rmb 5.8)."""
 
 TOPIC_COMMAND = "rmb.topic"
-"""Messages of gateways about topics. There may be hundreds a second, so the journal does not list them."""
+"""The command for topic messages between gateways. There may be hundreds per second, so the journal omits them."""
 
 _RESERVED = ("system", "backlog")
-_UNUSABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")  # controls, and what cannot be written as UTF-8
-_LABEL = r"[a-z0-9_](?:[a-z0-9_-]*[a-z0-9_])?"  # RFC 1123, and `_` as in names of containers
+_UNUSABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")  # control characters and lone surrogates
+_LABEL = r"[a-z0-9_](?:[a-z0-9_-]*[a-z0-9_])?"  # RFC 1123, plus `_` for container names
 _RELAY = re.compile(rf"(?P<host>{_LABEL}(?:\.{_LABEL})*|\[(?P<ipv6>[0-9a-f:]+)\])(?P<port>:[1-9][0-9]{{0,4}})?")
 _PORT_MAX = 65535
 _ON_TFCHAIN = re.compile(r"[a-z0-9.-]+")
@@ -35,10 +35,10 @@ _ON_TFCHAIN = re.compile(r"[a-z0-9.-]+")
 
 @lru_cache(maxsize=256)
 def check_command(command: str) -> None:
-    """Refuse commands that must not become the list `msgbus.<command>`.
+    """Check that a command name is safe to use in the Redis key `msgbus.<command>`.
 
     Raises:
-        CommandRefused: empty, too long, with control characters or lone surrogates, or naming a gateway's own queues.
+        CommandRefused: it is empty, too long, contains control characters or lone surrogates, or names a gateway queue.
     """
     if not command:
         raise CommandRefused("command refused: it is empty")
@@ -51,10 +51,10 @@ def check_command(command: str) -> None:
 
 
 def check_topic(name: str) -> None:
-    """Refuse what is no name of a topic.
+    """Validate a topic name.
 
     Raises:
-        BadRequest: empty, too long, or with control characters or lone surrogates.
+        BadRequest: it is empty, too long, or contains control characters or lone surrogates.
     """
     if _UNUSABLE.search(name):
         raise BadRequest("the name of a topic has no control characters")
@@ -63,13 +63,13 @@ def check_topic(name: str) -> None:
 
 
 def normalize_relay(name: str) -> str:
-    """A relay's name as records hold it: lower case `host` or `host:port`, so that one relay has one name.
+    """Return the canonical form of a relay name, as stored in records: lower-case `host` or `host:port`.
 
-    International names are wanted in their ASCII form (`xn--…`), without the dot at the end that DNS allows; IPv6
-    addresses stand in brackets.
+    Internationalised names must be in ASCII form (`xn--…`), a trailing dot is not allowed, and IPv6 addresses need
+    brackets.
 
     Raises:
-        BadRequest: it is neither.
+        BadRequest: the name is invalid.
     """
     text = name.strip()
     # ASCII first: `lower()` turns some other letters, such as the Kelvin sign, into ASCII ones.
@@ -87,16 +87,16 @@ def normalize_relay(name: str) -> str:
 
 def _ipv6(text: str) -> str:
     address = IPv6Address(text)
-    if address.ipv4_mapped is not None:  # Python versions write these differently, and records are signed as written
+    if address.ipv4_mapped is not None:  # Python versions format these differently, which would break signatures
         raise ValueError
     return str(address)
 
 
 def relay_set(names: list[str] | tuple[str, ...]) -> frozenset[str]:
-    """`normalize_relay` for each, without repeats.
+    """Normalise relay names and remove duplicates.
 
     Raises:
-        BadRequest: one of them is no relay name, or there are too many.
+        BadRequest: a name is invalid, or there are too many.
     """
     relays = frozenset(normalize_relay(name) for name in names)
     if len(relays) > RELAYS_MAX:
@@ -105,11 +105,10 @@ def relay_set(names: list[str] | tuple[str, ...]) -> frozenset[str]:
 
 
 def relay_of_url(url: str) -> str:
-    """The name under which a record lists the relay behind a WebSocket URL: its host, and the port unless it is the
-    scheme's own.
+    """Return the canonical relay name for a WebSocket URL: the host, plus the port unless it is the default.
 
     Raises:
-        BadRequest: no `ws://` or `wss://` URL with a host, or one with a user's name or password in it.
+        BadRequest: the URL is not `ws://` or `wss://`, has no host, or contains credentials.
     """
     try:
         parts = urlsplit(url)
@@ -117,7 +116,7 @@ def relay_of_url(url: str) -> str:
     except ValueError:
         parts = None
     if parts is None or parts.scheme not in ("ws", "wss") or not parts.hostname or "@" in parts.netloc:
-        shown = repr(url[:80]) if "@" not in url else "what was given"  # it may hold a password
+        shown = repr(url[:80]) if "@" not in url else "what was given"  # it may contain a password
         raise BadRequest(f"{shown} is not a relay URL: expected ws://host[:port] or wss://host[:port]")
     host = f"[{parts.hostname}]" if "[" in parts.netloc else parts.hostname
     own_port = 443 if parts.scheme == "wss" else 80
@@ -125,10 +124,10 @@ def relay_of_url(url: str) -> str:
 
 
 def join_relays(relays: frozenset[str]) -> str:
-    """The text form on tfchain: lower case, sorted, without repeats, joined by `_` (spec rmb 7.2).
+    """Format relay names for tfchain: sorted and joined by `_` (spec rmb 7.2).
 
     Raises:
-        BadRequest: a name that the chain refuses, or that would be read back as another: with a port or a `_`.
+        BadRequest: the chain would reject or misread a name, such as one with a port or a `_`.
     """
     for relay in sorted(relays):
         if not _ON_TFCHAIN.fullmatch(relay):
@@ -137,5 +136,5 @@ def join_relays(relays: frozenset[str]) -> str:
 
 
 def split_relays(text: str) -> frozenset[str]:
-    """Read the text form of a record; order, case and repeats do not count."""
+    """Parse tfchain's `_`-separated relay list, ignoring order, case and duplicates."""
     return frozenset(part for part in text.lower().split("_") if part)

@@ -1,6 +1,6 @@
-"""Finds invitations and tickets in text that was pasted from a chat or mail program. Pure.
+"""Extraction of invitations and tickets from text pasted from a chat or mail program. No I/O.
 
-Such programs add quotes, reply marks, line breaks and invisible characters, and people copy the words around a token.
+Such programs add quotes, reply markers, line breaks and invisible characters, and people copy the surrounding words.
 A token consists of ASCII letters and digits, and its checksum shows where it ends.
 """
 
@@ -13,34 +13,34 @@ from typing import TypeVar
 T = TypeVar("T")
 
 CHARS_MAX = 4096
-"""Longest token."""
+"""Maximum length of a pasted token."""
 
 PIECES_MAX = 64
-"""A token that is followed by other words is found if it was broken into at most this many pieces."""
+"""Maximum number of fragments from which a token is reassembled when other words follow it."""
 
 TOKENS_MAX = 8
-"""Further occurrences of the prefix are ignored."""
+"""Maximum number of occurrences of the token prefix to examine."""
 
 _WORD = re.compile(r"[A-Za-z0-9]+")
 
 
 def visible(text: str) -> str:
-    """The text without zero-width characters, soft hyphens, direction marks and byte order marks."""
+    """Return the text without zero-width characters, soft hyphens, direction marks and byte order marks."""
     return text if text.isascii() else "".join(char for char in text if unicodedata.category(char) != "Cf")
 
 
 def words_of(text: str) -> list[str]:
-    """The runs of ASCII letters and digits; invisible characters do not separate them."""
+    """Return the runs of ASCII letters and digits in the text, ignoring invisible characters."""
     return _WORD.findall(visible(text))
 
 
 def find_tokens(text: str, prefix: str, parse: Callable[[str], T | None]) -> list[T | None]:
-    """One result for each occurrence of the prefix, in any letter case; `None` for a damaged token.
+    """Parse the token after each case-insensitive occurrence of `prefix`. A damaged token yields `None`.
 
     Args:
-        text: as it was pasted.
-        prefix: begins a token; ASCII letters and digits.
-        parse: gets what may follow the prefix, and returns `None` unless that is a complete token.
+        text: the pasted text.
+        prefix: the start of a token; ASCII letters and digits.
+        parse: parses a candidate without its prefix, and returns `None` unless it is a complete token.
     """
     words = " ".join(words_of(text))
     starts = re.finditer(" ?".join(prefix), words, re.IGNORECASE)

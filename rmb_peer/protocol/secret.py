@@ -1,6 +1,6 @@
-"""From the one secret a user holds to the 32 bytes that every key is made of (spec rmb 3.1, 3.2).
+"""Derivation of the 32-byte mini-secret, the source of all of a twin's keys, from a secret (spec rmb 3.1, 3.2).
 
-Error texts never contain any part of the secret.
+Error messages never contain any part of the secret.
 """
 
 import hashlib
@@ -14,19 +14,16 @@ _WORD_COUNTS = (12, 15, 18, 21, 24)  # BIP-39
 
 
 def mini_secret(secret: str) -> bytes:
-    """Derive the mini-secret from a BIP-39 English mnemonic or a `0x` seed.
+    """Derive the 32-byte mini-secret from a BIP-39 English mnemonic or a `0x` seed.
 
     Unlike standard BIP-39, Substrate feeds the *entropy* to PBKDF2, not the sentence.
 
     Args:
-        secret: 12, 15, 18, 21 or 24 words, or `0x` and 64 hex digits. Derivation paths are refused, as in the Rust
-            gateway: the encryption key has no derived form.
-
-    Returns:
-        32 bytes.
+        secret: 12, 15, 18, 21 or 24 words, or `0x` and 64 hex digits. Derivation paths are rejected, as in the Rust
+            gateway, because the encryption key has no derived form.
 
     Raises:
-        BadSecret: says what is wrong with it, without repeating it.
+        BadSecret: the secret is invalid; the message does not quote it.
     """
     text = secret.strip()
     if text.startswith("0x"):
@@ -37,7 +34,7 @@ def mini_secret(secret: str) -> bytes:
 
 
 def mnemonic_of(entropy: bytes) -> str:
-    """The English words for 16 to 32 bytes of entropy, for making a new identity."""
+    """Return the BIP-39 English mnemonic for 16 to 32 bytes of entropy."""
     from mnemonic import Mnemonic
 
     return Mnemonic("english").to_mnemonic(entropy)

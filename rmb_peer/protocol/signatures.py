@@ -1,6 +1,6 @@
-"""Signatures of twins: one type byte, then 64 bytes (spec rmb 2.7, 3.3).
+"""Twin signatures (sr25519 or ed25519): one type byte followed by 64 bytes (spec rmb 2.7, 3.3).
 
-The account id of a twin *is* its public key; which scheme it belongs to is said only by the type byte of a signature.
+A twin's account id is its public key. Only the signature's type byte identifies the scheme.
 """
 
 from collections.abc import Callable
@@ -18,11 +18,11 @@ ACCOUNT_BYTES = 32
 _ED25519 = 0x65  # "e"
 _SR25519 = 0x73  # "s"
 _NOBODY = bytes(ACCOUNT_BYTES)
-"""The neutral element of Ristretto: no secret belongs to it, and one signature of it fits every message."""
+"""The Ristretto identity element. It has no private key, and one signature verifies for every message."""
 
 
 class Signer(Protocol):
-    """Signs in the name of one twin."""
+    """The interface of a twin's signing key."""
 
     key_type: KeyType
     account: bytes
@@ -33,7 +33,7 @@ class Signer(Protocol):
 
 
 class Sr25519Signer:
-    """Schnorr over Ristretto with Substrate's signing context; every signature of the same bytes differs."""
+    """An sr25519 signer: Schnorr over Ristretto with Substrate's signing context. Signatures are randomised."""
 
     key_type: KeyType = "sr25519"
 
@@ -50,7 +50,7 @@ class Sr25519Signer:
 
 
 class Ed25519Signer:
-    """RFC 8032; deterministic."""
+    """An ed25519 signer (RFC 8032). Signatures are deterministic."""
 
     key_type: KeyType = "ed25519"
 
@@ -66,26 +66,21 @@ class Ed25519Signer:
 
 
 def make_signer(mini: bytes, key_type: KeyType) -> Signer:
-    """The signer for a mini-secret.
-
-    Args:
-        mini: 32 bytes, see `secret.mini_secret`.
-        key_type: "sr25519" or "ed25519".
-    """
+    """Create a signer of the given type from a 32-byte mini-secret (see `secret.mini_secret`)."""
     assert len(mini) == MINI_SECRET_BYTES
     return Sr25519Signer(mini) if key_type == "sr25519" else Ed25519Signer(mini)
 
 
 def verify(signature: bytes, message: bytes, account: bytes) -> None:
-    """Check a 65-byte signature.
+    """Verify a 65-byte signature.
 
     Args:
-        signature: type byte and raw signature.
-        message: what was signed.
-        account: the twin's 32-byte account id, used as public key of whichever scheme the type byte names.
+        signature: the type byte and the raw signature.
+        message: the signed bytes.
+        account: the twin's 32-byte account id, used as the public key of the scheme that the type byte names.
 
     Raises:
-        InvalidSignature: with the text of spec rmb 2.7.
+        InvalidSignature: verification failed; the message is that of spec rmb 2.7.
     """
     if len(signature) != SIGNATURE_BYTES:
         raise InvalidSignature(f"invalid signature length, expected: {SIGNATURE_BYTES}, found: {len(signature)}")
@@ -101,7 +96,7 @@ def verify(signature: bytes, message: bytes, account: bytes) -> None:
 
 @cache
 def _sr25519_verifier() -> Callable[[bytes, bytes, bytes], bool]:
-    """Loaded when the first such signature comes; asking the import system for each costs half a microsecond."""
+    """Import `sr25519.verify` on first use and cache it; an import statement per call costs half a microsecond."""
     import sr25519
 
     return sr25519.verify  # type: ignore[no-any-return]
@@ -112,7 +107,7 @@ def _verify_sr25519(raw: bytes, message: bytes, account: bytes) -> bool:
         return False
     try:
         return bool(_sr25519_verifier()(raw, message, account))
-    except ValueError:  # structurally no signature, or the account is no key of this scheme
+    except ValueError:  # malformed signature, or the account is not an sr25519 key
         return False
 
 
@@ -122,6 +117,6 @@ def _verify_ed25519(raw: bytes, message: bytes, account: bytes) -> bool:
 
     try:
         VerifyKey(account).verify(message, raw)
-    except (BadSignatureError, ValueError):  # ValueError: the account does not have the size of a key
+    except (BadSignatureError, ValueError):  # ValueError: the account has the wrong size
         return False
     return True

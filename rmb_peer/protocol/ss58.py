@@ -1,4 +1,4 @@
-"""SS58 text form of account ids, as people see them in wallets (Substrate's SS58 registry; prefix 42 on tfchain)."""
+"""SS58 encoding of account ids, as shown in wallets (Substrate's SS58 registry; prefix 42 on tfchain)."""
 
 import hashlib
 
@@ -6,22 +6,22 @@ from rmb_peer.protocol import base58
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 
 SS58_PREFIX = 42
-_TEXT_CHARS_MAX = 60  # an account has at most 48; a limit keeps the arithmetic on noise short
+_TEXT_CHARS_MAX = 60  # an account has at most 48; the limit bounds the cost of decoding
 _CHECKSUM_BYTES = 2
 _ONE_BYTE_PREFIX_MAX = 63  # larger first bytes announce a prefix of two bytes, or are reserved
 
 
 def encode_account(account: bytes) -> str:
-    """The SS58 text of a 32-byte account id."""
+    """Return the SS58 encoding of a 32-byte account id."""
     body = bytes([SS58_PREFIX]) + account
     return base58.encode(body + _checksum(body))
 
 
 def decode_account(text: str) -> bytes:
-    """Read an account id: SS58 text of any one-byte prefix (0 to 63), or 64 hex digits with or without `0x`.
+    """Parse an account id: SS58 with any one-byte prefix (0 to 63), or 64 hex digits with or without `0x`.
 
     Raises:
-        ValueError: it is neither; the text says what was expected.
+        ValueError: the input is in neither format.
     """
     digits = text.removeprefix("0x")
     if len(digits) == 2 * ACCOUNT_BYTES and all(c in "0123456789abcdefABCDEF" for c in digits):

@@ -1,6 +1,6 @@
-"""The token that opens a connection to a relay: a JWT whose `RS512` is only a label (spec rmb 4).
+"""Relay authentication tokens: JWTs labelled `RS512` but signed with the twin's key (spec rmb 4).
 
-Built and parsed by hand: no JWT library allows a numeric `sub` together with this "algorithm".
+They are built and parsed by hand, because no JWT library allows a numeric `sub` with this "algorithm".
 """
 
 import base64
@@ -16,13 +16,13 @@ from rmb_peer.protocol.errors import InvalidSignature, PeerError
 from rmb_peer.protocol.signatures import Signer, verify
 
 TOKEN_LIFETIME_S = 60
-"""What our gateway asks for; the shortest that existing clients use (Go SDK, spec rmb 4.2)."""
+"""Lifetime of the gateway's tokens; the shortest that existing clients use (Go SDK, spec rmb 4.2)."""
 
 TOKEN_LIFETIME_S_MAX = 1200
-"""Longest remaining lifetime a relay of ours accepts; the TypeScript SDK uses 1000 (spec rmb 10.12)."""
+"""Maximum remaining token lifetime that rmb-relay accepts; the TypeScript SDK uses 1000 (spec rmb 10.12)."""
 
 TOKEN_CHARS_MAX = 4096
-"""Longest token that is read: four times what the longest useful session id needs."""
+"""Maximum token length: four times what the longest useful session id needs."""
 
 _ALGORITHM = "RS512"
 _HEADER = b'{"alg":"RS512"}'
@@ -30,7 +30,7 @@ _U64_MAX = 2**64 - 1
 
 
 class InvalidToken(PeerError):
-    """A token that opens nothing. `str()` is the body of the 401 answer (spec rmb 4.3)."""
+    """A rejected authentication token. `str()` is the body of the 401 response (spec rmb 4.3)."""
 
     code = 401
 
@@ -40,13 +40,13 @@ class InvalidToken(PeerError):
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A parsed, not yet verified token. Its `repr` opens nothing.
+    """A parsed but unverified token. `repr` omits the signature, so it is safe to log.
 
     Attributes:
-        owner: twin and session that it opens a connection for.
+        owner: the twin and session that it authenticates.
         issued_at_s, expires_at_s: Unix seconds.
-        algorithm: the `alg` of the header.
-        audience: the relay that it is made out to, `host[:port]`; `None` for any, as in tokens of other makes.
+        algorithm: the header's `alg`.
+        audience: the relay that it is for, `host[:port]`; `None` for any relay, as from other implementations.
     """
 
     owner: Address
@@ -58,10 +58,10 @@ class Token:
     _signature: bytes = field(repr=False)
 
     def check_time(self, now_s: int) -> None:
-        """Refuse an expired token, or one that would be valid for too long.
+        """Reject the token if it has expired or is valid for too long.
 
         Raises:
-            InvalidToken: `now_s > expires_at_s`, or the rest of its life exceeds `TOKEN_LIFETIME_S_MAX`.
+            InvalidToken: `now_s > expires_at_s`, or the remaining lifetime exceeds `TOKEN_LIFETIME_S_MAX`.
         """
         if now_s > self.expires_at_s:
             raise InvalidToken(" has expired")
@@ -69,7 +69,7 @@ class Token:
             raise InvalidToken(f" is valid for too long: at most {TOKEN_LIFETIME_S_MAX} seconds are accepted")
 
     def verify(self, account: bytes) -> None:
-        """Check label and signature against the account of the twin it names.
+        """Check the token's algorithm label and verify its signature against the twin's account.
 
         Raises:
             InvalidToken: rows 6 and 7 of spec rmb 4.3.
@@ -83,7 +83,7 @@ class Token:
             raise InvalidToken(": Invalid signature") from None
 
     def signer_among(self, keys: list[bytes]) -> bytes:
-        """Which of a twin's keys has signed it; raises as `verify`."""
+        """Return the key in `keys` that signed the token. Raise `InvalidToken` if none did."""
         for key in keys[1:]:
             with suppress(InvalidToken):
                 self.verify(key)
@@ -95,14 +95,14 @@ class Token:
 def make_token(
     signer: Signer, owner: Address, now_s: int, lifetime_s: int = TOKEN_LIFETIME_S, audience: str | None = None
 ) -> str:
-    """A token for one connection of `owner`.
+    """Create a signed token that authenticates `owner` to a relay.
 
     Args:
-        signer: key of the twin.
-        owner: twin and session.
+        signer: the twin's signing key.
+        owner: the twin and session.
         now_s: Unix seconds.
         lifetime_s: seconds until it expires.
-        audience: name of the only relay that shall accept it (RFC 7519, 4.1.3); others ignore unknown claims.
+        audience: the only relay that should accept it (RFC 7519, 4.1.3); other implementations ignore this claim.
     """
     fields = {"sub": owner.twin, "sid": owner.session, "iat": now_s, "exp": now_s + lifetime_s}
     claims = orjson.dumps(fields if audience is None else {**fields, "aud": audience})
@@ -111,10 +111,10 @@ def make_token(
 
 
 def parse_token(text: str) -> Token:
-    """Take a token apart without trusting it.
+    """Parse a token without verifying it.
 
     Raises:
-        InvalidToken: row 2 of spec rmb 4.3, with its detail.
+        InvalidToken: the token is malformed (row 2 of spec rmb 4.3).
     """
     if len(text) > TOKEN_CHARS_MAX:
         raise InvalidToken(f": token is longer than {TOKEN_CHARS_MAX} characters")
@@ -175,10 +175,10 @@ def _encode(raw: bytes) -> str:
 
 
 def _decode(text: str) -> bytes:
-    """URL-safe base64 without padding.
+    """Strictly decode unpadded URL-safe base64.
 
     Raises:
-        binascii.Error: any other character, a length that cannot be, or bits left over.
+        binascii.Error: an invalid character, an invalid length, or non-zero trailing bits.
     """
     if not text.isascii() or "+" in text or "/" in text or "=" in text:
         raise binascii.Error("invalid base64 character")

@@ -1,6 +1,6 @@
-"""Trace context: which piece of work a message belongs to, as W3C's `traceparent` says it.
+"""Validation of the W3C Trace Context `traceparent` value.
 
-It travels unsigned beside the payload and decides nothing: whoever passes it on can only mislead who looks at traces.
+The value is sent unsigned and does not affect delivery, so tampering with it can only distort traces.
 """
 
 import re
@@ -9,5 +9,5 @@ _FORM = re.compile(r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{1
 
 
 def traceparent_of(value: object) -> str | None:
-    """The value, if it has the form that W3C gives it; anything else is left out, and no message fails for it."""
+    """Return the value if it is a valid W3C `traceparent`, otherwise `None`. An invalid one never fails a message."""
     return value if isinstance(value, str) and len(value) == 55 and _FORM.fullmatch(value) else None

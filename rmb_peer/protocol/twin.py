@@ -1,19 +1,19 @@
-"""A twin: who has an id, which keys it uses, where it can be reached (spec rmb 1)."""
+"""The registry entry of a twin: its id, keys and relays (spec rmb 1)."""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 PREKEY_BYTES_MAX = 256
-"""Of a signed prekey, which takes about 150."""
+"""Maximum size of a signed prekey. A typical one has about 150 bytes."""
 
 
 class WorkingKey(NamedTuple):
-    """A key that signs in the place of a twin's account (spec sealed 8).
+    """A delegated key that signs on behalf of a twin's account (spec sealed 8).
 
     Attributes:
-        key: 32 bytes, like an account.
-        from_s, until_s: when it counts, in Unix seconds.
-        consent: its own signature, so that nobody can list somebody else's key.
+        key: the 32-byte public key.
+        from_s, until_s: the validity period, in Unix seconds.
+        consent: a signature by this key (proof of possession), so that a twin cannot list a key that it does not own.
     """
 
     key: bytes
@@ -23,7 +23,7 @@ class WorkingKey(NamedTuple):
 
 
 class FormerRoot(NamedTuple):
-    """An account that a twin has had, and its signature by which the next one took over (spec sealed 8)."""
+    """A twin's previous account, with the signature by which it authorised its successor (spec sealed 8)."""
 
     account: bytes
     handover: bytes
@@ -31,18 +31,19 @@ class FormerRoot(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Twin:
-    """One entry of a registry.
+    """A twin's entry in a registry.
 
     Attributes:
-        id: twin id, from 1.
-        account: 32 bytes, the public signing key.
-        relays: names of the relays it is connected to, as `names.normalize_relay` writes them; may be empty.
-        public_key: 33 bytes, the public encryption key; `None` when it wants plain payloads.
-        version: grows with every change where the registry counts changes; 0 otherwise.
-        keys: that sign beside the account.
-        roots: earlier accounts, the oldest first.
-        prekey: of its gateway, signed by itself and not checked yet; it changes without a new version.
-        signed: of our own twin, when we have only a working key: the record as JSON, for a host that loses it.
+        id: the twin id, from 1.
+        account: the 32-byte public signing key.
+        relays: the twin's relays, normalised by `names.normalize_relay`; may be empty.
+        public_key: the 33-byte public encryption key; `None` if the twin expects unencrypted payloads.
+        version: increases with every change; 0 if the registry has no versions.
+        keys: working keys that may sign in addition to the account.
+        roots: previous accounts, oldest first.
+        prekey: the gateway's separately signed prekey, not yet verified; it changes without a new version.
+        signed: the signed record as JSON, to republish if the registry loses it. Set only for the local twin when the
+            gateway has just a working key.
     """
 
     id: int
@@ -56,9 +57,9 @@ class Twin:
     signed: str = field(default="", compare=False, repr=False)
 
     def signers(self, now_s: int) -> list[bytes]:
-        """The keys that speak for it at this time, the account first."""
+        """Return the public keys that may sign for this twin at `now_s`, the account first."""
         return [self.account, *[key.key for key in self.keys if key.from_s <= now_s < key.until_s]]
 
     def descends_from(self, account: bytes) -> bool:
-        """Whether this is its account, or has been."""
+        """Return whether `account` is the twin's current account or a previous one."""
         return account == self.account or any(root.account == account for root in self.roots)

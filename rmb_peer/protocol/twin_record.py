@@ -1,11 +1,10 @@
-"""The signed record of a twin, as a relay-hosted registry stores it.
+"""Self-signed twin records, as stored by a relay-hosted registry.
 
-The twin signs its own id, version, relays and public key, so that the host can neither change a record nor serve one
-twin's record under another's id; and because versions only grow, an older record is recognised once a newer one was
-seen. The host allocates ids: it is shown an account by a signed *claim*, answers with an id, and the twin then signs
-the record.
+The twin signs its id, version, relays and public key, so the host can neither alter a record nor serve it under another
+id. Versions only increase, so a client that has seen a newer record detects a rollback. The host allocates ids: a
+client presents a signed *claim* for its account, receives an id, and then signs the record.
 
-What is signed is a list of fields, each preceded by its length as 4 bytes big-endian: nothing can run together.
+Each signed field is prefixed by its 4-byte big-endian length, so field boundaries are unambiguous.
 """
 
 from dataclasses import dataclass, replace
@@ -29,12 +28,13 @@ _CLAIM_LABEL = b"rmb-registry-claim-1"
 
 @dataclass(frozen=True, slots=True)
 class SignedTwin:
-    """A twin and its own signature over it.
+    """A twin record signed by the twin itself.
 
     Attributes:
         twin: the record; its version is at least 1.
         signature: 65 bytes, see `signatures`.
-        keys_signature: over working keys and former roots; by itself, so that readers who know neither take the rest.
+        keys_signature: covers working keys and former roots. It is separate, so that readers without support for those
+            can still verify the rest.
     """
 
     twin: Twin
@@ -42,21 +42,21 @@ class SignedTwin:
     keys_signature: bytes = b""
 
     def verify(self) -> None:
-        """Check that the twin itself signed this.
+        """Verify that the record was signed by the twin's own account.
 
         Raises:
-            InvalidSignature: it did not.
+            InvalidSignature: a signature is invalid.
         """
         verify(self.signature, _record_bytes(self.twin), self.twin.account)
         if self.twin.keys or self.twin.roots:
             verify_keys(self.twin, self.keys_signature)
 
     def with_prekey(self, prekey: bytes) -> "SignedTwin":
-        """The same record, showing this prekey."""
+        """Return a copy of the record with the given prekey."""
         return replace(self, twin=replace(self.twin, prekey=prekey))
 
     def to_json(self) -> dict[str, Any]:
-        """The object that the REST interface carries (schemas/registry_record.schema.json)."""
+        """Return the record as a JSON object for the REST API (schemas/registry_record.schema.json)."""
         twin = self.twin
         return {
             "id": twin.id,
@@ -71,10 +71,10 @@ class SignedTwin:
 
     @classmethod
     def from_json(cls, value: Any) -> "SignedTwin":
-        """Read that object. The signature is not checked here.
+        """Parse a record from its REST API JSON object, without verifying the signature.
 
         Raises:
-            BadRequest: a field is missing or has the wrong form; the text names it.
+            BadRequest: a field is missing or malformed; the message names it.
         """
         if not isinstance(value, dict):
             raise BadRequest("a twin record must be a JSON object")
@@ -97,7 +97,7 @@ class SignedTwin:
 
 
 def keys_to_json(twin: Twin) -> dict[str, Any]:
-    """Working keys, former roots and prekey, as far as a twin has them."""
+    """Return the JSON fields for a twin's working keys, former roots and prekey, omitting empty ones."""
     keys = [
         {"key": key.key.hex(), "from": key.from_s, "until": key.until_s, "consent": key.consent.hex()}
         for key in twin.keys
@@ -107,10 +107,10 @@ def keys_to_json(twin: Twin) -> dict[str, Any]:
 
 
 def with_keys_of_json(twin: Twin, value: dict[str, Any]) -> Twin:
-    """Add what `keys_to_json` wrote.
+    """Return a copy of `twin` with the working keys, former roots and prekey from a JSON object.
 
     Raises:
-        BadRequest: a field has the wrong form; the text names it.
+        BadRequest: a field is malformed; the message names it.
     """
     keys = tuple(
         WorkingKey(
@@ -129,10 +129,10 @@ def with_keys_of_json(twin: Twin, value: dict[str, Any]) -> Twin:
 
 
 def prekey_of_json(value: Any) -> bytes:
-    """Field `prekey` of an object.
+    """Decode the hexadecimal `prekey` field of a JSON object.
 
     Raises:
-        BadRequest: it is missing, or has the wrong form.
+        BadRequest: the field is missing or malformed.
     """
     text = value.get("prekey") if isinstance(value, dict) else None
     if not isinstance(text, str) or len(text) > 2 * PREKEY_BYTES_MAX:
@@ -148,20 +148,20 @@ def sign_twin(twin: Twin, signer: Signer) -> SignedTwin:
 
 
 def sign_claim(signer: Signer, audience: str) -> bytes:
-    """Prove to one registry that we hold the key of an account, to be given an id for it.
+    """Sign a claim: a proof of account ownership, with which a registry is asked to allocate a twin id.
 
     Args:
-        signer: key of the account.
-        audience: the registry's name, `host` or `host:port`, so that the proof is of no use elsewhere.
+        signer: the account's signing key.
+        audience: the registry's name, `host` or `host:port`, so that the claim cannot be replayed elsewhere.
     """
     return signer.sign(delimited(_CLAIM_LABEL, signer.account, audience.encode()))
 
 
 def verify_claim(signature: bytes, account: bytes, audience: str) -> None:
-    """Check what `sign_claim` made.
+    """Verify an account ownership claim created by `sign_claim`.
 
     Raises:
-        InvalidSignature: it was not made by this account for this audience.
+        InvalidSignature: this account did not sign it for this audience.
     """
     verify(signature, delimited(_CLAIM_LABEL, account, audience.encode()), account)
 

@@ -1,6 +1,6 @@
-"""Changes of a twin's keys, and the signatures that they rest on (spec sealed 8).
+"""Key rotation for twins: working keys, root changes, and the signatures that authorise them (spec sealed 8).
 
-The account is the *root*. It lists working keys in the record, and hands over to another root by a signature.
+The account is the *root* key. It lists working keys in the record, and signs a handover to replace itself.
 """
 
 from dataclasses import replace
@@ -13,17 +13,19 @@ from rmb_peer.protocol.twin import FormerRoot, Twin, WorkingKey
 
 KEYS_MAX = 8
 ROOTS_MAX = 16
-"""Former ones. All stay in the record, since somebody may have pinned the first."""
+"""Maximum number of former root keys. All stay in the record, because a peer may have pinned the first."""
 
 EARLY_S = 600
-"""A new key counts since so long ago, for clocks that are behind."""
+"""A new working key is backdated by this many seconds, to allow for clocks that are behind."""
 
 
 def with_new_key(twin: Twin, key: Signer, now_s: int, until_s: int, others_until_s: int | None = None) -> Twin:
-    """The next record: with another working key, and without those whose time is over.
+    """Return the next version of a record, with a working key added and expired ones removed.
+
+    `others_until_s`, if given, caps the validity of the existing working keys.
 
     Raises:
-        BadRequest: there would be too many.
+        BadRequest: the twin would have too many working keys.
     """
     others = [old._replace(until_s=min(old.until_s, others_until_s or old.until_s)) for old in twin.keys]
     others = [old for old in others if old.until_s > now_s]
@@ -34,15 +36,15 @@ def with_new_key(twin: Twin, key: Signer, now_s: int, until_s: int, others_until
 
 
 def without_keys(twin: Twin, revoked: set[bytes], now_s: int) -> Twin:
-    """The next record: these working keys are missing."""
+    """Return the next version of a record, with the revoked working keys removed."""
     return replace(_next(twin, now_s), keys=tuple(key for key in twin.keys if key.key not in revoked))
 
 
 def with_new_root(twin: Twin, old: Signer, account: bytes, public_key: bytes, now_s: int) -> Twin:
-    """The next record, which the new root has to sign. Working keys stay.
+    """Return the next version of a record with a new root key, which must then sign it. Working keys are kept.
 
     Raises:
-        BadRequest: the root has changed as often as it can.
+        BadRequest: the limit on root changes is reached.
     """
     if len(twin.roots) >= ROOTS_MAX:
         raise BadRequest(f"the root of a twin can change {ROOTS_MAX} times: make a new twin")
@@ -51,17 +53,17 @@ def with_new_root(twin: Twin, old: Signer, account: bytes, public_key: bytes, no
 
 
 def keys_text(twin: Twin) -> bytes:
-    """What the root signs of working keys and former roots."""
+    """Return the bytes that the root key signs to authorise the working keys and former roots."""
     keys = [field for key in twin.keys for field in key]
     roots = [field for root in twin.roots for field in root]
     return delimited("rmb-keys-1", twin.id, twin.account, twin.version, len(twin.keys), *keys, len(twin.roots), *roots)
 
 
 def verify_keys(twin: Twin, signature: bytes) -> None:
-    """Check the root's signature over `keys_text`, each key's consent, and the chain of roots.
+    """Verify the root's signature over `keys_text`, each working key's consent, and the chain of root handovers.
 
     Raises:
-        InvalidSignature: one of them is wrong.
+        InvalidSignature: one of the signatures is invalid.
     """
     verify(signature, keys_text(twin), twin.account)
     for key in twin.keys:
@@ -71,7 +73,7 @@ def verify_keys(twin: Twin, signature: bytes) -> None:
 
 
 def why_not_valid(twin: Twin, key: bytes, now_s: int) -> str | None:
-    """For its owner: why a key does not speak for a twin, and what to do; `None` if it does."""
+    """Return a message that explains why `key` cannot sign for the twin and what to do; `None` if it can."""
     if key in twin.signers(now_s):
         return None
     if twin.descends_from(key):
@@ -81,7 +83,11 @@ def why_not_valid(twin: Twin, key: bytes, now_s: int) -> str | None:
 
 
 def _next(twin: Twin, now_s: int) -> Twin:
-    """The time as version: above all that others have pinned, even if the host was restored from a backup."""
+    """Return the record with a new version and no prekey.
+
+    The version is at least the Unix time, so it exceeds all pinned versions even if the registry was restored from a
+    backup.
+    """
     return replace(twin, version=max(twin.version + 1, now_s), prekey=b"")
 
 

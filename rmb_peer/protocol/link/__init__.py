@@ -1,1 +1,1 @@
-"""The acknowledged link rmb.2 between gateways and relays of ours: frames, windows, acknowledgement. See DESIGN.md."""
+"""The rmb.2 link protocol between rmb-peer and rmb-relay: framing, flow control, acknowledgements. See DESIGN.md."""

@@ -1,28 +1,28 @@
-"""Envelopes that end with the same bytes, as those of one request to several twins do, carry them once. Pure.
+"""Suffix deduplication: envelopes with the same trailing bytes, as in a fan-out request, transmit them once. No I/O.
 
-The receiver keeps one such *body*. Windows, frames and every limit behind the link count the whole envelopes.
+The receiver caches one such *body*. Windows, frame limits and all later limits count the full envelope size.
 """
 
 from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.protocol.pb import link_pb2 as pb
 
 REUSES_MAX = 127
-"""Then a body travels again, so that a stranger's few bytes cannot make a relay copy without end."""
+"""Maximum reuses of a cached body before it must be resent. Limits amplification by an untrusted client."""
 
 
 class SentBody:
-    """The body that the other side keeps."""
+    """The sender's record of the shared body that the peer has cached."""
 
     def __init__(self) -> None:
         self._body = b""
         self._reuses_left = 0
 
     def is_kept(self, body: bytes) -> bool:
-        """Whether an envelope may go without it."""
+        """Return whether the peer has this body cached with reuses left, so that an envelope can omit it."""
         return body is self._body and self._reuses_left > 0
 
     def shorten(self, frame: pb.Frame, number: int, data: bytes, body: bytes) -> bytes:
-        """What travels of an envelope that ends with `body`; the frame says the rest."""
+        """Return the bytes to send for an envelope, omitting `body` if the peer has it. Add a note to `frame`."""
         if self.is_kept(body) and number != frame.joined:
             self._reuses_left -= 1
             frame.bodies.add(number=number)
@@ -32,14 +32,14 @@ class SentBody:
         return data
 
     def forget(self, frame: pb.Frame) -> None:
-        """Free its memory on both sides."""
+        """Drop the cached body, and set the flag in `frame` that makes the peer drop it too."""
         if self._body:
             self._body, self._reuses_left = b"", 0
             frame.forget_body = True
 
 
 class KeptBody:
-    """The body that this side keeps."""
+    """The receiver's cache of one shared body."""
 
     __slots__ = ("_body", "_reuses_left")
 
@@ -48,10 +48,10 @@ class KeptBody:
         self._reuses_left = 0
 
     def restore(self, frame: pb.Frame, envelopes: list[bytes], frame_bytes_max: int) -> None:
-        """Make the envelopes of a frame whole.
+        """Append the cached body, in place, to the envelopes of a frame that omit it, and update the cache.
 
         Raises:
-            LinkBroken: no body is kept, or they would be more than a frame may hold.
+            LinkBroken: no body is cached, or the restored envelopes would exceed the frame size limit.
         """
         before, added_bytes = -1, 0
         for note in frame.bodies:

@@ -1,4 +1,4 @@
-"""The receiving direction of a link: what came, what has ended, and which acknowledgements are due. Pure."""
+"""The receive side of an rmb.2 link: sequence checks, window enforcement and pending acknowledgements. No I/O."""
 
 from rmb_peer.protocol.link.outcomes import FIRST_WINDOW, LinkBroken, LinkOutcome, OutcomeCode, Run, Window
 from rmb_peer.protocol.link.pacing import Pacing
@@ -8,39 +8,39 @@ _REFUSED = OutcomeCode.REFUSED
 
 
 class Incoming:
-    """Envelopes that the other side sent on this connection."""
+    """The receive state of one connection: envelopes being processed, and outcomes not yet reported."""
 
     def __init__(self, window: Window, *, answers: bool = True) -> None:
-        """Accept this much that has not ended; the other side may use `FIRST_WINDOW` in any case.
+        """Set the receive window. The peer may always use `FIRST_WINDOW`, even if that is larger.
 
         Args:
-            window: this much.
-            answers: see `Pacing`.
+            window: the limit on received envelopes without an outcome.
+            answers: whether the link carries envelopes in both directions; see `Pacing`.
         """
         self._window = window
         self._pacing = Pacing(window.messages, window.size_bytes, answers=answers)
         self._fresh_bytes = 0
-        """Bytes of envelopes that have ended and are not acknowledged yet."""
+        """Total size of the envelopes whose outcome has not been sent yet."""
         self._urgent = False
-        """Whether a refusal is not acknowledged yet: it leaves at once, because its sender has to act."""
+        """Whether a rejection is pending. Rejections are sent without delay, because the sender must act."""
         self._last = 0
-        self._unended: dict[int, int] = {}  # in the order of their numbers
+        self._unended: dict[int, int] = {}  # in sequence order
         self._unended_bytes = 0
         self._fresh: dict[int, LinkOutcome] = {}
-        """Outcomes that are not acknowledged yet."""
+        """Outcomes that have not been sent yet, by sequence number."""
 
     @property
     def unended(self) -> int:
-        """Envelopes that came and have not ended."""
+        """The number of received envelopes that have no outcome yet."""
         return len(self._unended)
 
     @property
     def something_to_say(self) -> bool:
-        """Whether `take_endings` would tell anything new."""
+        """Whether there are outcomes to send."""
         return bool(self._fresh)
 
     def wait_s(self, now_s: float) -> float | None:
-        """How long what there is to say may wait for an envelope that takes it along; `None` when there is nothing."""
+        """Return how long pending outcomes may wait to be piggybacked on an envelope; `None` if there are none."""
         fresh = len(self._fresh)
         if not fresh:
             return None
@@ -49,10 +49,10 @@ class Incoming:
         return self._pacing.wait_s(now_s, fresh, fresh + len(self._unended), self._fresh_bytes + self._unended_bytes)
 
     def arrived(self, first: int, sizes: list[int]) -> None:
-        """A run of envelopes came.
+        """Record consecutive received envelopes, given the first sequence number and their sizes.
 
         Raises:
-            LinkBroken: numbers are missing or repeated, or the window is exceeded.
+            LinkBroken: a sequence number is missing or repeated, or the window is exceeded.
         """
         if not sizes:
             return
@@ -70,7 +70,7 @@ class Incoming:
         self._unended_bytes += run_bytes
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
-        """An envelope has ended; in any order, each once."""
+        """Record the outcome of a received envelope. Call once per envelope, in any order."""
         size_bytes = self._unended.pop(number)
         self._unended_bytes -= size_bytes
         self._fresh_bytes += size_bytes
@@ -79,10 +79,10 @@ class Incoming:
             self._urgent = True
 
     def take_endings(self, runs_max: int) -> tuple[int, list[Run]]:
-        """What is to be said now: the cumulative number, and runs for what it does not tell.
+        """Dequeue the pending outcomes, as a cumulative acknowledgement number and runs for the exceptions to it.
 
         Args:
-            runs_max: runs in one frame; the rest is said next time, and the cumulative number stays below it.
+            runs_max: maximum runs per frame. Further outcomes stay pending, and the cumulative number stays below them.
         """
         fresh = self._fresh
         numbers = sorted(fresh) if len(fresh) > 1 else [*fresh]
@@ -108,13 +108,13 @@ class Incoming:
             self._fresh_bytes = 0
             self._urgent = False
             self._pacing.said()
-        else:  # the caller asks again at once
+        else:  # the caller fetches the rest immediately
             for number in numbers[:said]:
                 del fresh[number]
         return reach, runs
 
     def _fit_one_by_one(self, sizes: list[int]) -> bool:
-        """The last one of a run may be larger than the window, and the first window counts in any case."""
+        """Return whether each envelope in turn fits this window or `FIRST_WINDOW`. A lone one may have any size."""
         messages, held_bytes = len(self._unended), self._unended_bytes
         for size_bytes in sizes:
             held = messages, held_bytes, size_bytes

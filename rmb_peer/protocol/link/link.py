@@ -1,8 +1,8 @@
-"""One end of an acknowledged link: envelopes and endings in, frames out; frames in, envelopes and endings out.
+"""The Sans-I/O state machine for one end of an rmb.2 link: converts between frames and envelopes with outcomes.
 
-Pure: the driver moves the frames, one binary WebSocket message each. Whenever it has put or settled something it asks
-`wait_s`, and once that is 0 it calls `take_frame` until there is none. A link lives as long as its connection; what has
-not ended then is the caller's again, and goes out on the next one.
+The driver sends each frame as one binary WebSocket message. After `put` or `settle` it calls `wait_s`; once that
+returns 0, it calls `take_frame` until no frame is left. A link lasts for one connection. Unacknowledged envelopes then
+return to the caller, which resends them on the next connection.
 """
 
 from collections.abc import Callable
@@ -30,31 +30,33 @@ from rmb_peer.protocol.pb import link_pb2 as pb
 Entry = TypeVar("Entry")
 
 FRAME_MESSAGES_MAX = 256
-"""Envelopes in one frame: as many as a gateway takes from its lists at once."""
+"""Maximum envelopes per frame: the batch size in which a gateway dequeues from Redis."""
 
 FRAME_BYTES_MAX = 256 * 1024
-"""A frame ends before the envelope that would exceed this; a larger one travels alone. That is a few milliseconds of
-a good line, so that acknowledgements are not held up behind."""
+"""Maximum total size of the envelopes in a frame; a larger envelope gets its own frame.
+
+This takes a few milliseconds on a fast network, so acknowledgements behind it are not delayed much.
+"""
 
 BODY_BYTES_MIN = 2048
-"""Smaller envelopes are not asked whether they share their end."""
+"""Envelopes up to this size are not checked for a shared body."""
 
 RUNS_MAX = 128
-"""Runs of endings in one frame."""
+"""Maximum number of outcome runs per frame."""
 
 FRAME_OVERHEAD_BYTES = 128 * 1024
-"""What a frame holds at most beside its envelopes: endings with the longest reasons, numbers, lengths."""
+"""Maximum size of a frame excluding its envelopes: outcomes with the longest reasons, numbers and lengths."""
 
 _parse_frame = pb.Frame.FromString
 
 
 @dataclass(slots=True)
 class Heard(Generic[Entry]):
-    """What a frame brought.
+    """The contents of a received frame.
 
     Attributes:
-        envelopes: number and bytes of each, in order; each has to be settled once.
-        ended: what this side had put and has ended now, and how.
+        envelopes: sequence number and bytes of each envelope, in order; each must be settled once.
+        ended: the sent entries that this frame acknowledged, with their outcomes.
     """
 
     envelopes: list[tuple[int, bytes]]
@@ -62,10 +64,10 @@ class Heard(Generic[Entry]):
 
 
 class Link(Generic[Entry]):
-    """One end of one connection.
+    """One end of an rmb.2 connection.
 
     Attributes:
-        outgoing: for its numbers; use `put` and `take_unended` of the link.
+        outgoing: the send state, for inspection; modify it through `put` and `take_unended`.
     """
 
     def __init__(
@@ -78,21 +80,21 @@ class Link(Generic[Entry]):
         body_of: Callable[[Entry], bytes] | None = None,
         keeps_body: bool = False,
     ) -> None:
-        """Begin with a connection that was just made.
+        """Create the state for a new connection.
 
         Args:
-            window: what this side accepts before it has settled earlier ones.
-            conversation: see `parts`.
-            answers: whether envelopes of ours go back, too, so that acknowledgements can wait for them.
-            envelope_bytes_max: of larger ones that come in parts only the beginning is kept; it is larger than this.
-            body_of: the end of an envelope, the same object for all that share it; else empty. See `bodies`.
-            keeps_body: whether the other side may send such an end once.
+            window: the receive window to announce.
+            conversation: returns an envelope's ordering key; see `parts`.
+            answers: whether this side also sends envelopes, on which acknowledgements can be piggybacked.
+            envelope_bytes_max: a larger envelope received in parts is truncated, to a size still above this limit.
+            body_of: returns an entry's shared suffix (the same object for all that share it), or empty; see `bodies`.
+            keeps_body: whether this side caches a shared suffix for the peer.
         """
         self.outgoing: Outgoing[Entry] = Outgoing(conversation)
         self._joining = Joining(envelope_bytes_max)
         self._incoming = Incoming(window, answers=answers)
         self._window: Window | None = window
-        """Our window, until a frame has announced it."""
+        """The receive window to announce; `None` once it has been sent."""
         self._heard_window = False
         self._part_went = False
         self._body_of = body_of
@@ -101,59 +103,59 @@ class Link(Generic[Entry]):
 
     @property
     def unended(self) -> int:
-        """Envelopes put here that have not ended."""
+        """The number of outgoing envelopes that have no outcome yet."""
         return self.outgoing.unended
 
     @property
     def unsettled(self) -> int:
-        """Envelopes that came and were not settled here."""
+        """The number of received envelopes that have not been settled yet."""
         return self._incoming.unended
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """Whether the other side's window lets another envelope of this size out."""
+        """Return whether the peer's window has capacity for another envelope of this size."""
         return self.outgoing.has_room(size_bytes)
 
     def put(self, entry: Entry, data: bytes) -> None:
-        """Send an envelope. Ask `has_room` first.
+        """Queue an envelope for sending. Check `has_room` first.
 
         Args:
-            entry: comes back with the outcome.
-            data: serialised envelope.
+            entry: the caller's handle, returned with the outcome.
+            data: the serialised envelope.
         """
         self.outgoing.put(entry, data)
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
-        """An envelope that came has ended; in any order, each once."""
+        """Record the outcome of a received envelope. Call once per envelope, in any order."""
         self._incoming.settle(number, outcome)
 
     def take_unended(self) -> list[Entry]:
-        """Everything that was put and has not ended, in order, when the connection is gone."""
+        """Remove and return all unacknowledged entries, in order. Call after the connection has closed."""
         return self.outgoing.take_unended()
 
     def wait_s(self, now_s: float) -> float | None:
-        """How long what there is to say may wait for something that takes it along.
+        """Return how long the driver may wait before calling `take_frame`.
 
-        Only acknowledgements wait, and only for a moment (`pacing`). A driver that is about to end the connection does
-        not let them.
+        Only acknowledgements are delayed, and only briefly (`pacing`). A driver that is closing the connection should
+        send them immediately.
 
         Args:
-            now_s: the time, of a clock that never goes back.
+            now_s: monotonic seconds.
 
         Returns:
-            seconds; 0 when `take_frame` is to be called now; `None` when there is nothing to say.
+            seconds; 0 if a frame is due; `None` if there is nothing to send.
         """
         if self.outgoing.queued or self.outgoing.in_parts or self._window is not None:
             return 0.0
         return self._incoming.wait_s(now_s)
 
     def take_frame(self) -> bytes | None:
-        """The next frame to write; `None` when there is nothing to say."""
+        """Return the next frame to write, or `None` if there is nothing to send."""
         return self._frame(with_envelopes=True)
 
     def take_last_frame(self) -> bytes | None:
-        """Like `take_frame`, without envelopes, when this side is about to end the connection.
+        """Return the next frame without any envelopes, to flush acknowledgements before closing; `None` when done.
 
-        What has not been framed by then is the caller's again (`take_unended`), and would only come twice.
+        Queued envelopes return to the caller through `take_unended`, so sending them here would only duplicate them.
         """
         return self._frame(with_envelopes=False)
 
@@ -173,13 +175,13 @@ class Link(Generic[Entry]):
         frame.safe, runs = self._incoming.take_endings(RUNS_MAX)
         for run in runs:
             _write_run(run, frame.outcomes.add())
-        # Parts and what goes past them take turns.
+        # Alternate between parts of a large envelope and the envelopes that overtake it.
         part = b""
         if in_parts and not (queued and self._part_went):
             frame.part = part = outgoing.take_part(self._is_short)
-            queued = outgoing.queued  # the end of it, when that is all that was left
+            queued = outgoing.queued  # the last part may have been queued
         self._part_went = part != b""
-        # A large envelope takes long to travel; the other side's window does not wait for it.
+        # Send outcomes ahead of a large envelope, so that the peer's window does not wait for it.
         if not self._part_went and queued and not (endings and outgoing.next_bytes > FRAME_BYTES_MAX):
             number, envelopes = outgoing.take_run(FRAME_MESSAGES_MAX, FRAME_BYTES_MAX)
             frame.first = number
@@ -203,10 +205,10 @@ class Link(Generic[Entry]):
         return bool(self._sent_body and self._body_of and self._sent_body.is_kept(self._body_of(entry)))
 
     def received(self, data: bytes) -> Heard[Entry]:
-        """Read a frame.
+        """Process a received frame, and return its envelopes and outcomes.
 
         Raises:
-            LinkBroken: it is none, or breaks a rule; the connection has to end.
+            LinkBroken: the frame is malformed or violates the protocol; the connection must be closed.
         """
         try:
             frame = _parse_frame(data)
@@ -214,7 +216,7 @@ class Link(Generic[Entry]):
             raise LinkBroken(f"no frame: {error}") from None
         if frame.HasField("window") or not self._heard_window:
             self._hear_window(frame)
-        envelopes = frame.envelopes[:]  # to iterate over a repeated field costs an exception at its end
+        envelopes = frame.envelopes[:]  # iterating over a repeated field costs an exception at the end
         if frame.part or frame.joined:
             self._join(frame, envelopes)
         if frame.bodies or frame.forget_body:

@@ -1,4 +1,4 @@
-"""How an envelope on an acknowledged link can end, and what breaks the link."""
+"""Data types of the rmb.2 link: delivery outcomes, flow control windows and the protocol error."""
 
 from dataclasses import dataclass
 from enum import IntEnum
@@ -6,36 +6,36 @@ from enum import IntEnum
 from rmb_peer.protocol.errors import PeerError
 
 SUBPROTOCOL = "rmb.2"
-"""What a client offers, and a relay that knows it selects, in `Sec-WebSocket-Protocol` (RFC 6455, 1.9)."""
+"""The `Sec-WebSocket-Protocol` value that a client offers and a supporting relay selects (RFC 6455, 1.9)."""
 
 REASON_BYTES_MAX = 512
-"""Longest reason in a frame: one sentence with names in it."""
+"""Maximum size of a rejection reason in a frame: one sentence that includes names."""
 
 
 class OutcomeCode(IntEnum):
-    """Values as in `schemas/link.proto`."""
+    """The delivery result of an envelope on an rmb.2 link. The values match `schemas/link.proto`."""
 
     SAFE = 0
-    """Kept where a crash does not reach it: in the relay's store, or in a list of the gateway."""
+    """Stored so that it survives a process crash: in the relay's storage, or in a Redis list of the gateway."""
     AT_PEER = 1
-    """Gateway to relay only: the destination gateway has it in a list."""
+    """Stored in a Redis list by the destination gateway. Used only for envelopes from a gateway to a relay."""
     REFUSED = 2
-    """It goes nowhere; the outcome says why."""
+    """Rejected and not delivered; the outcome gives the reason."""
 
 
 class LinkBroken(PeerError):
-    """The other side does not keep to the rules of the link; the connection has to end."""
+    """The peer violated the link protocol, so the connection must be closed."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkOutcome:
-    """How one envelope ended.
+    """The delivery outcome of one envelope.
 
     Attributes:
-        ending: which of the three.
-        code: of a refusal.
-        reason: of a refusal, one sentence.
-        retry_after_ms: of a refusal; 0 when sending it again is possible at any time, or pointless.
+        ending: stored, delivered to the peer, or rejected.
+        code: the error code of a rejection.
+        reason: the reason for a rejection, in one sentence.
+        retry_after_ms: the retry delay for a rejection; 0 if a retry is possible at any time, or is pointless.
     """
 
     ending: OutcomeCode
@@ -50,7 +50,7 @@ IS_AT_PEER = LinkOutcome(OutcomeCode.AT_PEER)
 
 @dataclass(slots=True)
 class Run:
-    """Envelopes with consecutive numbers that ended the same way: the first, and how many more."""
+    """A range of sequence numbers, `first` to `first + more`, whose envelopes have the same outcome."""
 
     first: int
     more: int
@@ -59,22 +59,22 @@ class Run:
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """How much may be on its way and not ended.
+    """A flow control window: the limit on envelopes in flight.
 
     Attributes:
-        messages: envelopes.
-        size_bytes: of all of them together; one alone may be larger.
+        messages: maximum number of envelopes.
+        size_bytes: maximum total size; a single envelope may exceed it.
     """
 
     messages: int
     size_bytes: int
 
     def has_room(self, messages: int, size_bytes: int, next_bytes: int) -> bool:
-        """Whether one more of `next_bytes` may follow while so many of so many bytes are on their way."""
+        """Return whether an envelope of `next_bytes` fits while `messages` totalling `size_bytes` are in flight."""
         if messages == 0:
             return self.messages > 0
         return messages < self.messages and size_bytes + next_bytes <= self.size_bytes
 
 
 FIRST_WINDOW = Window(64, 256 * 1024)
-"""What every side accepts before its own window has been heard: enough for the first round trip."""
+"""The window that applies until the peer announces its own: enough for the first round trip."""

@@ -1,4 +1,4 @@
-"""The sending direction of a link: what was numbered, and what has ended. Pure."""
+"""The send side of an rmb.2 link: sequence numbers, flow control and acknowledgement tracking. No I/O."""
 
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
@@ -10,51 +10,52 @@ Entry = TypeVar("Entry")
 
 
 class Outgoing(Generic[Entry]):
-    """Envelopes that this side sends. Numbers begin at 1."""
+    """The send state of one connection: queued and unacknowledged envelopes. Sequence numbers start at 1."""
 
     def __init__(self, conversation: Conversation | None = None) -> None:
-        """Begin with a connection that was just made; the other side's window is not known yet.
+        """Create the state for a new connection, using `FIRST_WINDOW` until the peer announces its window.
 
         Args:
-            conversation: see `parts`; without it everything keeps its order, and nothing leaves in parts.
+            conversation: returns an envelope's ordering key (see `parts`). With `None`, all envelopes keep their order
+                and none is split into parts.
         """
         self.window = FIRST_WINDOW
         self.takes_parts = False
-        """Whether the other side accepts parts."""
+        """Whether the peer accepts envelopes in parts."""
         self._aside: PartQueue[Entry] | None = None if conversation is None else PartQueue(conversation)
         self._aside_count = 0
-        """Envelopes that were put and have no number yet."""
+        """The number of envelopes in the part queue, which have no sequence number yet."""
         self.joined = 0
-        """Number of a queued end of an envelope that went in parts; its frame has to say so."""
+        """Sequence number of an envelope whose last part is queued, for the frame's `joined` field; else 0."""
         self._last = 0
-        self._unended: dict[int, tuple[Entry, int]] = {}  # in the order of their numbers
+        self._unended: dict[int, tuple[Entry, int]] = {}  # in sequence order
         self._unended_bytes = 0
         self._queue: list[bytes] = []
 
     @property
     def unended(self) -> int:
-        """Envelopes that were put and have not ended."""
+        """The number of queued or sent envelopes that have no outcome yet."""
         return len(self._unended) + self._aside_count
 
     @property
     def queued(self) -> bool:
-        """Whether envelopes wait to be framed."""
+        """Whether any envelopes are queued for the next frame."""
         return bool(self._queue)
 
     @property
     def next_bytes(self) -> int:
-        """Size of the envelope that is framed next; there must be one."""
+        """The size of the next queued envelope. The queue must not be empty."""
         return len(self._queue[0])
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """Whether the window of the other side lets another envelope of this size out."""
+        """Return whether the peer's window has capacity for another envelope of this size."""
         window, messages = self.window, len(self._unended) + self._aside_count
         if messages == 0:
             return window.messages > 0
         return messages < window.messages and self._unended_bytes + size_bytes <= window.size_bytes
 
     def put(self, entry: Entry, data: bytes) -> None:
-        """Number an envelope and queue it. Ask `has_room` first."""
+        """Queue an envelope for sending. Check `has_room` first."""
         if (self._aside_count or len(data) > PART_BYTES) and self._set_aside(entry, data):
             return
         self._last += 1
@@ -63,7 +64,7 @@ class Outgoing(Generic[Entry]):
         self._queue.append(data)
 
     def take_run(self, messages_max: int, bytes_max: int) -> tuple[int, list[bytes]]:
-        """The next queued envelopes for one frame, at least one if there is any, and the number of the first."""
+        """Dequeue envelopes for one frame (at least one, if any). Return the first sequence number and the data."""
         first = self._last - len(self._queue) + 1
         queue = self._queue
         if len(queue) <= messages_max and self._unended_bytes <= bytes_max:
@@ -81,18 +82,20 @@ class Outgoing(Generic[Entry]):
 
     @property
     def in_parts(self) -> bool:
-        """Whether parts are to be sent."""
+        """Whether a large envelope is being sent in parts."""
         return self._aside_count > 0
 
     def entry_of(self, number: int) -> Entry:
-        """What was put with an envelope that has not ended."""
+        """Return the entry of the unacknowledged envelope with this sequence number."""
         return self._unended[number][0]
 
     def take_part(self, is_short: Callable[[Entry], bool] | None = None) -> bytes:
-        """The next part; empty when its end, and what waited behind it, is in the queue now, or was there already.
+        """Return the next part of the current large envelope, or empty bytes if only its last part is left.
+
+        The last part goes into the normal queue, followed by the envelopes that were waiting behind it.
 
         Args:
-            is_short: whether so little travels of an envelope that it needs no parts (`bodies`).
+            is_short: returns whether an entry's body is cached by the peer, so that it needs no parts (`bodies`).
         """
         aside = self._aside
         assert aside is not None
@@ -120,17 +123,14 @@ class Outgoing(Generic[Entry]):
         return True
 
     def end(self, runs: Iterable[Run], safe: int) -> list[tuple[Entry, LinkOutcome]]:
-        """The other side says how envelopes ended. All of it counts, or nothing.
+        """Apply the peer's acknowledgements atomically, and return each completed entry with its outcome.
 
         Args:
-            runs: outcomes.
-            safe: the cumulative number: what has not ended up to it is safe.
-
-        Returns:
-            each entry that has ended now, and how.
+            runs: explicit outcomes.
+            safe: the cumulative acknowledgement; all other open envelopes up to this number are SAFE.
 
         Raises:
-            LinkBroken: one of the numbers was never sent, or has ended before.
+            LinkBroken: a sequence number was never sent or already has an outcome.
         """
         sent = self._last - len(self._queue)
         ends: dict[int, LinkOutcome] = {}
@@ -161,7 +161,7 @@ class Outgoing(Generic[Entry]):
         return ended
 
     def take_unended(self) -> list[Entry]:
-        """Everything that has not ended, in order, when the connection is gone."""
+        """Remove and return all unacknowledged entries, in order. Call after the connection has closed."""
         aside = self._aside
         if aside is None or not (aside.late or self._aside_count):
             entries = [entry for entry, _ in self._unended.values()]
@@ -176,10 +176,10 @@ class Outgoing(Generic[Entry]):
 
 
 def announced(messages: int, size_bytes: int) -> Window:
-    """The other side's window, as far as it can be used.
+    """Validate and return the window that the peer announced.
 
     Raises:
-        LinkBroken: nothing could ever be sent.
+        LinkBroken: the window is zero, so nothing could be sent.
     """
     if messages == 0 or size_bytes == 0:
         raise LinkBroken("a window of nothing")

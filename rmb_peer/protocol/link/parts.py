@@ -1,10 +1,10 @@
-"""Large envelopes in parts, so that small ones of other conversations go past them on the same connection.
+"""Fragmentation of large envelopes, so that they do not block other conversations on the same connection.
 
-An envelope that is larger than `PART_BYTES` is set aside, and every other frame takes one part of it along. It is
-numbered when its end goes out: numbers stay the order of arrival. What belongs to the same conversation waits behind
-it, since order is kept there. Only one envelope at a time goes in parts.
+An envelope larger than `PART_BYTES` is deferred, and every second frame carries one part of it. It gets its sequence
+number with its last part, so numbers follow arrival order. Later envelopes of the same conversation wait behind it, to
+preserve their order. Only one envelope at a time is sent in parts.
 
-Pure. The caller says what a conversation is.
+No I/O. The caller defines what a conversation is.
 """
 
 from collections import deque
@@ -15,42 +15,42 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 
 Entry = TypeVar("Entry")
 Conversation = Callable[[bytes], Hashable]
-"""Returns the conversation of a serialised envelope, within which order is kept; called only while a large envelope is
-on its way."""
+"""A function that returns the ordering key of a serialised envelope. Called only while a large one is being sent."""
 
 PART_BYTES = 128 * 1024
-"""One part, and the largest envelope that goes in one piece: 10 ms of a line of 100 Mbit/s, and on the
-loopback below a millisecond for each process that handles it."""
+"""Size of one part, and of the largest unfragmented envelope.
+
+This takes 10 ms at 100 Mbit/s, and under a millisecond per process on loopback.
+"""
 
 Place = tuple[int, int]
-"""The old place of an envelope that was numbered late: behind the envelope with this number, then in order of `put`."""
+"""The original position of a deferred envelope: the preceding sequence number, then the order of `put` calls."""
 
 
 class PartQueue(Generic[Entry]):
-    """Envelopes of one direction that have no number yet.
+    """A queue of large envelopes to send in parts, and of the envelopes that must wait behind them.
 
     Attributes:
-        late: places of those that were numbered late and have not ended.
+        late: original positions of unacknowledged envelopes that were deferred, by sequence number.
     """
 
     def __init__(self, conversation: Conversation) -> None:
-        """Begin with nothing."""
         self.late: dict[int, Place] = {}
         self._conversation = conversation
         self._waiting: deque[tuple[Entry, bytes, Place, Hashable]] = deque()
-        """The first goes in parts; others are large, too, or of a conversation with one that is."""
+        """Deferred envelopes. The first is being sent; the rest are large or share a conversation with one."""
         self._held: dict[Hashable, int] = {}
-        """How many wait, by conversation."""
+        """The number of deferred envelopes per conversation."""
         self._sent_bytes = 0
         self._puts = 0
 
     def put(self, entry: Entry, data: bytes, last: int) -> bool:
-        """Set it aside if it has to be; false when it can go at once.
+        """Defer an envelope if it is large or its conversation is blocked. Return whether it was deferred.
 
         Args:
-            entry: comes back when it is released.
-            data: serialised envelope.
-            last: number of the youngest envelope that has one.
+            entry: the caller's handle, returned on release.
+            data: the serialised envelope.
+            last: the highest sequence number assigned so far.
         """
         conversation = self._conversation(data)
         if len(data) <= PART_BYTES and conversation not in self._held:
@@ -62,11 +62,11 @@ class PartQueue(Generic[Entry]):
 
     @property
     def next_whole(self) -> Entry | None:
-        """The first one, unless a part of it has left."""
+        """The first queued entry, or `None` if part of it has already been sent."""
         return None if self._sent_bytes else self._waiting[0][0]
 
     def next_part(self) -> bytes:
-        """The next part of the first one; empty when only its end is left."""
+        """Return the next part of the first queued envelope, or empty bytes if only its last part is left."""
         data, begin = self._waiting[0][1], self._sent_bytes
         if len(data) - begin <= PART_BYTES:
             return b""
@@ -74,8 +74,11 @@ class PartQueue(Generic[Entry]):
         return data[begin : self._sent_bytes]
 
     def released(self) -> list[tuple[Entry, int, Place, bytes]]:
-        """What gets its number now, with its whole size, and what is left to send of it: the first one, and what only
-        waited behind it."""
+        """Dequeue the first envelope and those that were blocked only by it.
+
+        Returns:
+            for each, its entry, full size, original position and unsent bytes.
+        """
         entry, data, place, conversation = self._waiting.popleft()
         ready = [(entry, len(data), place, data[self._sent_bytes :])]
         self._sent_bytes = 0
@@ -94,10 +97,10 @@ class PartQueue(Generic[Entry]):
         return ready
 
     def in_order(self, numbered: list[tuple[Entry, Place]]) -> list[Entry]:
-        """Everything that has not ended, as it was put; nothing is left here.
+        """Merge the numbered and deferred entries into their original `put` order, and clear the queue.
 
         Args:
-            numbered: those with numbers, with (number, 0).
+            numbered: entries that have a sequence number, each with the position (number, 0).
         """
         placed = [(self.late.get(place[0], place), entry) for entry, place in numbered]
         placed += [(place, entry) for entry, _, place, _ in self._waiting]
@@ -113,34 +116,34 @@ class PartQueue(Generic[Entry]):
             del self._held[conversation]
 
 
-Aside = PartQueue  # its former name
+Aside = PartQueue  # former name
 
 
 class Joining:
-    """The parts that came, until their end comes."""
+    """The reassembly buffer for an envelope that arrives in parts."""
 
     def __init__(self, envelope_bytes_max: int) -> None:
-        """Begin with nothing.
+        """Create an empty buffer.
 
         Args:
-            envelope_bytes_max: of larger ones only the beginning is kept, and it is larger than this: so a
-                receiver that refuses large envelopes refuses it, and the link goes on.
+            envelope_bytes_max: a larger envelope is truncated to a size still above this limit, so that the receiver
+                rejects it as too large and the link stays up.
         """
         self._bytes_max = envelope_bytes_max
         self._parts: list[bytes] = []
         self._bytes = 0
 
     def add(self, part: bytes) -> None:
-        """A part came."""
+        """Append a received part, unless the size limit is already exceeded."""
         if self._bytes <= self._bytes_max:
             self._parts.append(part)
             self._bytes += len(part)
 
     def join(self, end: bytes) -> bytes:
-        """The whole envelope, whose end has come.
+        """Append the last part and return the reassembled envelope.
 
         Raises:
-            LinkBroken: nothing began.
+            LinkBroken: no earlier part was received.
         """
         if not self._parts:
             raise LinkBroken("the end of an envelope of which no part came")

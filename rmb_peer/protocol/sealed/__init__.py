@@ -1,1 +1,1 @@
-"""Sealed format 2 (spec sealed): prekeys, epochs, and the messages under them."""
+"""Encryption format 2 (spec sealed): prekeys, epoch keys and message encryption."""

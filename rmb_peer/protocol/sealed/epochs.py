@@ -1,4 +1,4 @@
-"""Epochs: one key for ten minutes of messages in one direction, sealed and signed once (spec sealed 3)."""
+"""Epochs: session keys for ten minutes of messages in one direction, encrypted and signed once (spec sealed 3)."""
 
 import hashlib
 from dataclasses import dataclass
@@ -18,24 +18,24 @@ from rmb_peer.protocol.twin import Twin
 EPOCH_S = 600
 
 EPOCH_MESSAGES_MAX = 2**30
-"""A quarter of what NIST SP 800-38D allows one key with random nonces."""
+"""Maximum messages per epoch key: a quarter of the NIST SP 800-38D limit for random nonces."""
 
 EPOCH_ID_BYTES = 16
 
 EPOCH_BYTES_MAX = 512
-"""Of a serialised epoch, which takes about 270."""
+"""Maximum size of a serialised epoch header. A typical one has about 270 bytes."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class SendingEpoch:
-    """An epoch of ours.
+    """The sender's state for an epoch (a short-lived session key).
 
     Attributes:
-        id: a digest of its key.
-        from_s: when it began.
-        cipher: with its key.
-        outer: a serialised envelope with what all its messages have in common.
-        messages_left: until it ends.
+        id: a digest of the epoch key.
+        from_s: start time in Unix seconds.
+        cipher: AES-GCM with the epoch key.
+        outer: a serialised envelope with the fields that all messages of the epoch share.
+        messages_left: how many more messages the key may encrypt.
     """
 
     id: bytes
@@ -47,14 +47,14 @@ class SendingEpoch:
 
 @dataclass(slots=True, eq=False, repr=False)
 class ReceivingEpoch:
-    """An epoch of another twin, whose signature has been checked.
+    """The receiver's state for another twin's epoch, after its signature has been verified.
 
     Attributes:
-        head: as it came.
-        source: whose it is.
-        sender: the record that it was checked with.
-        from_s: when it began.
-        cipher: with its key; `None` while we do not have that.
+        head: the epoch header.
+        source: the sender's address.
+        sender: the twin record against which it was verified.
+        from_s: start time in Unix seconds.
+        cipher: AES-GCM with the epoch key; `None` until the key is known.
     """
 
     head: Epoch
@@ -64,18 +64,18 @@ class ReceivingEpoch:
     cipher: AESGCM | None = None
 
     def unlock(self, secret: bytes, destination: Address) -> None:
-        """Open its key with the secret half of the prekey that it names.
+        """Decrypt and install the epoch key, using the private key of the prekey that the header names.
 
         Raises:
-            CannotDecrypt: it does not open.
+            CannotDecrypt: decryption failed.
         """
         self.take_key(open_key(self.head.sealed_key, secret, _context(self.head, self.source, destination)))
 
     def take_key(self, key: bytes) -> None:
-        """Use this key.
+        """Install the epoch key after checking it against the signed epoch id.
 
         Raises:
-            CannotDecrypt: it is not the one that was signed.
+            CannotDecrypt: the key does not match.
         """
         if len(key) != KEY_BYTES or _id_of(key) != self.head.id:
             raise CannotDecrypt("the key is not that of the epoch")
@@ -85,10 +85,12 @@ class ReceivingEpoch:
 def begin_epoch(
     key: bytes, signer: Signer, source: Address, ours: Prekey, destination: Address, theirs: Prekey | None, now_s: int
 ) -> SendingEpoch:
-    """Seal and sign a random key. Without `theirs` the receiver has to ask for it (spec sealed 5).
+    """Start an epoch: encrypt the random `key` to the receiver's prekey (`theirs`) and sign the header.
+
+    If `theirs` is `None`, the receiver must request the key (spec sealed 5).
 
     Raises:
-        CannotEncrypt: their prekey is no key.
+        CannotEncrypt: the receiver's prekey is invalid.
     """
     head = Epoch(id=_id_of(key), from_s=now_s, sender=ours)
     if theirs is not None:
@@ -102,10 +104,10 @@ def begin_epoch(
 
 
 def verify_epoch(data: bytes, source: Address, sender: Twin, destination: Address, now_s: int) -> ReceivingEpoch:
-    """Check field `epoch` of a message.
+    """Parse and verify the `epoch` field of a message.
 
     Raises:
-        InvalidSignature: this sender has not made it for this destination, or its key counts no longer.
+        InvalidSignature: the sender did not sign it for this destination, or the signing key is no longer valid.
     """
     if len(data) > EPOCH_BYTES_MAX:
         raise InvalidSignature("the epoch is too long")
@@ -125,7 +127,7 @@ def _id_of(key: bytes) -> bytes:
 
 
 def _context(head: Epoch, source: Address, destination: Address) -> bytes:
-    """Binds the sealed key to both sides, so that nobody can sign it as their own."""
+    """Return the HPKE context, which binds the key to both parties so that a third cannot sign it as its own."""
     return delimited("rmb-epoch-1", str(source), head.sender.signer, str(destination), head.prekey_id, head.id)
 
 

@@ -1,6 +1,7 @@
-"""One message under an epoch key: a box, and for all but small payloads a body beside it (spec sealed 4).
+"""Message encryption with an epoch key (spec sealed 4).
 
-The functions for bodies spend their time in ciphers and hashes, so they may run in a thread.
+A message has an encrypted *box* with its metadata and any small payload. A larger payload is a separate encrypted
+*body*. The functions for bodies spend their time in ciphers and hashes, so they can run in a worker thread.
 """
 
 import hashlib
@@ -21,25 +22,26 @@ from rmb_peer.protocol.sealed.epochs import EPOCH_S, ReceivingEpoch, SendingEpoc
 from rmb_peer.protocol.signatures import SIGNATURE_BYTES
 
 BOXED_BYTES_MAX = 2048
-"""Largest payload that is put into the box. A body costs a key of its own, and saves several copies."""
+"""Largest payload that is stored inside the box. A separate body needs its own key, but avoids several copies."""
 
 NONCE = slice(1, 1 + NONCE_BYTES)
-"""Where it stands in field `signature`."""
+"""Position of the nonce within the `signature` field."""
 
 _UID_FIELD, _BOX_FIELD = Envelope.UID_FIELD_NUMBER, Envelope.BOX_FIELD_NUMBER
 _SIGNATURE = b"2" + bytes(SIGNATURE_BYTES - 1)
-_BODY_NONCE = bytes(NONCE_BYTES)  # its key seals nothing else
+_BODY_NONCE = bytes(NONCE_BYTES)  # safe, because each body key is used once
 _INVALID = "invalid cipher data"
 _parse_box = Box.FromString
 
 
 class Body(NamedTuple):
-    """A payload under a key of its own.
+    """A payload encrypted with its own single-use key.
 
     Attributes:
-        key: opens it.
-        sealed: ciphertext and tag.
-        digest: of `sealed` when it has several receivers, who could else forge it for each other; or empty.
+        key: the decryption key.
+        sealed: the ciphertext and tag.
+        digest: SHA-256 of `sealed` if there are several receivers, so that they cannot forge it for each other;
+            otherwise empty.
     """
 
     key: bytes
@@ -48,20 +50,20 @@ class Body(NamedTuple):
 
 
 def seal_body(payload: bytes | bytearray, key: bytes, *, shared: bool) -> Body:
-    """Encrypt a payload under a new random key, for one receiver or for several."""
+    """Encrypt a payload with a new random key. Set `shared` if it has several receivers."""
     sealed = AESGCM(key).encrypt(_BODY_NONCE, payload, None)
     return Body(key, sealed, hashlib.sha256(sealed).digest() if shared else b"")
 
 
 def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch, nonce: bytes, proof: bytes) -> bytes:
-    """The serialised envelope that travels. A body comes last in it.
+    """Encrypt a message with an epoch key and return the serialised envelope. A body is its last field.
 
     Args:
-        envelope: in clear and stamped; it stays as it is, and its own payload is not looked at.
-        payload: small, or sealed already.
-        epoch: for its destination.
+        envelope: the timestamped plaintext envelope; it is not modified, and its payload field is ignored.
+        payload: a small plaintext payload, or an encrypted body.
+        epoch: the epoch for the destination.
         nonce: 12 random bytes.
-        proof: see `proofs`; mostly empty.
+        proof: an optional request signature (see `proofs`); usually empty.
     """
     box, fail_fast, has = Box(), False, envelope.HasField
     kind = envelope.WhichOneof("message")
@@ -95,7 +97,7 @@ def seal_message(envelope: Envelope, payload: bytes | Body, epoch: SendingEpoch,
 def _around_nonce(
     common: bytes, kind: str | None, timestamp: int, expiration: int, fail_fast: bool
 ) -> tuple[bytes, bytes]:
-    """The serialised outer fields between uid and nonce, and behind it: the same for many messages of one second."""
+    """Return the serialised outer fields before and after the nonce, without the uid. Many messages share them."""
     outer = Envelope.FromString(common)
     outer.timestamp, outer.expiration, outer.signature = timestamp, expiration, _SIGNATURE
     if kind in ("request", "response", "error"):
@@ -103,22 +105,22 @@ def _around_nonce(
     if fail_fast:
         outer.tags = FAIL_FAST
     data = outer.SerializeToString()
-    outer.ClearField("error")  # these two stand behind the signature
+    outer.ClearField("error")  # these two fields follow the signature
     outer.ClearField("epoch")
     signature_at = outer.ByteSize() - SIGNATURE_BYTES
     return data[: signature_at + NONCE.start], data[signature_at + NONCE.stop :]
 
 
 def open_box(envelope: Envelope, kind: str, epoch: ReceivingEpoch) -> Box:
-    """Check all outer fields, and put command, error, content type, tags and trace back into the envelope.
+    """Decrypt the box, authenticate the outer fields, and restore command, error, content type, tags and trace.
 
     Args:
-        envelope: as it came; it loses `box` and `cipher`.
-        kind: of the envelope.
-        epoch: which it names.
+        envelope: the received envelope, modified in place; `box` and `cipher` are removed.
+        kind: the message kind.
+        epoch: the epoch that the envelope names.
 
     Raises:
-        CannotDecrypt: something was changed, or the key is missing.
+        CannotDecrypt: the message was modified, or the epoch key is missing.
     """
     if epoch.cipher is None:
         raise CannotDecrypt("it was sealed for a prekey that this twin has lost, and was not delivered: send it again")
@@ -145,10 +147,10 @@ def open_box(envelope: Envelope, kind: str, epoch: ReceivingEpoch) -> Box:
 
 
 def payload_of(box: Box, body: bytes | memoryview) -> bytes:
-    """The payload in clear; `body` is field `cipher` of the envelope.
+    """Return the plaintext payload, from the box or by decrypting `body` (the envelope's `cipher` field).
 
     Raises:
-        CannotDecrypt: the body is not the one that belongs to this box.
+        CannotDecrypt: the body does not belong to this box.
     """
     key = box.body_key
     if not key and not body:

@@ -1,4 +1,4 @@
-"""Prekeys: key pairs for a day, to which others seal their epoch keys (spec sealed 2)."""
+"""Prekeys: daily X25519 key pairs to which senders encrypt their epoch keys (spec sealed 2)."""
 
 import hashlib
 
@@ -19,40 +19,40 @@ KEY_BYTES = 32
 PREKEY_ID_BYTES = 8
 
 AHEAD_S_MAX = 3600
-"""A prekey dated further ahead was made under a wrong clock. Well above the skew at which messages are rejected."""
+"""A prekey dated further in the future was created with a wrong clock. Well above the skew allowed for messages."""
 
 _HPKE = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.AES_256_GCM)
 
 
 def public_key_of(secret: bytes) -> bytes:
-    """The public half of 32 random bytes."""
+    """Return the X25519 public key for a 32-byte private key."""
     return X25519PrivateKey.from_private_bytes(secret).public_key().public_bytes_raw()
 
 
 def prekey_id(public_key: bytes) -> bytes:
-    """By which an epoch names a prekey."""
+    """Return a prekey's id, by which epochs refer to it: a truncated SHA-256 of the public key."""
     return hashlib.sha256(public_key).digest()[:PREKEY_ID_BYTES]
 
 
 def prekey_text(prekey: Prekey, owner: Address) -> bytes:
-    """What a signature covers of a prekey."""
+    """Return the bytes that a prekey's signature covers."""
     key = (prekey.suite, prekey_id(prekey.key), prekey.key)
     terms = (prekey.from_s, prekey.until_s, prekey.least_format)
     return delimited("rmb-prekey-1", str(owner), prekey.signer, *key, *terms)
 
 
 def sign_prekey(prekey: Prekey, owner: Address, signer: Signer) -> bytes:
-    """The form in which a prekey stands in a record, or travels beside a message of format 1."""
+    """Sign and serialise a prekey, for a twin record or as an attachment to a format 1 message."""
     signed = Prekey(signature=signer.sign(prekey_text(prekey, owner)))
     signed.MergeFrom(prekey)
     return signed.SerializeToString()
 
 
 def read_prekey(signed: bytes, twin: Twin, session: str | None, now_s: int) -> Prekey:
-    """Check what `sign_prekey` made. Its time may be over.
+    """Parse a signed prekey and verify its signature. Expiry is not checked.
 
     Raises:
-        InvalidSignature: it is no prekey of this session of this twin.
+        InvalidSignature: it is not a valid prekey of this twin and session.
     """
     if len(signed) > PREKEY_BYTES_MAX:
         raise InvalidSignature("the prekey is too long")
@@ -68,10 +68,10 @@ def read_prekey(signed: bytes, twin: Twin, session: str | None, now_s: int) -> P
 
 
 def check_prekey(prekey: Prekey, twin: Twin, now_s: int) -> None:
-    """Everything but the signature.
+    """Check a prekey's cipher suite and signing key, without verifying the signature.
 
     Raises:
-        InvalidSignature: the suite is unknown, or the signer does not speak for this twin.
+        InvalidSignature: the suite is unknown, or the signing key is not valid for this twin.
     """
     if prekey.suite != SUITE_X25519 or len(prekey.key) != KEY_BYTES:
         raise InvalidSignature(f"the prekey is none of suite {SUITE_X25519}")
@@ -97,7 +97,7 @@ def supersedes(new: Prekey, known: Prekey, now_s: int) -> bool:
 
 
 def seal_key(key: bytes, prekey: Prekey, context: bytes) -> bytes:
-    """Encrypt an epoch key.
+    """Encrypt an epoch key to a prekey with HPKE.
 
     Raises:
         CannotEncrypt: the prekey is a point of small order.
@@ -109,10 +109,10 @@ def seal_key(key: bytes, prekey: Prekey, context: bytes) -> bytes:
 
 
 def open_key(sealed: bytes, secret: bytes, context: bytes) -> bytes:
-    """Decrypt an epoch key.
+    """Decrypt an epoch key with a prekey's private key.
 
     Raises:
-        CannotDecrypt: it was not sealed to this prekey, or in another context.
+        CannotDecrypt: it was encrypted to another prekey or with another context.
     """
     try:
         return _HPKE.decrypt(sealed, X25519PrivateKey.from_private_bytes(secret), context)

@@ -1,4 +1,4 @@
-"""Signatures of single requests, for senders who want third parties to be convinced (spec sealed 7)."""
+"""Proofs: optional signatures on individual requests that third parties can verify (spec sealed 7)."""
 
 import hashlib
 
@@ -8,12 +8,12 @@ from rmb_peer.protocol.signatures import verify
 
 
 def payload_digest(payload: bytes | bytearray) -> bytes:
-    """What stands for the payload; by itself for a thread."""
+    """Return the SHA-256 of a payload, for use in a proof. A separate function, so that it can run in a thread."""
     return hashlib.sha256(payload).digest()
 
 
 def proof_text(request: Envelope, digest: bytes) -> bytes:
-    """What is signed of a request in clear: all that its service sees, and for whom it is."""
+    """Return the bytes that a proof signs: the request fields that the service sees, plus the destination."""
     return delimited(
         "rmb-proof-1",
         request.uid,
@@ -29,10 +29,10 @@ def proof_text(request: Envelope, digest: bytes) -> bytes:
 
 
 def check_proof(request: Envelope, payload: bytes, signature: bytes, key: bytes) -> dict[str, str]:
-    """What a service keeps beside the request, to show it to others.
+    """Verify a request's proof, and return the fields that a service must keep to show it to third parties.
 
     Raises:
-        InvalidSignature: this key has not signed this request.
+        InvalidSignature: this key did not sign this request.
     """
     verify(signature, proof_text(request, payload_digest(payload)), key)
     return {"dst": str(destination_of(request)), "key": key.hex(), "signature": signature.hex()}
