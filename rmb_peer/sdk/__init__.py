@@ -1,17 +1,17 @@
-"""The Python SDK: ask twins, answer them, beside any RMB gateway or without one.
+"""The Python SDK: RPC clients and services, pub/sub and ordered lists, with or without an RMB gateway.
 
-| name | for |
+| Name | Purpose |
 |---|---|
-| `Client`, `SyncClient` | asking through the gateway on this Redis |
-| `Service` | answering, behind the gateway on this Redis; loses nothing when it dies |
-| `DirectClient` | asking and answering without gateway and Redis |
-| `Topic`, `TopicMessage`, `TopicGap` | `Client.topic`: one message to everybody who listens |
-| `Order`, `OrderedMessage`, `OrderGap` | `Client.order`: one sequence of messages on every gateway of a group |
-| `Call`, `Answer`, `Request`, `Payload` | what goes in and comes out |
-| `ServiceError` | what a handler raises to say no |
-| `CallError` and its kinds, `StoreUnavailable`, `RelayUnavailable` | how it fails |
+| `Client`, `SyncClient` | RPC calls through the gateway on a Redis server |
+| `Service` | an RPC server behind a gateway; a crash loses no requests |
+| `DirectClient` | an RPC client and server that needs no gateway or Redis |
+| `Topic`, `TopicMessage`, `TopicGap` | `Client.topic`: publish/subscribe |
+| `Order`, `OrderedMessage`, `OrderGap` | `Client.order`: totally ordered messages on every gateway of a group |
+| `Call`, `Answer`, `Request`, `Payload` | requests, responses and payloads |
+| `ServiceError` | raised by a handler to return an error |
+| `CallError` and its subclasses, `StoreUnavailable`, `RelayUnavailable` | errors |
 
-Each name is imported when it is first used: a client on Redis never loads the cryptography of the direct one.
+Names are imported lazily, so a Redis client never loads the direct client's cryptography libraries.
 """
 
 from importlib import import_module

@@ -1,4 +1,4 @@
-"""Calls and their answers, and which answer belongs to which call. Pure."""
+"""RPC requests and responses, and the matching of responses to a call. No I/O."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -13,26 +13,26 @@ from rmb_peer.sdk.payloads import Payload, decode_json, encode
 
 TIMEOUT_S_DEFAULT = 60.0
 TIMEOUT_S_MAX = 1800.0
-"""Gateways give no message a longer life (spec rmb 5.2)."""
+"""Maximum call timeout: the longest lifetime that gateways give a message (spec rmb 5.2)."""
 
 DESTINATIONS_MAX = 1000
-"""More would be a broadcast. Estimate."""
+"""Maximum number of destinations per call; more would be a broadcast. An estimate."""
 
 _EMPTY = Payload(b"")
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a twin answered.
+    """A successful response to a call.
 
     Attributes:
-        twin: who.
-        source: the same with its session, `<twin>` or `<twin>:<session>`.
-        command: what was asked.
-        payload: the bytes.
-        schema: their content type, when the service said.
-        seconds: how long it took.
-        traceparent: the trace that the service named, see `Call`.
+        twin: the responding twin's id.
+        source: the responder's address, `<twin>` or `<twin>:<session>`.
+        command: the command that was called.
+        payload: the response bytes.
+        schema: the payload's content type, if the service set one.
+        seconds: the call's latency.
+        traceparent: the W3C trace context that the service returned, see `Call`.
     """
 
     twin: int
@@ -44,31 +44,31 @@ class Answer:
     traceparent: str | None = None
 
     def json(self) -> Any:
-        """The payload as a JSON value; an empty one is `None`.
+        """Decode the payload as JSON. An empty payload is `None`.
 
         Raises:
-            ValueError: it is no JSON.
+            ValueError: the payload is not JSON.
         """
         return decode_json(self.payload)
 
     def text(self) -> str:
-        """The payload as text.
+        """Decode the payload as UTF-8.
 
         Raises:
-            UnicodeDecodeError: it is no UTF-8.
+            UnicodeDecodeError: the payload is not UTF-8.
         """
         return self.payload.decode()
 
 
 Outcome = Answer | CallError
-"""How a call ended."""
+"""The result of a call to one twin: a response or an error."""
 
 
 class Call:
-    """One request, to one twin or several.
+    """An RPC request to one or more twins.
 
-    To one twin each, every error names its twin; a request to several is smaller, but errors that gateways and relays
-    make do not say which of them they are about.
+    With one call per twin, every error identifies its twin. A single call to several twins is smaller, but errors from
+    gateways and relays then do not identify the twin.
     """
 
     __slots__ = ("command", "payload", "session", "sign", "tag", "traceparent", "twins")
@@ -84,19 +84,19 @@ class Call:
         traceparent: str | None = None,
         sign: bool = False,
     ) -> None:
-        """Describe it.
+        """Create and validate the request.
 
         Args:
-            twin: twin id, or several.
-            command: such as "zos.system.version".
-            payload: bytes, a `Payload`, or what JSON can hold.
-            tag: of the request; "fail-fast" asks relays not to store it for a twin that is away.
-            session: one of several connections of the twin; only a direct client can address one (spec rmb 5.2).
-            traceparent: the trace that this belongs to (W3C trace context); with OpenTelemetry the current one.
-            sign: give the service a proof for third parties (docs/operations/key-management.md).
+            twin: one or more twin ids.
+            command: the command name, such as "zos.system.version".
+            payload: bytes, a `Payload`, or a JSON-serialisable value.
+            tag: the request's tag; "fail-fast" tells relays not to store it for an offline twin.
+            session: the destination session; only a direct client can address one (spec rmb 5.2).
+            traceparent: the W3C trace context; defaults to the current span if OpenTelemetry is installed.
+            sign: attach a signature that third parties can verify (docs/operations/key-management.md).
 
         Raises:
-            ValueError: no request can be like this; the text says why.
+            ValueError: an argument is invalid.
         """
         twins = (twin,) if isinstance(twin, int) else tuple(dict.fromkeys(twin))
         if not 1 <= len(twins) <= DESTINATIONS_MAX:
@@ -122,10 +122,10 @@ class Call:
     def each(
         cls, twins: Iterable[int], commands: str | Sequence[str], payload: object = _EMPTY, *, tag: str | None = None
     ) -> "list[Call]":
-        """One call for each twin and each command, in this order.
+        """Create one call for each combination of twin and command, ordered by twin and then by command.
 
         Raises:
-            ValueError: see `Call`.
+            ValueError: an argument is invalid.
         """
         names = [commands] if isinstance(commands, str) else commands
         ready = encode(payload)
@@ -133,17 +133,16 @@ class Call:
 
 
 class Awaited:
-    """A call that was sent, and whose answers are still missing."""
+    """A tracker of the responses that are still outstanding for a call, one per destination twin."""
 
     def __init__(self, call: Call) -> None:
-        """Wait for one answer from each twin."""
         self.call = call
         self._unheard = dict.fromkeys(call.twins)
         self._nameless_errors = 0
 
     @property
     def missing(self) -> int:
-        """How many answers have not come."""
+        """The number of responses that are still outstanding."""
         return len(self._unheard) - self._nameless_errors
 
     def heard(
@@ -156,15 +155,15 @@ class Awaited:
         about: int | None = None,
         traceparent: str | None = None,
     ) -> Outcome | None:
-        """Count what has come; `None` for a twin that was not asked, or has answered before.
+        """Record a response and return its outcome; `None` if it is a duplicate or from an unexpected twin.
 
         Args:
             source: `<twin>` or `<twin>:<session>`; "0" is a relay, "" the local gateway.
-            payload, schema: of the answer.
-            error: code and text, or `None`.
-            seconds: since it was asked.
-            about: the twin that an error of ours is about.
-            traceparent: the trace that the answer named.
+            payload, schema: the response's payload and content type.
+            error: the error code and message, or `None`.
+            seconds: time since the request was sent.
+            about: the twin that a locally generated error refers to.
+            traceparent: the response's trace context.
         """
         number = source.partition(":")[0]
         twin = int(number) if number.isascii() and number.isdigit() and len(number) <= 10 else 0
@@ -183,7 +182,7 @@ class Awaited:
         return Answer(twin, source, self.call.command, payload, schema, seconds, traceparent)
 
     def unreadable(self, reason: str) -> CallError:
-        """Count something that came and cannot be read."""
+        """Count a malformed response as received, and return the error for it."""
         twin = next(iter(self._unheard)) if len(self._unheard) == 1 else None
         if twin is None:
             self._nameless_errors += 1
@@ -192,25 +191,25 @@ class Awaited:
         return BadAnswer(f"the gateway pushed an answer that is none: {reason}", twin=twin)
 
     def overdue(self, timeout_s: float, taken: bool) -> list[CallError]:
-        """The endings of what has not come in time.
+        """Return a timeout error for each outstanding response.
 
         Args:
-            timeout_s: how long was waited.
-            taken: whether a gateway took the request.
+            timeout_s: the timeout that elapsed.
+            taken: whether a gateway dequeued the request.
         """
         kind = NoAnswer if taken else NotTaken
         text = f"no answer within {timeout_s:g} s" if taken else "no gateway took the request; is one running?"
         twins: list[int | None] = list(self._unheard)
-        if self._nameless_errors:  # one of them may be what the error was about: nobody knows
+        if self._nameless_errors:  # it is unknown which twins those errors referred to
             twins = [None] * self.missing
         return [kind(text, twin=twin) for twin in twins]
 
 
 def check_timeout(timeout_s: float) -> float:
-    """Return it if a call can wait that long.
+    """Validate and return a call timeout.
 
     Raises:
-        ValueError: it cannot.
+        ValueError: it is not above 0 and at most `TIMEOUT_S_MAX`.
     """
     if not 0 < timeout_s <= TIMEOUT_S_MAX:  # false for nan, too
         raise ValueError(f"a timeout is a number of seconds above 0 and at most {TIMEOUT_S_MAX:g}, not {timeout_s:g}")

@@ -1,11 +1,11 @@
-"""A client on Redis: asks twins through the gateway there, any number of questions at once.
+"""An asyncio RPC client that makes concurrent calls through a gateway's Redis.
 
     async with Client() as client:
         answer = await client.call(7, "calc.add", [1, 2])
         print(answer.json())
 
-All answers come to one list of this client, which nobody else uses; one task pops them. Late answers are thrown
-away, so that nothing is left behind. Works beside any gateway that speaks the Redis API (spec rmb 5.2, 5.4).
+All responses arrive on a private reply list, which one task reads. Late responses are discarded, so no data is left in
+Redis. The client works with any gateway that implements the Redis API (spec rmb 5.2, 5.4).
 """
 
 import asyncio
@@ -36,36 +36,36 @@ from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.url import public_url
 
 REPLY_LIST_PREFIX = "rmb-call."
-"""Our own lists: not under `msgbus.`, where a remote command could name them, nor under the gateway's `rmb:`."""
+"""Key prefix of reply lists: outside `msgbus.`, where a remote command could name them, and the gateway's `rmb:`."""
 
 POP_S_MAX = 20
-"""Longest single wait for an answer, whole seconds. It bounds how long a connection that died stays unnoticed."""
+"""Timeout of one BRPOP, in whole seconds. It bounds how long a dead connection goes undetected."""
 
 PUSH_S_MIN = 1.0
-"""Time for Redis to take a request, also of callers that wait for less. Estimate."""
+"""Minimum time allowed for pushing a request to Redis, even if the call's timeout is shorter. An estimate."""
 
 TAKE_BACK_S_MAX = 5.0
-"""Longest wait for Redis to forget requests that nobody waits for. They expire by themselves. Estimate."""
+"""Timeout for removing abandoned requests from Redis; they expire in any case. An estimate."""
 
 _RECONNECT_S = 0.2
-_LATE_S = 10  # beyond our wait: the request lives a second longer, and the gateway tells of silence some seconds later
+_LATE_S = 10  # grace period: a request outlives its call by a second, and the gateway's timeout error follows
 _LOG = get_logger("client")
 
 
 class Client(Caller):
-    """Asks twins. Use it as an async context manager, or `close` it.
+    """An asyncio RPC client that calls twins through a gateway. Use it as an async context manager, or `close` it.
 
-    It may be used in several event loops, threads and forked processes: in each it has its own connections.
+    It can be shared between event loops, threads and forked processes; each gets its own connections.
     """
 
     def __init__(self, redis_url: str | None = None) -> None:
-        """Connect when it is first needed.
+        """Create the client. It connects on first use.
 
         Args:
-            redis_url: the gateway's Redis; by default the variable RMB_REDIS, else redis://localhost:6379.
+            redis_url: the gateway's Redis; defaults to the variable RMB_REDIS, then redis://localhost:6379.
 
         Raises:
-            ValueError: it is no Redis URL.
+            ValueError: the URL is invalid.
         """
         self._url = redis_url or default_redis()
         self._address = StoreAddress.of(open_redis(self._url))
@@ -84,36 +84,36 @@ class Client(Caller):
     def topic(
         self, name: str, *, last: int = 0, authors: Iterable[int] = (), via: Iterable[int] = (), durable: bool = False
     ) -> Topic:
-        """A topic: `async with client.topic("news") as topic`, then `topic.say(...)` and `async for message in topic`.
+        """Return a pub/sub topic. Subscribe with `async with` and `async for`; publish with `topic.say(...)`.
 
         Args:
-            name: of the topic.
-            last: so many earlier messages first, up to 256, as far as others still keep them.
-            authors: only messages of these twins; by default of all.
-            via: twins that take part, where the gateway cannot find any by itself.
-            durable: also get all that was said while the gateway did not run, as far as others still keep it.
+            name: the topic name.
+            last: first replay up to this many earlier messages (at most 256), if peers still hold them.
+            authors: receive only from these publishers; by default from all.
+            via: twins to join the topic through, if the gateway cannot discover any.
+            durable: also receive messages published while the gateway was down, if peers still hold them.
 
         Raises:
-            ValueError: one of these cannot be used.
+            ValueError: an argument is invalid.
         """
         return Topic(self._url, self._address, name, last=last, authors=authors, via=via, durable=durable)
 
     def order(self, group: str) -> Order:
-        """An ordered list: `async with client.order("bookings") as order`, then `order.send(...)` or iterate over it.
+        """Return the ordered list of a group. Enter it with `async with`, then call `send` or iterate over it.
 
         Raises:
-            ValueError: no group can have this name.
+            ValueError: the group name is invalid.
         """
         return Order(self._url, self._address, group)
 
     async def close(self) -> None:
-        """Stop waiting in this event loop, and leave nothing behind. Closing twice is harmless."""
+        """Close this event loop's connections and remove its reply list. Safe to call more than once."""
         asker = self._asker()
         del self._askers[asyncio.get_running_loop()]
         await asker.close()
 
     def forked(self) -> object:
-        """Begin anew in a child process; returns what belongs to the parent."""
+        """Reset the client in a forked child, and return the parent's state so that it is not finalised."""
         of_parent, self._askers = self._askers, {}
         return of_parent
 
@@ -129,9 +129,9 @@ class Client(Caller):
 
 
 class _LoopClient(Asker):
-    """The client in one event loop, with a list of its own.
+    """The part of a `Client` that belongs to one event loop, with its own connections and reply list.
 
-    Its reader cleans up when it is cancelled: by `close`, or by `asyncio.run` at the end of the event loop.
+    Its reader task cleans up when cancelled, either by `close` or by `asyncio.run` at loop shutdown.
     """
 
     def __init__(self, url: str, address: StoreAddress) -> None:
@@ -164,13 +164,13 @@ class _LoopClient(Asker):
 
     async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         not_taken = frozenset[str]()
-        with contextlib.suppress(*AWAY):  # a store that is away has been or will be noticed
+        with contextlib.suppress(*AWAY):  # other commands report a Redis outage
             async with asyncio.timeout(TAKE_BACK_S_MAX):
                 removals = [self._removal(name, question) for name, question in unanswered.items()]
                 removed = await self._redis.answers_of(removals)
             not_taken = frozenset(name for name, count in zip(unanswered, removed, strict=True) if count == 1)
         self._expect_late(question for name, question in unanswered.items() if name not in not_taken)
-        if self._reader is not None and self._reader.done():  # closed while somebody waited
+        if self._reader is not None and self._reader.done():  # closed during a call
             await self._redis.close()
         return not_taken
 
@@ -183,7 +183,7 @@ class _LoopClient(Asker):
         return request_json(
             reference=reference,
             command=call.command,
-            expiration_s=int(question.timeout_s) + 1,  # whole seconds, and not less than we wait
+            expiration_s=int(question.timeout_s) + 1,  # round up, so that it outlives the timeout
             payload=call.payload.data,
             tags=call.tag,
             sign=call.sign,
@@ -194,7 +194,7 @@ class _LoopClient(Asker):
         )
 
     async def _read(self) -> None:
-        """Pop answers until cancelled. A store that comes back in time is waited for: requests are on their way."""
+        """Pop and dispatch responses until cancelled. Retry through Redis outages, because requests are in flight."""
         try:
             while True:
                 if not self._questions and time.monotonic() > self._late_until_s:
@@ -202,7 +202,7 @@ class _LoopClient(Asker):
                 await self._somebody_waits.wait()
                 try:
                     popped = await self._answers.call(("BRPOP", self._list, POP_S_MAX))
-                except NoPermissionError as error:  # waiting would not help
+                except NoPermissionError as error:  # retrying would not help
                     reason = f"{reason_of(error)}: this user needs the keys {REPLY_LIST_PREFIX}*, where answers come"
                     for question in self._questions.values():
                         question.arrived.put_nowait(StoreUnavailable(public_url(self._url), reason))
@@ -219,10 +219,10 @@ class _LoopClient(Asker):
             await self._redis.close()
 
     async def _remove_list(self) -> None:
-        """Leave nothing behind.
+        """Delete the reply list, or replace it with an expiring tombstone if responses may still arrive.
 
-        An answer that comes later would make the list anew, for nobody. So while requests live whose answer has not
-        come, its name is held by something that is no list: the gateway then treats the answer as undeliverable.
+        A late response would recreate the list and leak it. The tombstone is not a list, so the gateway treats such a
+        response as undeliverable.
         """
         self._expect_late(self._questions.values())
         left_s = self._late_until_s - time.monotonic()

@@ -1,10 +1,10 @@
-"""A client that connects to relays itself, without a gateway and without Redis, as the Go and TypeScript SDKs do.
+"""A client that connects directly to relays, without a gateway or Redis, like the Go and TypeScript SDKs.
 
     async with DirectClient(secret, ["wss://relay.example.org"]) as client:
         print((await client.call(7, "calc.add", [1, 2])).json())
 
-It has a session id of its own, so it may use the identity of a gateway that runs elsewhere (spec rmb 1). It can also
-answer commands. What it has in hand is only in memory: a service that must not lose requests stands behind a gateway
+It has its own session id, so it can share the identity of a gateway that runs elsewhere (spec rmb 1). It can also
+serve commands, but keeps requests only in memory. A service that must not lose requests should run behind a gateway
 (`service.py`).
 """
 
@@ -45,22 +45,22 @@ from rmb_peer.store.url import normal_url
 from rmb_peer.transport.tickets import check_ticket
 
 CONNECT_S_MAX = 30.0
-"""Longest wait for the registry and the first relay. Estimate."""
+"""Timeout for reaching the registry and the first relay. An estimate."""
 
 HANDLING_MAX = 1000
-"""Requests that are answered or wait for their turn; further ones are refused with code 429. Estimate."""
+"""Maximum number of running or queued incoming requests; further ones are rejected with code 429. An estimate."""
 
 SESSION_CHARS_MAX = 64
-"""Longer session ids make tokens that the Go SDK's way of signing spoils (spec rmb 4.1)."""
+"""Maximum length of a session id. Longer ones make tokens that the Go SDK signs incorrectly (spec rmb 4.1)."""
 
 DRAIN_S_MAX = 5.0
-"""Longest wait at the end for what was sent to arrive."""
+"""Timeout at shutdown for running handlers and unacknowledged messages."""
 
 TOO_MANY = 429
-"""As in HTTP."""
+"""The error code for overload, as in HTTP."""
 
 SENT_AWAY_S_MIN = 5.0
-"""A relay that wants us back sooner is waited for: it restarts."""
+"""Shortest retry delay from a relay that counts as a rejection. A shorter one means that the relay is restarting."""
 
 _CONNECT_POLL_S = 0.005
 _DRAIN_POLL_S = 0.02
@@ -68,11 +68,11 @@ _LOG = get_logger("direct")
 
 
 class DirectClient(Asker):
-    """Asks and answers as one twin. Use it as an async context manager.
+    """An RPC client and server that connects directly to relays as one twin. Use it as an async context manager.
 
     Attributes:
-        twin: our own record, once connected.
-        session: our session id.
+        twin: the client's own twin record, once connected.
+        session: the client's session id.
     """
 
     def __init__(
@@ -89,24 +89,24 @@ class DirectClient(Asker):
         any_schema: bool = False,
         least_format: int = 1,
     ) -> None:
-        """Describe it.
+        """Configure the client. It connects when the context is entered.
 
         Args:
-            secret: mnemonic or 0x seed, or the keys made from one.
-            relays: `ws://` or `wss://` URLs, the preferred one first; our record must list them.
-            registry: URL of the registry of twins, or an open one; by default the one that the first relay offers.
-            key_type: scheme of the signing key.
-            session: session id; by default a random one. Two connections with the same one evict each other.
-            register: write our record (with these relays) if there is none yet, or if it says something else. Do not
-                set it where a gateway with the same identity uses other relays.
-            ticket: for relays that ask for one; all relays here are shown the same.
-            known_twins: URL of a Redis that remembers who each twin was, such as a gateway's, or a folder for that.
-                Without it a registry is believed anew by each client. An open `registry` is left as it is.
-            any_schema: take requests whose content type is none, see docs/guides/run-a-gateway.md.
-            least_format: 2 neither sends nor takes the old sealed format, see docs/operations/key-management.md.
+            secret: a mnemonic, a 0x seed, or an `Identity`.
+            relays: `ws://` or `wss://` URLs, the preferred one first; the twin's record must list them.
+            registry: a registry URL or an open registry; defaults to the registry of the first relay.
+            key_type: the signature scheme.
+            session: the session id; random by default. Two connections with the same id evict each other.
+            register: create or update the twin's record with these relays. Do not set it if a gateway with the same
+                identity uses other relays.
+            ticket: the admission ticket, sent to all of these relays.
+            known_twins: a Redis URL (such as a gateway's) or a directory in which to pin the keys of other twins.
+                Without it, each new client trusts the registry again. Ignored if `registry` is already open.
+            any_schema: accept requests whose content type is invalid, see docs/guides/run-a-gateway.md.
+            least_format: 2 disables sending and accepting format 1, see docs/operations/key-management.md.
 
         Raises:
-            ValueError: the secret, a URL or the session id cannot be used.
+            ValueError: the secret, a URL or the session id is invalid.
         """
         super().__init__()
         if not 1 <= len(relays) <= RELAYS_MAX:
@@ -140,11 +140,11 @@ class DirectClient(Asker):
         self.twin: Twin | None = None
 
     async def __aenter__(self) -> Self:
-        """Connect.
+        """Look up the twin in the registry and connect to the relays.
 
         Raises:
-            RelayUnavailable: no relay or registry answers, or it refuses us, or the registry knows no twin with our
-                key.
+            RelayUnavailable: the relays or the registry are unreachable or reject the client, or the registry has no
+                twin with this key.
         """
         connected: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._running = asyncio.create_task(self._run(connected))
@@ -167,7 +167,7 @@ class DirectClient(Asker):
         return self
 
     async def close(self) -> None:
-        """Disconnect. Requests in hand are answered first, and answers may arrive, for some seconds at most."""
+        """Disconnect, after waiting a few seconds at most for running handlers and unacknowledged messages."""
         running, self._running = self._running, None
         if running is None:
             return
@@ -180,10 +180,10 @@ class DirectClient(Asker):
             running.result()
 
     def command(self, name: str, *, concurrency: int = 1, timeout_s: float | None = None) -> Callable[[F], F]:
-        """Decorator: let a function answer a command; see `Service.command`.
+        """Return a decorator that registers a function as the handler of a command; see `Service.command`.
 
         Raises:
-            ValueError: the name cannot be a service's or has a handler already, or a number is out of bounds.
+            ValueError: the name is invalid or already registered, or a limit is out of range.
         """
 
         def register(handler: F) -> F:
@@ -194,11 +194,11 @@ class DirectClient(Asker):
         return register
 
     async def wait_closed(self) -> None:
-        """Answer commands until `close` is called by somebody else, or the connection fails for good."""
+        """Wait until another task calls `close` or the client fails permanently. Commands are served meanwhile."""
         if self._running is not None:
             await asyncio.wait({self._running})
 
-    # --- life ---------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def _run(self, connected: "asyncio.Future[None]") -> None:
         async with self._open_registry() as registry:
@@ -262,18 +262,18 @@ class DirectClient(Asker):
         return any(link.let_in for link in endpoint.pool.status()) or self._refusal() is not None
 
     def _refusal(self) -> str | None:
-        """Why we are connected to no relay, if each has sent us away for longer than a moment."""
+        """Return the reason if every relay has rejected the client with a long retry delay, otherwise `None`."""
         links = [] if self._endpoint is None else self._endpoint.pool.status()
         if not links or any(link.sent_away_s < SENT_AWAY_S_MIN for link in links):
             return None
         return "; ".join(self._troubles())
 
     def _troubles(self) -> list[str]:
-        """How the last connection to each relay ended."""
+        """Return the most recent connection error of each relay that has had one."""
         links = [] if self._endpoint is None else self._endpoint.pool.status()
         return [link.last_error[1] for link in links if link.last_error is not None]
 
-    # --- asking -------------------------------------------------------------------------------------------------------
+    # --- outgoing calls -----------------------------------------------------------------------------------------------
 
     async def _ask(self, asked: Mapping[str, PendingCall]) -> None:
         if self._endpoint is None or self._running is None or self._running.done():
@@ -294,7 +294,7 @@ class DirectClient(Asker):
             uid=uid,
             tags=call.tag,
             timestamp=int(time.time()),
-            expiration=int(question.timeout_s) + 1,  # whole seconds, and not less than we wait
+            expiration=int(question.timeout_s) + 1,  # round up, so that it outlives the timeout
             schema=call.payload.schema,
             plain=call.payload.data,
             once=os.urandom(ONCE_BYTES),
@@ -309,7 +309,7 @@ class DirectClient(Asker):
         return Draft(envelope, failed=failed, signed=call.sign, shared=shared)
 
     async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
-        return frozenset()  # what a relay has read cannot be called back; an answer to it is thrown away
+        return frozenset()  # sent requests cannot be withdrawn; late responses are discarded
 
     def _answered(self, arrival: Arrival) -> None:
         arrival.settle()
@@ -327,10 +327,10 @@ class DirectClient(Asker):
             traceparent=traceparent_of(envelope.traceparent),
         )
 
-    # --- answering ----------------------------------------------------------------------------------------------------
+    # --- incoming requests --------------------------------------------------------------------------------------------
 
     async def _requested(self, arrival: Arrival) -> Answer:
-        """Answer a request. It is settled at the beginning: a handler may take longer than a relay waits."""
+        """Run the handler for a request. Acknowledge it first, because a handler may outlast the relay's timeout."""
         arrival.settle()
         envelope, name = arrival.envelope, arrival.envelope.request.command
         command = self._commands.get(name)
@@ -365,7 +365,7 @@ class DirectClient(Asker):
 
 
 def _proof_of(arrival: Arrival) -> bytes | None:
-    """A signed request as a gateway would push it."""
+    """Return a signed request in the JSON format that a gateway pushes to Redis; `None` if it has no proof."""
     if arrival.proof is None:
         return None
     envelope = arrival.envelope

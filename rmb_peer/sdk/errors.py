@@ -1,25 +1,27 @@
-"""How calls fail, and how handlers say that they cannot answer. Nothing else raises out of the SDK but `ValueError`.
+"""The SDK's exceptions. Apart from these, the SDK raises only `ValueError`.
 
 RmbSdkError
-├── StoreUnavailable       Redis is away or refuses
-├── RelayUnavailable       (direct client) no relay or registry answers
-├── OrderGap               an ordered list lacks messages
-└── CallError              a call ended without an answer: code, text, twin
-    ├── NoAnswer           nobody answered in time
-    │   └── NotTaken       no gateway took the request
+├── StoreUnavailable       Redis is unreachable or rejects the client
+├── RelayUnavailable       (direct client) no relay or registry is reachable
+├── OrderGap               messages are missing from an ordered list
+└── CallError              a call failed; has a code, a message and a twin
+    ├── NoAnswer           the call timed out
+    │   └── NotTaken       no gateway dequeued the request
     ├── MessageExpired     102
     ├── UnknownTwin        103
-    ├── BadAnswer          what came is no answer
-    ├── RelayError         a relay could not deliver it
-    ├── GatewayError       the local gateway could not send it
-    └── RemoteError        the other gateway or its service said no
+    ├── BadAnswer          the response is malformed
+    ├── RelayError         a relay could not deliver the request
+    ├── GatewayError       the local gateway could not send the request
+    └── RemoteError        the remote gateway or service returned an error
+
+Handlers raise `ServiceError` to return an error to the caller.
 """
 
 from typing import ClassVar
 
 EXPIRED = 102
 UNKNOWN_TWIN = 103
-"""Codes of the existing network (spec rmb 5.9)."""
+"""Error codes of the existing network (spec rmb 5.9)."""
 
 BAD_REQUEST = 400
 NOT_FOUND = 404
@@ -28,22 +30,22 @@ BAD_ANSWER = 422
 FAILED = 500
 STOPPED = 503
 TOOK_TOO_LONG = 504
-"""These as in HTTP, so that nobody has to look them up."""
+"""Error codes with their HTTP meanings."""
 
 
 TEXT_CHARS_MAX = 4096
-"""Longest text of an error: people read it."""
+"""Maximum length of an error message."""
 
 
 class RmbSdkError(Exception):
-    """Anything that the SDK raises."""
+    """The base class of the SDK's errors."""
 
 
 class StoreUnavailable(RmbSdkError):
-    """Redis cannot be used; the text says where it was looked for, without its password, and why.
+    """Redis is unreachable or rejects the client. The message has the URL (without its password) and the reason.
 
     Attributes:
-        reason: why.
+        reason: the cause of the failure.
     """
 
     def __init__(self, public_url: str, reason: str) -> None:
@@ -52,15 +54,15 @@ class StoreUnavailable(RmbSdkError):
 
 
 class RelayUnavailable(RmbSdkError):
-    """No relay, or no registry of twins, can be used; the text says why."""
+    """No relay, or the twin registry, is available. The message gives the reason."""
 
 
 class OrderGap(RmbSdkError):
-    """An ordered list is not the whole order at this place.
+    """A gap or discontinuity in an ordered list.
 
     Attributes:
-        text: why.
-        missed: the numbers that are no longer kept; none if the cluster was replaced or recovered.
+        text: the reason.
+        missed: the sequence numbers that are no longer retained; empty if the cluster was replaced or recovered.
     """
 
     def __init__(self, text: str, missed: range) -> None:
@@ -70,14 +72,15 @@ class OrderGap(RmbSdkError):
 
 
 class CallError(RmbSdkError):
-    """A call ended without an answer.
+    """The base class of errors for a failed call.
 
     Attributes:
-        code: wire code, or one of HTTP's that says the same.
-        text: for people.
-        twin: who was asked; `None` when that cannot be told (several were, and the error does not say which).
-        source: who says so: `<twin>` or `<twin>:<session>`; "0" is a relay, "" the local gateway or this library.
-        seconds: how long the error took to come; 0 when nothing came.
+        code: the wire error code, or an equivalent HTTP status.
+        text: the error message.
+        twin: the twin that was called; `None` if the call had several and the error does not identify one.
+        source: the error's origin: `<twin>` or `<twin>:<session>`, "0" for a relay, "" for the local gateway or this
+            library.
+        seconds: time until the error arrived; 0 if nothing arrived.
     """
 
     default_code: ClassVar[int] = FAILED
@@ -93,29 +96,29 @@ class CallError(RmbSdkError):
 
 
 class NoAnswer(CallError):
-    """Nobody answered in time."""
+    """The call timed out without a response."""
 
     default_code = TIMED_OUT
 
 
 class NotTaken(NoAnswer):
-    """No gateway took the request from Redis in time; it has been taken back and will not be sent."""
+    """No gateway dequeued the request in time. It has been removed from Redis and will not be sent."""
 
 
 class MessageExpired(CallError):
-    """The message's life was over before it could be handled."""
+    """The message expired before it could be handled."""
 
     default_code = EXPIRED
 
 
 class UnknownTwin(CallError):
-    """There is no such twin."""
+    """The destination twin is not in the registry."""
 
     default_code = UNKNOWN_TWIN
 
 
 class BadAnswer(CallError):
-    """What came back cannot be read."""
+    """The response is malformed."""
 
     default_code = BAD_ANSWER
 
@@ -129,21 +132,21 @@ class GatewayError(CallError):
 
 
 class RemoteError(CallError):
-    """The other gateway refused the request, or its service answered with an error."""
+    """The remote gateway rejected the request, or its service returned an error."""
 
 
 class ServiceError(Exception):
-    """Raised by a handler: the asker gets this code and text instead of an answer."""
+    """An exception that a handler raises to return an error code and message to the caller."""
 
     def __init__(self, code: int, text: str) -> None:
-        """Say no.
+        """Create the error.
 
         Args:
-            code: a number from 0 to 2**32 - 1; those from 400 to 599 should mean what they mean in HTTP.
-            text: for people; it travels unencrypted. More than 4,096 characters are cut off.
+            code: 0 to 2**32 - 1; codes from 400 to 599 should have their HTTP meanings.
+            text: the error message. It is sent unencrypted and truncated to 4,096 characters.
 
         Raises:
-            ValueError: the code is out of range, or the text cannot be written as UTF-8.
+            ValueError: the code is out of range, or the message cannot be encoded as UTF-8.
         """
         text.encode()
         if not 0 <= code < 2**32:
@@ -154,19 +157,19 @@ class ServiceError(Exception):
 
 
 def call_error(source: str, code: int, text: str, twin: int | None, seconds: float) -> CallError:
-    """The exception for an error answer.
+    """Create the `CallError` subclass that matches an error response.
 
     Args:
-        source: see `CallError`.
-        code: as it came.
-        text: as it came.
-        twin: who was asked, when known.
-        seconds: how long it took.
+        source: the error's origin, see `CallError`.
+        code: the received error code.
+        text: the received error message.
+        twin: the twin that was called, if known.
+        seconds: time until the error arrived.
     """
     kind: type[CallError]
     if code == UNKNOWN_TWIN and source == "":
         kind = UnknownTwin
-    elif code == TOOK_TOO_LONG and source == "":  # our gateway's word for silence
+    elif code == TOOK_TOO_LONG and source == "":  # the local gateway's timeout error
         kind = NoAnswer
     elif code == EXPIRED:
         kind = MessageExpired

@@ -1,7 +1,7 @@
-"""Keeps `sys.exit()` in a task that a handler has started from ending the service.
+"""Containment of `sys.exit()` in tasks started by a handler, so that it does not stop the service.
 
-asyncio hands `SystemExit` of any task to whoever runs the event loop, past whoever waits for that task. And `gather`,
-`wait_for` and task groups all start tasks. So the loop gets a task factory, which leaves all other tasks alone.
+asyncio propagates `SystemExit` from any task out of the event loop, bypassing the code that awaits the task. `gather`,
+`wait_for` and task groups all start tasks. A task factory therefore wraps the tasks of handlers, and no others.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ class TaskExited(RuntimeError):
 
 
 async def containing_exits(handling: Awaitable[T]) -> T:
-    """Run a handler. Its tasks, and theirs, raise `TaskExited` in place of `SystemExit`."""
+    """Await a handler so that all tasks it starts, directly or not, raise `TaskExited` instead of `SystemExit`."""
     loop = asyncio.get_running_loop()
     if not isinstance(factory := loop.get_task_factory(), _TaskFactory):
         loop.set_task_factory(_TaskFactory(factory))
@@ -27,11 +27,11 @@ async def containing_exits(handling: Awaitable[T]) -> T:
     try:
         return await handling
     finally:
-        _IN_HANDLER.set(False)  # `reset` fails when a forgotten task is collected
+        _IN_HANDLER.set(False)  # `reset` would fail when an abandoned task is garbage-collected
 
 
 class _TaskFactory:
-    """In front of the program's own, if it has one."""
+    """A task factory that converts `SystemExit` in handler tasks, and delegates to any existing factory."""
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner or (lambda loop, work, **options: asyncio.Task(work, loop=loop, **options))
@@ -40,7 +40,7 @@ class _TaskFactory:
         if not (_IN_HANDLER.get() and asyncio.iscoroutine(work)):
             return self._inner(loop, work, **options)
         task = self._inner(loop, _without_exit(work), **options)
-        task.add_done_callback(lambda _: work.close())  # cancelled before its first step, it was "never awaited"
+        task.add_done_callback(lambda _: work.close())  # avoids "never awaited" if cancelled before it starts
         return task
 
 

@@ -1,7 +1,7 @@
-"""Keeps clients usable in forked processes, such as the workers of a web server that loads its application first.
+"""Fork safety for clients, for example in the workers of a pre-forking web server.
 
-A child inherits connections and event loops that its parent goes on using. Even closing them there would disturb the
-parent, which shares the selector; so they are set aside, and the client begins anew.
+A child inherits connections and event loops that its parent still uses. Even closing them would disturb the parent,
+which shares the selector. The child therefore keeps them unused and creates its own.
 """
 
 import os
@@ -10,20 +10,20 @@ from weakref import WeakSet
 
 
 class Forkable(Protocol):
-    """Something with connections of its own."""
+    """An object whose connections must be reset in a forked child."""
 
     def forked(self) -> object:
-        """Begin anew in a child process; returns what belongs to the parent."""
+        """Reset the object in a forked child, and return the parent's state so that it is not finalised."""
         ...
 
 
 _alive: WeakSet[Forkable] = WeakSet()
 _of_parents: list[object] = []
-"""Never released: their finalisers would close them."""
+"""State inherited from the parent process. Never released, because finalisers would close the parent's connections."""
 
 
 def watch(client: Forkable) -> None:
-    """Call `forked` in each child process, as long as the client exists."""
+    """Register a client, by weak reference, so that its `forked` method is called in each child process."""
     _alive.add(client)
 
 

@@ -1,4 +1,4 @@
-"""Commands and the functions that answer them, for requests from Redis and from relays alike."""
+"""Registration and execution of command handlers, shared by `Service` and `DirectClient`."""
 
 import asyncio
 import inspect
@@ -20,13 +20,13 @@ from rmb_peer.sdk.tracing import handling
 keep_former_names(__name__)
 
 CONCURRENCY_MAX = 256
-"""Requests of one command that are worked on at the same time. Estimate."""
+"""Maximum number of concurrent requests per command. An estimate."""
 
 COMMANDS_MAX = 256
-"""Commands of one service: each waits on a connection of its own. Estimate."""
+"""Maximum number of commands per service; each needs its own Redis connection. An estimate."""
 
 Handler = Callable[["Request"], Any]
-"""Answers a request: an async function, or a plain one, which runs in a thread."""
+"""A request handler: an async function, or a synchronous one that runs in a thread."""
 
 F = TypeVar("F", bound=Handler)
 _LOG = get_logger("service")
@@ -34,19 +34,19 @@ _LOG = get_logger("service")
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a handler is asked.
+    """An incoming request, as passed to a handler.
 
     Attributes:
-        source: who asks, `<twin>` or `<twin>:<session>`; the gateway has verified it.
-        command: the command.
-        payload: the bytes.
-        schema: their content type, when the asker said.
-        tag: the asker's tag.
-        uid: the request's id.
-        ends_at_s: Unix time after which nobody waits for the answer.
-        sealed: whether the payload was encrypted on its way; `None` where the gateway does not say it.
-        traceparent: the trace that the asker named (W3C trace context); give it to calls that this request causes.
-        proof: if the asker signed it: the request as JSON, which `rmb-peer keys verify` checks.
+        source: the caller's address, `<twin>` or `<twin>:<session>`, verified by the gateway.
+        command: the command name.
+        payload: the request bytes.
+        schema: the payload's content type, if the caller set one.
+        tag: the caller's tag.
+        uid: the request id.
+        ends_at_s: the request's deadline, in Unix seconds.
+        sealed: whether the payload was encrypted in transit; `None` if the gateway does not report it.
+        traceparent: the caller's W3C trace context; pass it to calls made for this request.
+        proof: the request as JSON for `rmb-peer keys verify`, if the caller signed it.
     """
 
     source: str
@@ -62,14 +62,14 @@ class Request:
 
     @property
     def twin(self) -> int:
-        """The twin that asks."""
+        """The caller's twin id."""
         return int(self.source.partition(":")[0])
 
     def json(self) -> Any:
-        """The payload as a JSON value; an empty one is `None`.
+        """Decode the payload as JSON. An empty payload is `None`.
 
         Raises:
-            ServiceError: it is no JSON; unless the handler catches it, the asker hears that with code 400.
+            ServiceError: the payload is not JSON; if uncaught, the caller gets error 400.
         """
         try:
             return decode_json(self.payload)
@@ -77,10 +77,10 @@ class Request:
             raise ServiceError(BAD_REQUEST, str(error)) from None
 
     def text(self) -> str:
-        """The payload as text.
+        """Decode the payload as UTF-8.
 
         Raises:
-            ServiceError: it is no UTF-8; see `json`.
+            ServiceError: the payload is not UTF-8; if uncaught, the caller gets error 400.
         """
         try:
             return self.payload.decode()
@@ -90,7 +90,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class HandlerResult:
-    """How a handler ended: with a payload, or with an error; and in which trace."""
+    """The result of a handler: a payload or an error, and the trace context."""
 
     payload: Payload
     error: tuple[int, str] | None = None
@@ -99,14 +99,14 @@ class HandlerResult:
 
 @dataclass(slots=True)
 class Command:
-    """One command and who answers it.
+    """A command name with its handler and limits.
 
     Attributes:
-        name: the command.
-        handler: see `Handler`.
-        concurrency: requests that are worked on at the same time.
-        timeout_s: longest run; `None` sets no limit.
-        retries: see `queues.leases`; `None` is the service's default. Only services on Redis use it.
+        name: the command name.
+        handler: the function that handles requests.
+        concurrency: maximum number of concurrent requests.
+        timeout_s: the handler timeout; `None` for no limit.
+        retries: maximum redeliveries (see `queues.leases`); `None` for the service's default. Used only by `Service`.
     """
 
     name: str
@@ -117,9 +117,9 @@ class Command:
     _threads: ThreadPoolExecutor | None = field(default=None, repr=False)
 
     async def answer(self, request: Request) -> HandlerResult:
-        """Run the handler; whatever it does, there is an outcome. `sys.exit` ends the request, not the service.
+        """Run the handler and return its result. Exceptions, timeouts and `sys.exit` become error results.
 
-        A plain function that exceeds its time goes on in its thread, because nothing can stop it; the asker is told.
+        A synchronous handler that times out keeps running, because threads cannot be stopped; the caller gets an error.
         """
         with handling(request.command, request.source, request.traceparent) as span:
             result = await self._ended(request)
@@ -138,24 +138,24 @@ class Command:
             if task is not None and task.cancelling():
                 raise
             _LOG.exception("a handler failed", extra=self._about(request))
-            return _broken("CancelledError")  # not we were cancelled, but something that the handler waited for
+            return _broken("CancelledError")  # something that the handler awaited was cancelled, not this task
         except (KeyboardInterrupt, GeneratorExit):
             raise
-        except BaseException as error:  # noqa: BLE001 - it is logged, and the asker hears of it
+        except BaseException as error:  # noqa: BLE001 - logged, and reported to the caller
             if isinstance(error, TimeoutError) and limit.expired():
                 return HandlerResult(Payload(b""), (TOOK_TOO_LONG, "the service took too long"))
             _LOG.exception("a handler failed", extra=self._about(request))
             return _broken("SystemExit" if isinstance(error, TaskExited) else type(error).__name__)
 
     def close(self) -> None:
-        """Let threads end; those that still run are not waited for."""
+        """Shut down the handler's thread pool without waiting for running threads."""
         if self._threads is not None:
             self._threads.shutdown(wait=False, cancel_futures=True)
             self._threads = None
 
     async def _call(self, request: Request) -> object:
         if inspect.iscoroutinefunction(self.handler) or inspect.iscoroutinefunction(
-            getattr(self.handler, "__call__", None)  # noqa: B004 - an object with an async `__call__` is one, too
+            getattr(self.handler, "__call__", None)  # noqa: B004 - also accept objects with an async `__call__`
         ):
             return await containing_exits(self.handler(request))
         if self._threads is None:
@@ -167,7 +167,7 @@ class Command:
     def _in_thread(self, request: Request) -> object:
         try:
             return self.handler(request)
-        except StopIteration as error:  # of `next`; a future cannot hold it, and would never end
+        except StopIteration as error:  # a future cannot hold StopIteration and would never complete
             raise RuntimeError("the handler raised StopIteration") from error
 
     def _about(self, request: Request) -> dict[str, object]:
@@ -175,29 +175,28 @@ class Command:
 
 
 def _broken(kind: str) -> HandlerResult:
-    """The kind alone: its text may hold what is nobody's business, and errors travel unencrypted."""
+    """Return an error 500 that names only the exception type: its message may be sensitive, and is not encrypted."""
     return HandlerResult(Payload(b""), (FAILED, f"the service failed: {kind}"))
 
 
 class Commands:
-    """The commands of one service, by name."""
+    """The command handlers of one service, by name."""
 
     def __init__(self) -> None:
-        """Begin with none."""
         self._commands: dict[str, Command] = {}
 
     def __iter__(self) -> Iterator[Command]:
         return iter(list(self._commands.values()))
 
     def get(self, name: str) -> Command | None:
-        """The command, if there is one of this name."""
+        """Return the command with this name, or `None`."""
         return self._commands.get(name)
 
     def add(self, command: Command) -> None:
-        """Add one.
+        """Register a command.
 
         Raises:
-            ValueError: the name cannot be a service's, exists already, or a number is out of bounds.
+            ValueError: the name is invalid or already registered, or a limit is out of range.
         """
         check_service_command(command.name)
         if command.name in self._commands:
@@ -211,16 +210,16 @@ class Commands:
         self._commands[command.name] = command
 
     def close(self) -> None:
-        """Let the threads of all commands end."""
+        """Shut down the thread pools of all commands."""
         for command in self._commands.values():
             command.close()
 
 
 def check_service_command(name: str) -> None:
-    """Refuse names that no request for a service can have.
+    """Check that a service may register this command name.
 
     Raises:
-        ValueError: says why.
+        ValueError: the name is invalid or reserved for the gateway.
     """
     try:
         check_command(name)

@@ -1,9 +1,8 @@
-"""Takes entries from Redis lists under leases, and ends each together with its answer (docs/guides/leases.md).
+"""A reliable queue consumer: dequeues entries from Redis lists under leases (docs/guides/leases.md).
 
-A `LeaseHeartbeat` says that this process lives. A `Slot` has one entry in hand at a time: it takes it with a move into
-its lease list,
-lets it be handled, and ends it with one atomic script, which does nothing when the lease was lost meanwhile: then
-somebody else answers. Redis may go away and come back at any point; what is in hand is kept.
+A `LeaseHeartbeat` keeps this process's leases alive. A `Slot` processes one entry at a time: it moves the entry to its
+lease list, runs the handler, then acknowledges the entry and pushes the response in one atomic script. The script does
+nothing if the lease was lost, because another worker then responds. An entry in progress survives Redis outages.
 """
 
 import asyncio
@@ -31,29 +30,29 @@ from rmb_peer.store.library import AWAY, open_redis
 keep_former_names(__name__)
 
 TAKE_S_MAX = 20
-"""Longest single wait for an entry, whole seconds. It bounds how long a connection that died stays unnoticed."""
+"""Timeout of one BLMOVE, in whole seconds. It bounds how long a dead connection goes undetected."""
 
 TAKE_ASLEEP_S_MAX = 1
-"""The same where the user may not wake a waiting connection: stopping takes so long."""
+"""Timeout of one BLMOVE if the Redis user may not run CLIENT UNBLOCK. Shutdown can take this long."""
 
 BEATS_PER_LEASE = 3
-"""Heartbeats within the life of one: two may fail."""
+"""Heartbeats per lease period, so that two may fail."""
 
 PART_S_MAX = 2.0
-"""Longest wait at the end for Redis to hear that we are gone; otherwise it finds out by itself."""
+"""Timeout for deregistering the worker at shutdown. If that fails, its heartbeat key expires."""
 
-_UNBLOCK_S = 0.05  # between attempts to wake a slot that waits: the first may come just before it begins to wait
+_UNBLOCK_S = 0.05  # CLIENT UNBLOCK is retried, because it may arrive just before the slot blocks
 _LOG = get_logger("serve")
 
 
 @dataclass(frozen=True, slots=True)
 class LeaseEnding:
-    """How an entry is to end.
+    """The response to push, and any dead letter to record, when a leased entry is acknowledged.
 
     Attributes:
-        reply_list: where the answer goes.
-        answer: JSON; empty when nobody can be told.
-        dead_because: reason for a dead letter; empty for none.
+        reply_list: the list that receives the response.
+        answer: the response as JSON; empty if there is no known caller.
+        dead_because: the reason for dead-lettering the entry; empty for none.
     """
 
     reply_list: str
@@ -62,7 +61,7 @@ class LeaseEnding:
 
 
 class Slot:
-    """One entry in hand at a time."""
+    """A consumer that leases and processes one queue entry at a time."""
 
     def __init__(
         self,
@@ -72,17 +71,17 @@ class Slot:
         handle: Callable[[bytes], Awaitable[LeaseEnding]],
         stopped: Callable[[bytes], LeaseEnding],
     ) -> None:
-        """Make a slot; `run` starts it.
+        """Create the slot. `run` starts it.
 
         Args:
-            url: Redis.
-            lease: its own; nobody else uses this name.
-            heart: of this process.
-            handle: works on an entry. It does not raise; it is cancelled when the lease is lost.
-            stopped: the ending of an entry whose handling was cut short by `abort`.
+            url: the Redis URL.
+            lease: a lease list for this slot's exclusive use.
+            heart: this process's heartbeat.
+            handle: processes an entry. It must not raise, and is cancelled if the lease is lost.
+            stopped: returns the result for an entry whose processing was interrupted by `abort`.
 
         Raises:
-            ValueError: `url` is no Redis URL.
+            ValueError: `url` is not a valid Redis URL.
         """
         self.lease = lease
         self._url = url
@@ -94,19 +93,19 @@ class Slot:
         self._end = self._redis.register_script(script_source("finish.lua"))
         self._stopping = asyncio.Event()
         self._aborting = asyncio.Event()
-        self._own_id: int | None = None  # 0 where nobody may wake us
+        self._own_id: int | None = None  # Redis client id; 0 if CLIENT UNBLOCK is not permitted
         self._waiting_as: int | None = None
-        self._unsure = False  # whether an entry may lie in our lease list that we have not seen
+        self._unsure = False  # whether the lease list may hold an entry whose reply was lost
         self._task: asyncio.Future[LeaseEnding] | None = None
         self._lost = False
 
     @property
     def in_hand(self) -> object | None:
-        """Stands for the entry that is being handled; another one for each."""
+        """An opaque token that is unique to the entry being processed; `None` when idle."""
         return self._task
 
     async def run(self) -> None:
-        """Work until `stop`."""
+        """Dequeue and process entries until `stop` is called."""
         try:
             while not self._stopping.is_set():
                 entry = await self._take()
@@ -116,7 +115,7 @@ class Slot:
             await self._redis.aclose()
 
     async def stop(self) -> None:
-        """Take nothing new, and wake the slot if it waits. `run` ends when the entry in hand has ended."""
+        """Stop dequeuing and unblock the slot's connection. `run` returns once the current entry is finished."""
         self._stopping.set()
         if self._waiting_as is None:
             return
@@ -126,25 +125,25 @@ class Slot:
                 async with asyncio.timeout(ANSWER_S_MAX):
                     await client.client_unblock(self._waiting_as)
                 await asyncio.sleep(_UNBLOCK_S)
-        except AWAY as error:  # the slot's own connection fails as well, or its wait ends by itself
+        except AWAY as error:  # the slot's connection fails too, or its wait times out
             event(_LOG, logging.WARNING, "cannot wake a worker that waits", reason=str(error))
         finally:
             await client.aclose()
 
     def abort(self) -> None:
-        """Cut short what is being handled, and let go of an answer that cannot be pushed. Use it after `stop`."""
+        """Cancel the running handler, and stop retrying a response that cannot be pushed. Call after `stop`."""
         self._aborting.set()
         if self._task is not None:
             self._task.cancel()
 
     def lost(self) -> None:
-        """Our lease has been taken away: what we have in hand belongs to somebody else now."""
+        """Cancel the running handler, because the lease was lost and the entry may go to another worker."""
         if self._task is not None:
             self._lost = True
             self._task.cancel()
 
     async def _take(self) -> bytes | None:
-        """The oldest entry, now in our lease list; `None` when there was none for a while, or on `stop`."""
+        """Move the oldest queue entry to the lease list and return it. Return `None` on timeout or `stop`."""
         patience = Patience(self._url)
         while not self._stopping.is_set():
             try:
@@ -157,9 +156,9 @@ class Slot:
                     self._own_id = await self._find_own_id()
                 if self._stopping.is_set():
                     break
-                self._waiting_as = self._own_id or None  # from here on `stop` wakes us
+                self._waiting_as = self._own_id or None  # from here on `stop` can unblock this connection
                 take_s_max = TAKE_S_MAX if self._own_id else TAKE_ASLEEP_S_MAX
-                self._unsure = True  # until the answer is here
+                self._unsure = True  # until the reply arrives
                 async with asyncio.timeout(take_s_max + ANSWER_S_MAX):
                     moved = await cast(
                         Awaitable[bytes | None],
@@ -167,7 +166,7 @@ class Slot:
                     )
                 self._unsure = False
                 if moved is not None and not self._heart.fresh and await self._held() != moved:
-                    moved = None  # we were paused: by now a janitor has returned it
+                    moved = None  # this process stalled, and a janitor has requeued the entry
             except AWAY as error:
                 self._own_id = None
                 self._waiting_as = None
@@ -180,11 +179,11 @@ class Slot:
         return None
 
     async def _find_own_id(self) -> int:
-        """By which `stop` can wake our connection; 0 where this user may not do that, as at many hosts."""
+        """Return the connection's id for CLIENT UNBLOCK, or 0 if that is denied, as on many hosted servers."""
         async with asyncio.timeout(ANSWER_S_MAX):
             try:
                 own_id = int(await self._redis.client_id())
-                await self._redis.client_unblock(own_id)  # it does not wait, so this only tries the right
+                await self._redis.client_unblock(own_id)  # only tests the permission
             except ResponseError:
                 return 0
         return own_id
@@ -227,33 +226,33 @@ class Slot:
                 async with asyncio.timeout(ANSWER_S_MAX):
                     ended = await self._end(keys=names, args=values)
             except AWAY as error:
-                self._own_id = None  # the next connection has another one
+                self._own_id = None  # the next connection has a different id
                 if self._aborting.is_set():
-                    # It stays in our lease list, and goes back to its queue when our heartbeat is gone.
+                    # The entry stays in the lease list and is requeued when the heartbeat expires.
                     event(_LOG, logging.ERROR, "stopped before an answer could be pushed", reason=str(error))
                     return
                 await patience.pause(error, self._aborting)
             else:
                 patience.done()
-                if not ended and attempt == 0:  # else an attempt that seemed to fail may have ended it
+                if not ended and attempt == 0:  # an earlier attempt may have succeeded despite its error
                     event(_LOG, logging.WARNING, "answer dropped: the lease was lost", lease=self.lease.list_name)
                 return
 
 
 class LeaseHeartbeat:
-    """Says that this process lives, and notices when it was thought dead."""
+    """The heartbeat that keeps this process's leases alive and detects lost leases."""
 
     def __init__(
         self, redis: Redis, url: str, worker: str, lease_s: float, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """Set up; the first `beat` makes the worker known.
+        """Configure the heartbeat. The first `beat` registers the worker.
 
         Args:
-            redis: client without response decoding; not closed here.
-            url: of that Redis, for messages.
-            worker: name of this process, new for each run.
-            lease_s: how long one heartbeat lives.
-            clock: monotonic seconds.
+            redis: a client without response decoding; the caller closes it.
+            url: the Redis URL, for log messages.
+            worker: a unique name for this run of the process.
+            lease_s: time to live of the heartbeat key.
+            clock: returns monotonic seconds.
         """
         self.worker = worker
         self._redis = redis
@@ -265,11 +264,11 @@ class LeaseHeartbeat:
 
     @property
     def fresh(self) -> bool:
-        """Whether the last heartbeat certainly still lives."""
+        """Whether the last heartbeat is certain not to have expired."""
         return self._last_s is not None and self._clock() - self._last_s < self._lease_s
 
     async def begin(self, slots: Sequence[Slot], retries: dict[str, int], unless: asyncio.Event) -> None:
-        """Make the worker and its settings known, waiting for Redis unless `unless` is set."""
+        """Register the worker and its retry limits in Redis. Retry until that succeeds or `unless` is set."""
         self._slots = slots
         patience = Patience(self._url)
         while not unless.is_set():
@@ -284,7 +283,7 @@ class LeaseHeartbeat:
                 return
 
     async def run(self) -> None:
-        """Beat until cancelled."""
+        """Send heartbeats periodically until cancelled."""
         pause_s = self._lease_s / BEATS_PER_LEASE
         failed = False
         while True:
@@ -304,10 +303,10 @@ class LeaseHeartbeat:
                 failed = True
 
     async def beat(self) -> None:
-        """One heartbeat, and a look at what we have in hand.
+        """Renew the heartbeat key, and cancel the handlers of slots whose leases were lost.
 
         Raises:
-            RedisError, OSError, TimeoutError: Redis is away.
+            RedisError, OSError, TimeoutError: Redis is unavailable.
         """
         began_s = self._clock()
         busy = [(slot, slot.in_hand) for slot in self._slots if slot.in_hand is not None]
@@ -323,11 +322,11 @@ class LeaseHeartbeat:
             answers = await pipe.execute()
         self._last_s = began_s
         for (slot, in_hand), held in zip(busy, answers[len(answers) - len(busy) :], strict=True):
-            if not held and slot.in_hand is in_hand:  # it was in hand before and after Redis was asked
+            if not held and slot.in_hand is in_hand:  # the same entry was in progress before and after the query
                 slot.lost()
 
     async def part(self) -> None:
-        """Say that this worker is gone; what it still holds goes back to its queue at the next sweep."""
+        """Deregister the worker, so that the next janitor sweep requeues any entries that it still holds."""
         with contextlib.suppress(*AWAY):
             async with asyncio.timeout(PART_S_MAX):
                 await self._redis.delete(keys.ALIVE_PREFIX + self.worker)

@@ -1,4 +1,4 @@
-"""Ordered lists: the same messages in the same sequence on every gateway of a group.
+"""Ordered lists (total order broadcast): every gateway of a group receives the same messages in the same order.
 
 async with Client() as client, client.order("bookings") as order:
     number = await order.send({"seat": "12A"})
@@ -32,22 +32,22 @@ from rmb_peer.store.url import public_url
 
 TIMEOUT_S = 30.0
 OPEN_MAX = 2048
-"""Messages of one object that wait for their number; the list of their receipts must hold them all."""
+"""Maximum number of unconfirmed sends per `Order`. The receipt list must be able to hold all their receipts."""
 
 _WAIT_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class OrderedMessage:
-    """A message in its place.
+    """A message from an ordered list, with its sequence number.
 
     Attributes:
-        number: the same on every gateway. Numbers grow; other groups of the cluster have those in between.
+        number: the sequence number, the same on every gateway. Numbers increase, with gaps for other groups.
         twin: the sender's twin id, as claimed by `member`; it is not signed.
-        payload: the bytes.
-        schema: their content type, when the sender said.
+        payload: the message bytes.
+        schema: the payload's content type, if the sender set one.
         reference: the sender's `ref`.
-        agreed_at_s: Unix time by the clock of the member that led.
+        agreed_at_s: the commit time in Unix seconds, by the leader's clock.
         member: the px member that submitted it, authenticated by its certificate; `None` from older gateways.
     """
 
@@ -60,23 +60,22 @@ class OrderedMessage:
     member: str | None = None
 
     def json(self) -> Any:
-        """The payload as a JSON value; raises `ValueError` if it is none."""
+        """Decode the payload as JSON. Raise `ValueError` if it is invalid."""
         return decode_json(self.payload)
 
     def text(self) -> str:
-        """The payload as text; raises `UnicodeDecodeError` if it is no UTF-8."""
+        """Decode the payload as UTF-8. Raise `UnicodeDecodeError` if it is invalid."""
         return self.payload.decode()
 
 
 class Order:
-    """One group. Use it as an async context manager; `send` to it, or iterate over it.
+    """The ordered list of one group. Use it as an async context manager; `send` to it or iterate over it.
 
     Attributes:
-        group: its name.
+        group: the group name.
     """
 
     def __init__(self, url: str, address: StoreAddress, group: str) -> None:
-        """See `Client.order`."""
         try:
             self.group = check_group(group)
         except BadRequest as error:
@@ -94,13 +93,13 @@ class Order:
         self._open: dict[str | None, asyncio.Future[OrderedEntry]] = {}
         self._collecting: asyncio.Task[None] | None = None
         self._in_hand: bytes | None = None
-        self._recent: OrderedDict[int, int] = OrderedDict()  # by number, the hashes of the entries that were yielded
+        self._recent: OrderedDict[int, int] = OrderedDict()  # hashes of recently yielded entries, by number
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, failure: type[BaseException] | None, *_: object) -> None:
-        """The last message counts as read, unless the block ends with an exception."""
+        """Acknowledge the last yielded message, unless the block raised an exception, and close the connections."""
         try:
             if failure is None and self._in_hand is not None:
                 await self._call(("LREM", self._list, -1, self._in_hand))
@@ -108,7 +107,7 @@ class Order:
             await self.close()
 
     async def close(self) -> None:
-        """Release the connections, for those who only `send`, without `async with`."""
+        """Close the connections. Needed only when `send` is used without `async with`."""
         if self._collecting is not None:
             await end_tasks([self._collecting])
             with contextlib.suppress(StoreUnavailable):
@@ -117,22 +116,22 @@ class Order:
             await client.close()
 
     async def send(self, value: object, *, timeout_s: float = TIMEOUT_S) -> int:
-        """Put a message into the order. Calls that overlap keep the sequence in which they began.
+        """Append a message to the ordered list and wait for its commit. Concurrent calls keep their start order.
 
         Args:
-            value: a `Payload`, bytes, or anything that JSON can hold.
-            timeout_s: how long to wait for the number.
+            value: a `Payload`, bytes, or a JSON-serialisable value.
+            timeout_s: how long to wait for the commit.
 
         Returns:
-            its number; 0 if the cluster has it, but has forgotten under which.
+            the sequence number; 0 if the message is committed but the cluster no longer knows its number.
 
         Raises:
-            ValueError: the value is something else.
-            NotTaken: no gateway took it in time. It has been taken back, and may be sent again.
-            NoAnswer: the gateway has it, and orders it as soon as it can, unless the store has lost
-                it. Look for it in the list before you send it again.
-            GatewayError: the gateway refuses, for example because it is too large.
-            StoreUnavailable: Redis cannot be used.
+            ValueError: the value cannot be encoded.
+            NotTaken: no gateway dequeued the message in time. It was withdrawn and is safe to resend.
+            NoAnswer: the gateway has the message and will commit it when it can, unless Redis has lost it. Look for it
+                in the list before resending.
+            GatewayError: the gateway rejected the message, for example because it is too large.
+            StoreUnavailable: Redis is unavailable.
         """
         payload, reference = encode(value), uuid.uuid4().hex
         raw = write_request(OrderedRequest(reference, self.group, payload.data, payload.schema, self._reply_to))
@@ -154,16 +153,16 @@ class Order:
         return entry.number or 0
 
     async def __aiter__(self) -> AsyncIterator[OrderedMessage]:
-        """The messages of this gateway's list, for one reader at a time. A store that goes away is waited for.
+        """Yield the messages in this gateway's list, retrying through Redis outages. Use one reader at a time.
 
-        A message leaves the list when the next one is asked for: a reader that dies gets it once more. Entries
-        that this object has yielded, and that return because the store went back, are skipped.
+        Delivery is at-least-once: a message is removed when the next one is requested, so it is redelivered after a
+        crash. Entries that this object has already yielded are skipped if a Redis rollback restores them.
 
         Raises:
-            OrderGap: the list lacks messages here, or its numbers go back. Iterate again to go on behind them.
-            BadAnswer: something else than a gateway pushed to the list. Iterate again to drop it.
-            GatewayError: the gateway does not fill this list.
-            StoreUnavailable: Redis cannot be used at the start.
+            OrderGap: messages are missing, or the numbers went backwards. Iterate again to continue.
+            BadAnswer: an entry was not written by a gateway. Iterate again to drop it.
+            GatewayError: the gateway does not receive this group.
+            StoreUnavailable: Redis is unavailable at the start.
         """
         await self._check_filled()
         store = RetryingStore(self._reads)
@@ -203,7 +202,7 @@ class Order:
         return OrderedMessage(number, twin, payload, entry.schema, entry.reference, entry.now_s, entry.member)
 
     async def _check_filled(self) -> None:
-        """Spare a reader from waiting for ever because of a flag that is missing."""
+        """Raise `GatewayError` if the running gateway does not receive this group, so that readers do not hang."""
         live = orjson.loads(await self._call(("GET", keys.STATUS_LIVE)) or b"{}")
         filled = [group["name"] for group in (live.get("order") or {}).get("groups", ())]
         if live.get("state") == "running" and self.group not in filled and not await self._call(("EXISTS", self._list)):
@@ -211,7 +210,7 @@ class Order:
             raise GatewayError(f"the gateway does not fill this list: start it with {flags}", code=NOT_FOUND)
 
     async def _push(self, raw: bytes) -> None:
-        """Push together with all that comes until it is our turn."""
+        """Push a request to Redis, batched with the others that are queued before the next LPUSH."""
         self._unsent.append(raw)
         self._pushing = self._pushing or asyncio.create_task(self._push_unsent())
         await asyncio.shield(self._pushing)
@@ -222,7 +221,7 @@ class Order:
             await self._call(("LPUSH", keys.ORDERED, *values), any(len(value) >= LARGE_BYTES for value in values))
 
     async def _collect(self) -> None:
-        """Give receipts to those who wait. They leave the list after that, so that a broken connection loses none."""
+        """Dispatch receipts to pending `send` calls. Remove them only afterwards, so that a disconnect loses none."""
         store, name = RetryingStore(self._receipts), self._reply_to
         wait: list[Command] = [("BLMOVE", name, name, "RIGHT", "RIGHT", _WAIT_S), ("LRANGE", name, 0, -1)]
         while True:
@@ -231,7 +230,7 @@ class Order:
                 waiting = self._open.get(entry.reference)
                 if waiting is not None and not waiting.done():
                     waiting.set_result(entry)
-            with contextlib.suppress(RedisError, TimeoutError):  # not repeated: it may have taken effect
+            with contextlib.suppress(RedisError, TimeoutError):  # not retried: it may have taken effect
                 await self._receipts.call(("LTRIM", name, 0, -len(receipts) - 1))
 
     async def _call(self, command: Command, large: bool = False) -> Any:

@@ -1,6 +1,6 @@
-"""Values to payloads and back. Pure.
+"""Encoding and decoding of payloads. No I/O.
 
-Bytes travel as they are; everything else as JSON, which is what peers in Go and TypeScript read (spec rmb 9, 10).
+Bytes are sent unchanged. Other values are sent as JSON, which Go and TypeScript peers expect (spec rmb 9, 10).
 """
 
 import dataclasses
@@ -15,21 +15,21 @@ from rmb_peer.queues import lenient_json
 from rmb_peer.queues.program_side import JSON_SCHEMA, guess_schema
 
 PAYLOAD_BYTES_MAX = 16 * 2**20
-"""A frame between gateways holds no more (spec rmb 2.2); the gateway says by how much less a payload must be."""
+"""Upper bound on a payload: the frame size limit (spec rmb 2.2). The gateway enforces the exact, lower limit."""
 
 LONG_INTEGER_DIGITS = 19
-"""Integers with fewer digits fit into 64 bits."""
+"""Digit count from which an integer may not fit into 64 bits."""
 
 _DIGITS_AS_ZEROS = bytes(0x30 if 0x30 <= byte <= 0x39 else 0x20 for byte in range(256))
 
 
 @dataclass(frozen=True, slots=True)
 class Payload:
-    """Bytes with their content type, for callers that choose it.
+    """Payload bytes with an explicit content type.
 
     Attributes:
         data: the bytes.
-        schema: content type; by default JSON when they are JSON, else bytes.
+        schema: the content type; by default JSON if the bytes are valid JSON, otherwise binary.
     """
 
     data: bytes
@@ -37,13 +37,10 @@ class Payload:
 
 
 def encode(value: object) -> Payload:
-    """The payload for a value.
-
-    Args:
-        value: a `Payload`, bytes, or anything that JSON can hold.
+    """Convert a `Payload`, bytes or a JSON-serialisable value to a `Payload` with a content type.
 
     Raises:
-        ValueError: it is something else, or larger than a message may be.
+        ValueError: the value cannot be encoded, or is too large.
     """
     if isinstance(value, Payload):
         (value.schema or "").encode()  # a UnicodeEncodeError is a ValueError
@@ -58,13 +55,12 @@ def encode(value: object) -> Payload:
 
 
 def decode_json(data: bytes) -> Any:
-    """The JSON value of a payload; an empty one is null. Integers are exact, whatever their size.
+    """Decode a JSON payload, keeping integers of any size exact. An empty payload is `None`.
 
-    It also reads what only some languages take for JSON: byte order marks, NaN and infinity. Half of an emoji becomes
-    U+FFFD.
+    Byte order marks, NaN and infinity are also accepted. A lone surrogate becomes U+FFFD.
 
     Raises:
-        ValueError: it is no JSON.
+        ValueError: the payload is not JSON.
     """
     if not data:
         return None
@@ -79,13 +75,13 @@ def decode_json(data: bytes) -> Any:
 
 
 def _with_whole_characters(value: Any) -> Any:
-    """Every text so that it can be printed and encoded."""
+    """Replace lone surrogates in all strings of a JSON value with U+FFFD, so that they can be encoded."""
     text = json.dumps(value, ensure_ascii=False)
     return json.loads(text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace"))
 
 
 def _json(value: object) -> bytes:
-    """The value as JSON. `orjson` is fast, but refuses integers above 64 bits, and writes NaN and infinity as null."""
+    """Encode a value as JSON, checking the cases that `orjson` mishandles: integers over 64 bits, NaN and infinity."""
     try:
         data = orjson.dumps(value)
         if b"null" not in data:
@@ -106,7 +102,7 @@ def _exact_json(value: object) -> bytes:
 
 
 def _plain(value: Any) -> object:
-    """What `orjson` writes and the standard library does not: a data class, an enum, a time, a UUID."""
+    """Convert a dataclass, enum, time or UUID for the `json` module, as `orjson` would serialise it."""
     if dataclasses.is_dataclass(value):
         names = [field.name for field in dataclasses.fields(value) if not field.name.startswith("_")]
         return {name: getattr(value, name) for name in names if hasattr(value, name)}

@@ -1,4 +1,4 @@
-"""Questions under way and their answers: what the client on Redis and the direct client share."""
+"""Tracking of in-flight calls, and the call methods shared by `Client` and `DirectClient`."""
 
 import asyncio
 import contextlib
@@ -15,24 +15,25 @@ from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.tracing import Span, begin_call
 
 CALLS_MAX = 10_000
-"""Requests of one client that wait for answers. A reply list may hold as many (`queues/keys.py`)."""
+"""Maximum number of in-flight calls per client. Equal to the capacity of a reply list (`queues/keys.py`)."""
 
 EMPTY = Payload(b"")
 
 Progress = Callable[[Outcome, int, int], None]
-"""Told of each ending as it comes, with how many there are by now, and how many there will be."""
+"""A progress callback, called with each outcome, the number received so far and the total expected."""
 
 
 @dataclass(frozen=True, slots=True)
 class PendingCall:
-    """A request whose answers somebody waits for.
+    """An in-flight call that is waiting for responses.
 
     Attributes:
-        awaited: what is missing.
-        arrived: where endings go; what was asked bounds it. An error that is no ending is raised in its caller.
-        began_s: monotonic seconds.
-        timeout_s: how long somebody waits from then on.
-        span: ends with the last answer, or when nobody waits any longer.
+        awaited: tracks the outstanding responses.
+        arrived: the queue of outcomes, bounded by the number of destinations. A `StoreUnavailable` in it is raised in
+            the caller.
+        began_s: start time in monotonic seconds.
+        timeout_s: the call's timeout.
+        span: the trace span, which ends with the last response or when the call is abandoned.
     """
 
     awaited: Awaited
@@ -50,7 +51,7 @@ class PendingCall:
         about: int | None = None,
         traceparent: str | None = None,
     ) -> None:
-        """Count something that came, and hand it to the caller; the arguments are those of `Awaited.heard`."""
+        """Record a response and queue its outcome for the caller. The arguments are those of `Awaited.heard`."""
         seconds = time.monotonic() - self.began_s
         outcome = self.awaited.heard(source, payload, schema, error, seconds, about, traceparent)
         if error is not None:
@@ -62,14 +63,12 @@ class PendingCall:
 
 
 class Caller(ABC):
-    """Asks twins in several ways, all by `outcomes`."""
+    """The base class of RPC clients. It implements `call` and `call_many` on top of `outcomes`."""
 
     async def __aenter__(self) -> Self:
-        """Use it."""
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Close."""
         await self.close()
 
     async def call(
@@ -81,19 +80,19 @@ class Caller(ABC):
         timeout_s: float = TIMEOUT_S_DEFAULT,
         tag: str | None = None,
     ) -> Answer:
-        """Ask one twin and wait for its answer.
+        """Send a request to one twin and return its response.
 
         Args:
-            twin: twin id.
-            command: such as "zos.system.version".
-            payload: bytes, a `Payload`, or what JSON can hold.
-            timeout_s: how long to wait, and how long the request lives.
+            twin: the destination twin id.
+            command: the command name, such as "zos.system.version".
+            payload: bytes, a `Payload`, or a JSON-serialisable value.
+            timeout_s: the call's timeout, which is also the request's lifetime.
             tag: see `Call`.
 
         Raises:
-            CallError: there is no answer; the kind says why, with code, text and twin.
-            StoreUnavailable: Redis cannot be used.
-            ValueError: no request can be like this.
+            CallError: the call failed; the subclass gives the cause.
+            StoreUnavailable: Redis is unavailable.
+            ValueError: an argument is invalid.
         """
         (outcome,) = await self.call_many([Call(twin, command, payload, tag=tag)], timeout_s=timeout_s)
         if isinstance(outcome, CallError):
@@ -103,19 +102,19 @@ class Caller(ABC):
     async def call_many(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT, progress: Progress | None = None
     ) -> list[Outcome]:
-        """Ask several twins, or several commands, at the same time, and wait for all.
+        """Send several calls concurrently and wait for all outcomes.
 
         Args:
-            calls: what to ask; `Call.each` makes one for each twin and command.
-            timeout_s: how long to wait for all of them together.
-            progress: see `Progress`.
+            calls: the requests; `Call.each` creates one per twin and command.
+            timeout_s: the timeout for the whole batch.
+            progress: called after each outcome, see `Progress`.
 
         Returns:
-            one ending for each twin of each call, in the order in which they came. Failures are values here.
+            one outcome per twin of each call, in arrival order. Call errors are returned, not raised.
 
         Raises:
-            StoreUnavailable: Redis cannot be used.
-            ValueError: too many calls, or a timeout that is none.
+            StoreUnavailable: Redis is unavailable.
+            ValueError: there are too many calls, or the timeout is invalid.
         """
         total = sum(len(call.twins) for call in calls)
         endings: list[Outcome] = []
@@ -128,23 +127,22 @@ class Caller(ABC):
 
     @abstractmethod
     def outcomes(self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT) -> AsyncGenerator[Outcome, None]:
-        """`call_many` as an iterator: each ending as it comes. Close it early, and the rest is forgotten.
+        """Send several calls and yield each outcome as it arrives. Closing the iterator abandons the rest.
 
         Raises:
-            StoreUnavailable: Redis cannot be used.
-            ValueError: too many calls, or a timeout that is none.
+            StoreUnavailable: Redis is unavailable.
+            ValueError: there are too many calls, or the timeout is invalid.
         """
 
     @abstractmethod
     async def close(self) -> None:
-        """Stop waiting, and leave nothing behind. Closing twice is harmless."""
+        """Close the client and release its resources. Safe to call more than once."""
 
 
 class Asker(Caller):
-    """Asks twins. It belongs to one event loop."""
+    """The base class of RPC clients that are bound to one event loop. It tracks pending calls and their timeouts."""
 
     def __init__(self) -> None:
-        """Begin without questions."""
         self._questions: dict[str, PendingCall] = {}
 
     async def outcomes(
@@ -179,7 +177,7 @@ class Asker(Caller):
                 for reference, question in asked.items():
                     question.span.end()
                     del self._questions[reference]
-        while not arrived.empty():  # what came together with the end of the time
+        while not arrived.empty():  # outcomes that arrived at the deadline
             yield _ending(arrived.get_nowait())
         for reference, question in asked.items():
             for failure in question.awaited.overdue(timeout_s, reference not in not_taken):
@@ -187,11 +185,11 @@ class Asker(Caller):
 
     @abstractmethod
     async def _ask(self, asked: Mapping[str, PendingCall]) -> None:
-        """Send questions; the keys are their references."""
+        """Send the requests, which are keyed by their correlation ids."""
 
     @abstractmethod
     async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
-        """Nobody waits any longer: the answer says which of the questions never left."""
+        """Try to withdraw abandoned requests, and return the ids of those that were never sent."""
 
 
 def _ending(arrived: Outcome | StoreUnavailable) -> Outcome:

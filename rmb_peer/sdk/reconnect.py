@@ -1,4 +1,4 @@
-"""Pauses while Redis is away: growing, with jitter, and said once each."""
+"""Exponential backoff with logging, for retries while Redis is unavailable."""
 
 import asyncio
 import logging
@@ -10,22 +10,21 @@ from rmb_peer.store.errors import reason_of
 from rmb_peer.store.url import public_url
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 0.1, 5.0
-"""Pauses between attempts to reach Redis. Redis is near and restarts within a second."""
+"""Range of the Redis retry delay. Redis is normally local and restarts within a second."""
 
 _LOG = get_logger("serve")
 
 
 class Patience:
-    """One caller's pauses."""
+    """The retry backoff of one Redis operation. It logs each failure and the recovery."""
 
     def __init__(self, url: str) -> None:
-        """Speak of the Redis at `url`."""
         self._url = url
         self._backoff = Backoff(PAUSE_S_FIRST, PAUSE_S_MAX, random.random)
         self._away = False
 
     async def pause(self, error: Exception, unless: asyncio.Event) -> None:
-        """Wait a while, less when `unless` is set."""
+        """Log a Redis error and wait for the next backoff delay, or until `unless` is set."""
         reason = reason_of(error)
         event(_LOG, logging.WARNING, "cannot use redis, trying again", redis=public_url(self._url), reason=reason)
         self._away = True
@@ -36,7 +35,7 @@ class Patience:
             return
 
     def done(self) -> None:
-        """It worked."""
+        """Record a success. After a failure, log the recovery and reset the backoff."""
         if self._away:
             event(_LOG, logging.INFO, "redis answers again", redis=public_url(self._url))
             self._away = False

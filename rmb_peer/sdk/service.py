@@ -1,4 +1,4 @@
-"""A service on Redis: functions that answer commands, under leases, beside any gateway that speaks the Redis API.
+"""An RPC server that consumes requests from Redis under leases. It works with any gateway that has the Redis API.
 
     service = Service()
 
@@ -8,7 +8,7 @@
 
     service.run()
 
-A request is finished or returned to its queue, whatever happens to this process.
+Every request is either completed or requeued, even if this process crashes.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ _LOG = get_logger("serve")
 
 
 class Service:
-    """Answers commands until it is stopped."""
+    """An RPC server that dispatches requests from a gateway's Redis to registered handlers."""
 
     def __init__(
         self,
@@ -48,16 +48,16 @@ class Service:
         retries: int = RETRIES_DEFAULT,
         unix_time: Callable[[], float] = time.time,
     ) -> None:
-        """Describe it; `run` or `serve` runs it.
+        """Configure the service. `run` or `serve` starts it.
 
         Args:
-            redis_url: the gateway's Redis; by default the variable RMB_REDIS, else redis://localhost:6379.
-            lease_s: how long after the last heartbeat of this process its unfinished work is given to others.
-            retries: how often work that a process left unfinished is tried again; then the asker gets error 502.
-            unix_time: the clock.
+            redis_url: the gateway's Redis; defaults to the variable RMB_REDIS, then redis://localhost:6379.
+            lease_s: time after this process's last heartbeat at which its unfinished requests are requeued.
+            retries: how often an unfinished request is redelivered before the caller gets error 502.
+            unix_time: returns Unix seconds.
 
         Raises:
-            ValueError: a setting is out of bounds.
+            ValueError: a setting is out of range.
         """
         check_settings(lease_s, retries)
         self._url = redis_url or default_redis()
@@ -73,19 +73,19 @@ class Service:
     def command(
         self, name: str, *, concurrency: int = 1, timeout_s: float | None = None, retries: int | None = None
     ) -> Callable[[F], F]:
-        """Decorator: let a function answer a command.
+        """Return a decorator that registers a function as the handler of a command.
 
-        The function gets a `Request` and returns what JSON can hold, bytes, or a `Payload`. It may be async; a plain
-        one runs in a thread. `ServiceError` becomes an error answer with that code, any other exception one with 500.
+        The handler receives a `Request` and returns bytes, a `Payload` or a JSON-serialisable value. It may be async; a
+        synchronous one runs in a thread. A `ServiceError` is returned with its code, any other exception with code 500.
 
         Args:
-            name: such as "calc.add".
-            concurrency: requests that are worked on at the same time.
-            timeout_s: longest run; then the asker gets error 504. By default there is no limit.
-            retries: see `Service`; for this command.
+            name: the command name, such as "calc.add".
+            concurrency: maximum number of concurrent requests.
+            timeout_s: the handler timeout, after which the caller gets error 504. There is none by default.
+            retries: overrides the service's `retries` for this command.
 
         Raises:
-            ValueError: the name cannot be a service's or has a handler already, or a number is out of bounds.
+            ValueError: the name is invalid or already registered, or a limit is out of range.
         """
 
         def register(handler: F) -> F:
@@ -103,28 +103,29 @@ class Service:
         timeout_s: float | None = None,
         retries: int | None = None,
     ) -> None:
-        """What the decorator `command` does."""
+        """Register `handler` for a command. This is the non-decorator form of `command`."""
         if retries is not None:
             check_settings(self._lease_s, retries)
         self._commands.add(Command(name, handler, concurrency, timeout_s, retries))
 
     def on(self, redis_url: str) -> "Service":
-        """A service with the same commands and settings on another Redis; each runs and stops by itself."""
+        """Return an independent copy of this service, with the same commands and settings, for another Redis."""
         other = Service(redis_url, lease_s=self._lease_s, retries=self._retries, unix_time=self._unix_time)
         for c in self._commands:
             other.add(c.name, c.handler, concurrency=c.concurrency, timeout_s=c.timeout_s, retries=c.retries)
         return other
 
     def run(self, begun: Callable[[], None] = lambda: None) -> None:
-        """Serve until SIGINT or SIGTERM: what is in hand is finished first. A second signal cuts it short, and those
-        who asked get error 503; `aborted` is then true. Signals arrive in the main thread only: in another one, `stop`
-        ends it. SIGHUP does nothing, unless you handle it.
+        """Serve until SIGINT or SIGTERM, then finish the requests in progress and return.
+
+        A second signal aborts them: their callers get error 503, and `aborted` is set. Signals work only in the main
+        thread; elsewhere use `stop`. SIGHUP is ignored unless you handle it.
 
         Args:
-            begun: called at the beginning, when signals are handled.
+            begun: called at startup, once the signal handlers are installed.
 
         Raises:
-            ValueError: there is no command, or the Redis URL is none.
+            ValueError: no command is registered, or the Redis URL is invalid.
         """
 
         async def main() -> None:
@@ -136,10 +137,10 @@ class Service:
         asyncio.run(main())
 
     async def serve(self) -> None:
-        """Serve until `stop`. Cancelling it gives what is in hand back to the queue.
+        """Serve until `stop` is called. If this coroutine is cancelled, requests in progress are requeued.
 
         Raises:
-            ValueError: there is no command, or the Redis URL is none.
+            ValueError: no command is registered, or the Redis URL is invalid.
         """
         if not list(self._commands):
             raise ValueError("a service needs at least one command")
@@ -169,11 +170,11 @@ class Service:
             self._commands.close()
 
     def stop(self) -> None:
-        """Take nothing new; `serve` ends when what is in hand is finished. Any thread may call it."""
+        """Shut down gracefully: stop dequeuing, and let `serve` return once requests finish. Thread-safe."""
         self._in_loop(self._stopping.set)
 
     def abort(self) -> None:
-        """Stop, and cut short what is in hand: those who asked get error 503. Any thread may call it."""
+        """Stop and cancel the requests in progress; their callers get error 503. Thread-safe."""
         self.aborted = True
         self._in_loop(self._abort)
 
@@ -187,7 +188,7 @@ class Service:
         if loop is None:
             step()
         else:
-            with contextlib.suppress(RuntimeError):  # it has just ended
+            with contextlib.suppress(RuntimeError):  # the loop has just closed
                 loop.call_soon_threadsafe(step)
 
     def _signalled(self) -> None:

@@ -1,9 +1,9 @@
-"""The client on Redis for programs without an event loop: the same calls, blocking.
+"""A blocking wrapper around `Client`, for programs without an event loop.
 
     with SyncClient() as client:
         print(client.call(7, "calc.add", [1, 2]).json())
 
-An event loop runs in a thread of its own; several threads may call at the same time.
+An event loop runs in a background thread. Several threads may make calls concurrently.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ CLOSED = "this client is closed"
 
 
 class _Work(Generic[T]):
-    """Something that runs in the event loop of another thread."""
+    """A coroutine that runs on another thread's event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> None:
         self._work = work
@@ -32,13 +32,13 @@ class _Work(Generic[T]):
         self._future: Future[T | None] = asyncio.run_coroutine_threadsafe(self._run(), loop)
 
     def result(self) -> T:
-        """Wait for it. Its errors are raised here."""
+        """Block until the coroutine finishes, and return its result or raise its exception."""
         try:
             result = self._future.result()
         except CancelledError:
             raise ValueError(CLOSED) from None
         except BaseException:
-            if self._future.cancel():  # Ctrl-C: the request is taken back
+            if self._future.cancel():  # Ctrl-C: withdraw the request
                 self._ended.wait(TAKE_BACK_S_MAX)
             raise
         if self._exit is not None:
@@ -48,7 +48,7 @@ class _Work(Generic[T]):
     async def _run(self) -> T | None:
         try:
             return await self._work
-        except (SystemExit, KeyboardInterrupt) as error:  # of `progress`: it would end the event loop
+        except (SystemExit, KeyboardInterrupt) as error:  # from `progress`; it would stop the event loop
             self._exit = error
             return None
         finally:
@@ -56,26 +56,24 @@ class _Work(Generic[T]):
 
 
 class SyncClient:
-    """Asks twins. Use it as a context manager, or `close` it. Several threads and forked processes may share it."""
+    """A blocking RPC client, safe to share between threads and forks. Use it as a context manager, or `close` it."""
 
     def __init__(self, redis_url: str | None = None) -> None:
-        """See `Client`.
+        """Create the client. It connects on first use; `redis_url` has the same default as in `Client`.
 
         Raises:
-            ValueError: it is no Redis URL.
+            ValueError: the URL is invalid.
         """
         self._client = Client(redis_url)
         self._closed = False
-        self._lock = threading.RLock()  # a signal handler may call, too
+        self._lock = threading.RLock()  # reentrant, because a signal handler may make calls
         self._running: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
         forks.watch(self)
 
     def __enter__(self) -> Self:
-        """Use it."""
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Close."""
         self.close()
 
     def call(
@@ -87,17 +85,17 @@ class SyncClient:
         timeout_s: float = TIMEOUT_S_DEFAULT,
         tag: str | None = None,
     ) -> Answer:
-        """See `Client.call`, with the same arguments and errors."""
+        """Send a request to one twin and block until it responds. Arguments and errors are as in `Client.call`."""
         return self._wait(self._client.call(twin, command, payload, timeout_s=timeout_s, tag=tag))
 
     def call_many(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT, progress: Progress | None = None
     ) -> list[Outcome]:
-        """See `Client.call_many`, with the same arguments and errors. `progress` is called in another thread."""
+        """Send calls concurrently and return all outcomes, like `Client.call_many`. `progress` runs in a thread."""
         return self._wait(self._client.call_many(calls, timeout_s=timeout_s, progress=progress))
 
     def close(self) -> None:
-        """See `Client.close`. Closing twice is harmless."""
+        """Cancel pending calls, close the connections and stop the background thread. Safe to call more than once."""
         with self._lock:
             self._closed = True
             running, self._running = self._running, None
@@ -109,7 +107,7 @@ class SyncClient:
             loop.close()
 
     def forked(self) -> object:
-        """Begin anew in a child process, which has no other thread than the one that forked."""
+        """Reset the client in a forked child, where its background thread does not exist. Return the old state."""
         of_parent, self._running = self._running, None
         self._lock = threading.RLock()
         return of_parent
@@ -127,7 +125,7 @@ class SyncClient:
         return begun.result()
 
     async def _end(self) -> None:
-        others = asyncio.all_tasks() - {asyncio.current_task()}  # calls of other threads, which would wait for ever
+        others = asyncio.all_tasks() - {asyncio.current_task()}  # other threads' calls would otherwise hang
         for task in others:
             task.cancel()
         await asyncio.gather(*others, return_exceptions=True)

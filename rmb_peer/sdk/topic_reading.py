@@ -1,6 +1,7 @@
-"""Turns the entries of a subscription's list into messages and gaps. No I/O.
+"""Conversion of a subscription's list entries into messages and gaps. No I/O.
 
-The gateway reports what it knows. Numbers are compared here too, because a subscription can end or lose its state.
+The gateway reports the gaps that it knows of. Sequence numbers are also checked here, because a subscription can expire
+or lose its state.
 """
 
 from dataclasses import dataclass
@@ -15,18 +16,18 @@ AUTHORS_MAX = 16_384
 
 @dataclass(frozen=True, slots=True)
 class TopicMessage:
-    """What somebody said in a topic.
+    """A message published to a topic.
 
     Attributes:
-        twin: who; the signature was checked.
-        number: counts this twin's messages to the topic from 1, without gaps.
-        payload: the bytes.
-        schema: their content type, when the author said.
-        sent_at_s: Unix time by the author's clock.
-        missed: numbers of the same twin before this one that did not come, because they were read too slowly, or
-            nobody had them any more.
-        run: the run of the twin's gateway that numbered it; 0 if unknown.
-        restarted: the twin's numbering restarts here, because its store went back or was lost. Its last messages
+        twin: the publisher's twin id, verified by signature.
+        number: the publisher's sequence number in this topic, from 1 and without gaps.
+        payload: the message bytes.
+        schema: the payload's content type, if the publisher set one.
+        sent_at_s: Unix time by the publisher's clock.
+        missed: the publisher's preceding sequence numbers that were lost, because the subscriber was too slow or no
+            peer still held them.
+        run: identifies the run of the publisher's gateway that assigned the number; 0 if unknown.
+        restarted: the publisher's numbering restarts here, because its Redis was rolled back or lost. Its last messages
             before that may be missing.
     """
 
@@ -40,29 +41,29 @@ class TopicMessage:
     restarted: bool = False
 
     def json(self) -> Any:
-        """The payload as a JSON value; an empty one is `None`.
+        """Decode the payload as JSON. An empty payload is `None`.
 
         Raises:
-            ValueError: it is no JSON.
+            ValueError: the payload is not JSON.
         """
         return decode_json(self.payload)
 
     def text(self) -> str:
-        """The payload as text.
+        """Decode the payload as UTF-8.
 
         Raises:
-            UnicodeDecodeError: it is no UTF-8.
+            UnicodeDecodeError: the payload is not UTF-8.
         """
         return self.payload.decode()
 
 
 @dataclass(frozen=True, slots=True)
 class TopicGap:
-    """A loss that is known before the next message arrives; `str` describes it.
+    """A notice of lost topic messages, reported before the next message arrives. `str` describes it.
 
     Attributes:
-        twin: the author; 0 if the subscription was interrupted, which may affect any author.
-        missed: the author's numbers. Its next message names them again.
+        twin: the publisher; 0 if the subscription was interrupted, which may affect any publisher.
+        missed: the lost sequence numbers. The publisher's next message reports them again.
         reason: why the subscription was interrupted.
     """
 
@@ -75,7 +76,14 @@ class TopicGap:
 
 
 class _Author(NamedTuple):
-    """The last number seen; the first that the next message must report; whether it reports a restart; the run."""
+    """The read position for one publisher.
+
+    Attributes:
+        number: the last sequence number seen.
+        unreported: the first number that the next message must report as missed.
+        restarted: whether the next message must report a restart.
+        run: the run of the publisher's gateway.
+    """
 
     number: int
     unreported: int
@@ -84,15 +92,14 @@ class _Author(NamedTuple):
 
 
 class TopicReader:
-    """Remembers how far one subscription is with each author."""
+    """A tracker of one subscription's position per publisher, which detects gaps and duplicates."""
 
     def __init__(self) -> None:
-        """Begin without authors."""
         self._authors: Lru[str, _Author] = Lru(AUTHORS_MAX)
         self._runs: Lru[tuple[str, int], int] = Lru(AUTHORS_MAX)
 
     def read(self, entry: TopicEntry) -> TopicMessage | TopicGap | None:
-        """What the entry means; `None` for a receipt or a repeat."""
+        """Convert a list entry to a message or a gap. Return `None` for a receipt or a duplicate."""
         if entry.error is not None:
             return TopicGap(reason=entry.error[1]) if entry.error[0] == Interrupted.code else None
         source, number = entry.source, entry.number
@@ -108,7 +115,7 @@ class TopicReader:
                 return None
             restarted = True
         unreported = first
-        # After a rollback of the author, a new run reuses numbers that we have read in the earlier one.
+        # After a publisher's rollback, a new run reuses numbers that were already read in the earlier run.
         may_be_reused = last is not None and entry.run != last.run and bool(entry.missed) and first <= last.number
         if last is not None and not restarted and not may_be_reused:
             first, unreported, restarted = last.number + 1, last.unreported, last.restarted

@@ -1,11 +1,11 @@
-"""Topics: say something to everybody who listens, and listen, through the gateway on this Redis.
+"""Publish/subscribe through a gateway's Redis.
 
     async with Client() as client, client.topic("news") as topic:
         await topic.say("hello")
         async for message in topic:
             print(message.twin, message.text())
 
-The subscription has a list of its own and is renewed while the block runs; if this program dies it ends by itself.
+Each subscription has its own list and is renewed while the block runs. It expires if the program crashes.
 """
 
 import asyncio
@@ -41,13 +41,13 @@ from rmb_peer.store.library import AWAY
 from rmb_peer.store.url import public_url
 
 LIST_PREFIX = "rmb-call.topic."
-"""Where the lists of other clients of this SDK are, too."""
+"""Key prefix of subscription lists, in the same namespace as the SDK's reply lists."""
 
 LIVES_S, RENEW_S = 60, 20
-"""How long a subscription outlives its program, and how often it is renewed."""
+"""The time to live of a subscription, and its renewal interval."""
 
 BEGIN_S = 20.0
-"""Longest wait for a gateway that takes what we push."""
+"""Timeout for the gateway to confirm a subscription or publication."""
 
 POP_S_MAX = 20
 POP_COUNT = 100
@@ -56,26 +56,26 @@ _RECONNECT_S = 0.2
 _WITHDRAW_S = 1.0
 
 _UNTAKEN = (keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
-"""Where a publication waits before a gateway reads it."""
+"""The lists that hold a publication until a gateway reads it."""
 
 _PUSH_ONCE = """
 if redis.call("GET", KEYS[2]) == ARGV[1] then return end
 redis.call("LPUSH", KEYS[1], unpack(ARGV, 3))
 redis.call("SET", KEYS[2], ARGV[1], "EX", ARGV[2])
 """
-"""An LPUSH that can be repeated after a lost connection."""
+"""An idempotent LPUSH, which is safe to retry after a lost connection."""
 
 _LOG = logging.getLogger("rmb_peer.sdk")
 
 
 class Topic:
-    """One topic. Use it as an async context manager, and iterate over it: messages come until you stop.
+    """A pub/sub topic. Enter it as an async context manager to subscribe, and iterate over it to receive messages.
 
-    To `say` something needs no subscription: then `close` it in the end.
+    Publishing with `say` needs no subscription; in that case call `close` when done.
 
     Attributes:
-        name: of the topic.
-        twin: ours, once the subscription has begun.
+        name: the topic name.
+        twin: the local twin id, once subscribed.
         on_gap: called during iteration when a loss is known before the next message; by default it logs a warning.
     """
 
@@ -90,7 +90,6 @@ class Topic:
         via: Iterable[int] = (),
         durable: bool = False,
     ) -> None:
-        """See `Client.topic`."""
         self.name = name
         self.twin = 0
         self.on_gap: Callable[[TopicGap], None] = lambda gap: _LOG.warning("topic %r: %s", name, gap)
@@ -121,17 +120,17 @@ class Topic:
         self._saying = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
-        """Subscribe, and wait until the subscription has begun.
+        """Subscribe, and wait until the gateway confirms the subscription.
 
         Raises:
-            NotTaken: no gateway runs on this Redis, or one that knows no topics.
-            GatewayError: it refuses; the text says why.
-            StoreUnavailable: Redis cannot be used.
+            NotTaken: no gateway that supports topics is running on this Redis.
+            GatewayError: the gateway rejected the subscription.
+            StoreUnavailable: Redis is unavailable.
         """
         try:
             await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(reference=self._list)))
             while (came := (await self._answers_in(self._list, 1))[0]).reference != self._list:
-                self._waiting.append(came)  # in a busy topic messages overtake the answer
+                self._waiting.append(came)  # in a busy topic, messages can precede the confirmation
             self.twin = int(_accepted(came).source)
         except BaseException:
             await self._end()
@@ -140,37 +139,34 @@ class Topic:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """End the subscription, and leave nothing behind."""
+        """Unsubscribe, delete the subscription's list and close the connections."""
         if self._renewing is not None:
             await end_tasks([self._renewing])
         await self._end()
 
     async def say(self, value: object) -> int:
-        """Say something to everybody who listens, this topic object included.
+        """Publish a message to all subscribers, including this object, and return its sequence number.
 
         Args:
-            value: a `Payload`, bytes, or anything that JSON can hold.
-
-        Returns:
-            its number.
+            value: a `Payload`, bytes, or a JSON-serialisable value.
 
         Raises:
-            ValueError: it is something else.
-            NotTaken: no gateway took it; it was withdrawn and will not be published.
-            NoAnswer: a gateway took it but has not confirmed it; it may still be published.
-            GatewayError: it refuses, for example because this is too large.
-            StoreUnavailable: Redis cannot be used.
+            ValueError: the value cannot be encoded.
+            NotTaken: no gateway dequeued the message; it was withdrawn and will not be published.
+            NoAnswer: a gateway dequeued the message but has not confirmed it; it may still be published.
+            GatewayError: the gateway rejected the message, for example because it is too large.
+            StoreUnavailable: Redis is unavailable.
         """
         return (await self.say_all([value]))[0]
 
     async def say_all(self, values: Iterable[object], *, on_wait: Callable[[str], None] | None = None) -> list[int]:
-        """Say several things in their order, many times as fast as one by one; otherwise as `say`.
+        """Publish several messages in order and return their sequence numbers. Much faster than repeated `say`.
 
-        When one is refused, those before it are said, and some behind it may be.
+        Errors are as in `say`. If one message is rejected, all earlier ones are published, and some later ones may be.
 
         Args:
-            values: see `say`.
-            on_wait: if given, wait without a limit while Redis or the gateway is down, and call this with the reason.
+            values: the messages, as for `say`.
+            on_wait: if given, wait indefinitely while Redis or the gateway is down, and call this with the reason.
         """
         unsaid, numbers = map(encode, values), list[int]()
         async with self._saying:
@@ -182,7 +178,7 @@ class Topic:
         return numbers
 
     async def __aiter__(self) -> AsyncIterator[TopicMessage]:
-        """Messages as they come. A store that is away is waited for."""
+        """Yield messages as they arrive, retrying through Redis outages."""
         while True:
             while self._waiting:
                 found = self._reader.read(self._waiting.popleft())
@@ -203,7 +199,7 @@ class Topic:
     async def _publish(
         self, pending: dict[str | None, bytes], numbers: list[int], on_wait: Callable[[str], None] | None
     ) -> None:
-        """Push publications, by reference, and add the numbers of their receipts to `numbers`."""
+        """Push publications (keyed by reference), wait for their receipts and append their numbers to `numbers`."""
         if on_wait is None:
             await self._push(keys.PUBLICATIONS, *pending.values())
         else:
@@ -213,7 +209,7 @@ class Topic:
         while pending:
             try:
                 receipts = await self._answers_in(self._receipts, len(pending))
-                # Others belong to an earlier call that gave up.
+                # Ignore receipts for an earlier call that gave up.
                 numbers += [_accepted(each).number for each in receipts if pending.pop(each.reference, None)]
             except asyncio.CancelledError:
                 with contextlib.suppress(StoreUnavailable, TimeoutError):
@@ -231,13 +227,13 @@ class Topic:
                         raise
                     raise _unconfirmed(len(pending) - withdrawn, len(numbers)) from None
                 is_queued = await self._is_queued([*pending.values()][-1], on_wait)
-                if not is_queued and not was_queued:  # twice, because the gateway may have taken it just now
+                if not is_queued and not was_queued:  # checked twice: the gateway may have just dequeued it
                     raise _unconfirmed(len(pending), len(numbers)) from None
                 was_queued = is_queued
                 on_wait("the gateway does not respond; messages wait for it in its Redis")
 
     async def _withdraw(self, values: Sequence[bytes]) -> int:
-        """Remove publications that no gateway has taken; returns how many."""
+        """Remove the publications that no gateway has dequeued, and return how many were removed."""
         commands = [("LREM", name, 1, value) for value in values for name in _UNTAKEN]
         try:
             return sum((await self._redis.call_many([("MULTI",), *commands, ("EXEC",)]))[-1])
@@ -249,7 +245,7 @@ class Topic:
         return any([await self._persist(("LPOS", name, value), on_wait) is not None for name in names])
 
     async def _persist(self, command: Command, on_wait: Callable[[str], None]) -> Any:
-        """Repeat a command until Redis responds."""
+        """Retry a command until Redis responds, and return the reply."""
         reported = False
         while True:
             try:
@@ -268,7 +264,7 @@ class Topic:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
     async def _answers_in(self, list_name: str, most: int) -> list[TopicEntry]:
-        """What the gateway says to things that we pushed: one answer at least."""
+        """Pop between one and `most` gateway replies from a list. Raise `NotTaken` if none arrives in time."""
         try:
             popped = await self._answers.call(("BRPOP", list_name, BEGIN_S))
             more = popped and most > 1 and await self._answers.call(("RPOP", list_name, most - 1))
@@ -294,7 +290,7 @@ class Topic:
         await self.close()
 
     async def close(self) -> None:
-        """Release the connections, for those who only `say` something, without `async with`."""
+        """Close the connections. Needed only when `say` is used without `async with`."""
         for client in (self._pops, self._answers, self._redis):
             await client.close()
 

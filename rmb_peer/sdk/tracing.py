@@ -1,6 +1,6 @@
-"""Spans of OpenTelemetry around calls and handlers, where its API is installed (extra `tracing`).
+"""OpenTelemetry spans for calls and handlers, if its API is installed (extra `tracing`).
 
-Without it, or without a tracer that records, the asker's trace is still passed on to the service and back.
+Without it, or without a recording tracer, the caller's trace context is still propagated to the service and back.
 """
 
 from collections.abc import Iterator
@@ -13,38 +13,38 @@ from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.sdk.calls import Call
 
 ERROR_CODE = "rmb.error_code"
-"""The attribute with the code of a failure."""
+"""Name of the span attribute that holds the error code."""
 
 
 class Span:
-    """One call or one run of a handler.
+    """The trace span of one call or one handler invocation.
 
     Attributes:
-        traceparent: names it to the other side; `None` outside of any trace.
+        traceparent: the W3C trace context to propagate; `None` outside any trace.
     """
 
     __slots__ = ("_span", "traceparent")
 
     def __init__(self, span: Any, traceparent: str | None) -> None:
-        """Wrap a span of OpenTelemetry, or `None`."""
+        """Wrap an OpenTelemetry span, or `None` if tracing is not installed."""
         self._span = span
         self.traceparent = traceparent if span is None else _named(span) or traceparent
 
     def failed(self, code: int, text: str) -> None:
-        """Say how it failed."""
+        """Set the span's status to error, with the given code and message."""
         if self._span is not None:
             trace = _api()
             self._span.set_status(trace.Status(trace.StatusCode.ERROR, text))
             self._span.set_attribute(ERROR_CODE, code)
 
     def end(self) -> None:
-        """It is over. Ending twice is harmless."""
+        """End the span. Safe to call more than once."""
         if self._span is not None and self._span.is_recording():
             self._span.end()
 
 
 def begin_call(call: Call) -> Span:
-    """The span of a question; it belongs to the trace that the call names, or else to the current span."""
+    """Start a client span for a call, as a child of the call's `traceparent` or else of the current span."""
     trace = _api()
     if trace is None:
         return Span(None, call.traceparent)
@@ -55,12 +55,12 @@ def begin_call(call: Call) -> Span:
 
 @contextmanager
 def handling(command: str, source: str, traceparent: str | None) -> Iterator[Span]:
-    """The span of a handler, current while it runs, so that its own spans and calls belong to it.
+    """Start a server span and make it current while a handler runs, so that the handler's spans are its children.
 
     Args:
-        command: what was asked.
-        source: who asked.
-        traceparent: that of the asker.
+        command: the command name.
+        source: the caller's address.
+        traceparent: the caller's trace context.
     """
     trace = _api()
     if trace is None:
@@ -87,7 +87,7 @@ def _tracer() -> Any:
 
 
 def _context(traceparent: str | None) -> Any:
-    """Where a span belongs; `None` for the current one."""
+    """Return the OpenTelemetry parent context for a `traceparent`, or `None` to use the current context."""
     if traceparent_of(traceparent) is None:
         return None
     trace = _api()
