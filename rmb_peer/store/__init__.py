@@ -1,1 +1,1 @@
-"""Our own connection to a store that speaks the Redis protocol, for paths where every round trip counts."""
+"""Redis access: a pipelined client for hot paths, redis-py setup, URL parsing, and backup and restore."""

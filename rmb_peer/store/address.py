@@ -1,4 +1,4 @@
-"""Address and credentials of a store, taken from a client of redis-py, so that one library reads all URLs."""
+"""Redis connection settings, extracted from a redis-py client so that only one library parses URLs."""
 
 import socket
 import ssl
@@ -12,15 +12,15 @@ Command = tuple[bytes | str | int | float, ...]
 
 @dataclass(frozen=True, slots=True)
 class StoreAddress:
-    """Where to connect, and the commands that sign in.
+    """The address of a Redis server and the commands that initialise a connection.
 
     Attributes:
-        host, port: of a TCP connection; `None` and 0 for a Unix socket.
-        path: of a Unix socket.
-        tls: what is checked of the server, for `rediss://`.
-        connect_s_max: longest wait for a connection.
-        hello: commands that begin every connection, AUTH among them.
-        keep_alive: TCP options that make the system notice a host that vanished.
+        host, port: the TCP address; `None` and 0 for a Unix socket.
+        path: the path of a Unix socket.
+        tls: the TLS context, for `rediss://`.
+        connect_s_max: the connect timeout.
+        hello: commands sent on every new connection, including AUTH.
+        keep_alive: TCP keepalive socket options, to detect a dead host.
     """
 
     host: str | None
@@ -33,9 +33,9 @@ class StoreAddress:
 
     @classmethod
     def of(cls, redis: Redis) -> "StoreAddress":
-        """The address that a client of redis-py connects to, with its user, password, database and client name."""
+        """Extract the address, credentials, database and client name from a redis-py client."""
         pool: Any = redis.connection_pool
-        described = pool.make_connection()  # only a description: nothing connects here
+        described = pool.make_connection()  # does not connect
         path = getattr(described, "path", "")
         context = getattr(described, "ssl_context", None)
         return cls(
@@ -50,12 +50,12 @@ class StoreAddress:
 
     @property
     def name(self) -> str:
-        """What it is called in errors."""
+        """The server's `host:port` or socket path, for error messages."""
         return self.path if self.host is None else f"{self.host}:{self.port}"
 
 
 def _hello(described: Any) -> tuple[Command, ...]:
-    """AUTH, CLIENT SETNAME and SELECT, as far as they are needed."""
+    """Return the AUTH, CLIENT SETNAME and SELECT commands that the connection's settings require."""
     commands: list[Command] = []
     if described.credential_provider is not None:
         commands.append(("AUTH", *described.credential_provider.get_credentials()))

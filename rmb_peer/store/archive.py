@@ -1,6 +1,6 @@
-"""The file of a backup: a line of JSON that says what it is, every key with its value, and a digest over all of it.
+"""The backup file format: a JSON header line, all keys with their values, and a SHA-256 digest of both.
 
-A file appears under its name when it has been written and read again, or not at all.
+A backup is renamed into place only after it has been written and verified.
 """
 
 import hashlib
@@ -19,36 +19,36 @@ from rmb_peer.runtime.printable import printable
 
 MARK = "rmb-backup"
 VERSION = 1
-"""Of this file's form."""
+"""Version of the backup file format."""
 
 _HEADER_BYTES_MAX = 4096
 _ENTRY = struct.Struct(">IQQ")
-"""Lengths of key and value, and the Unix millisecond at which the key expires; 0 for never."""
+"""Header of an entry: key length, value length, and expiry time in Unix milliseconds (0 for none)."""
 
 _KEY_BYTES_MAX = 512 * 1024 * 1024
 _EXPIRES_MS_MAX = 2**63 - 1
-"""The limits of Redis."""
+"""Redis's limits on key size and expiry time."""
 
 _CHUNK_BYTES = 1024 * 1024
 
 _END = 0xFFFF_FFFF
-"""In the place of a key's length: what follows is the number of entries, and the digest."""
+"""Key length that marks the trailer, which holds the entry count and the digest."""
 
 
 class BackupBad(LocalError):
-    """A file is no backup, or damaged; the text says which."""
+    """A file that is not a valid backup, or is damaged."""
 
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """What a backup is of.
+    """The metadata in the first line of a backup.
 
     Attributes:
         of: `gateway` or `relay`.
-        format: version of the data, see `data_format`.
-        release: the program that wrote it.
-        made_at: when, as ISO 8601.
-        server: the store's version; named when a restore is rejected.
+        format: the data format version, see `data_format`.
+        release: the release that wrote the backup.
+        made_at: the creation time, in ISO 8601.
+        server: the Redis version, quoted when a restore is rejected.
     """
 
     of: str
@@ -59,7 +59,7 @@ class Header:
 
 
 class Entry(NamedTuple):
-    """A key; its value is as DUMP tells it."""
+    """One Redis key in a backup, with its value in DUMP format and its expiry time."""
 
     key: bytes
     value: bytes
@@ -67,10 +67,10 @@ class Entry(NamedTuple):
 
 
 class ArchiveWriter:
-    """Adds entries to a backup that is being written.
+    """A writer that appends entries to a backup file and maintains its digest.
 
     Attributes:
-        entries: how many there are so far.
+        entries: the number of entries written so far.
     """
 
     def __init__(self, file: BinaryIO) -> None:
@@ -79,29 +79,29 @@ class ArchiveWriter:
         self._digest = hashlib.sha256()
 
     def write(self, data: bytes) -> None:
-        """Write bytes that the digest covers."""
+        """Write bytes and add them to the digest."""
         self._digest.update(data)
         self._file.write(data)
 
     def add(self, entry: Entry) -> None:
-        """Write one key."""
+        """Write one entry."""
         self.write(_ENTRY.pack(len(entry.key), len(entry.value), entry.expires_ms) + entry.key)
         self.write(entry.value)
         self.entries += 1
 
     def end(self) -> None:
-        """Write what shows that nothing is missing."""
+        """Write the trailer: the end marker, the entry count and the digest."""
         self.write(_ENTRY.pack(_END, self.entries, 0))
         self._file.write(self._digest.digest())
 
 
 @contextmanager
 def new_archive(path: Path, header: Header) -> Iterator[ArchiveWriter]:
-    """Write a backup, readable by its owner alone. Its name leads to it, and no longer to an older one, at the end.
+    """Yield a writer for a new backup, readable only by its owner. On exit, verify it and replace `path` atomically.
 
     Raises:
-        BackupBad: what was written cannot be read again.
-        OSError: it cannot be written, or the path is a file of another kind.
+        BackupBad: the written file failed verification.
+        OSError: the file cannot be written, or `path` is a file of another kind.
     """
     check_output(path, f"a backup of a {header.of}", lambda old: backup_of(old) == header.of)
     with replacing(path) as part:
@@ -114,7 +114,7 @@ def new_archive(path: Path, header: Header) -> Iterator[ArchiveWriter]:
 
 
 def backup_of(path: Path) -> str | None:
-    """`gateway` or `relay` if a file begins like a backup, even a damaged one or one of a later release."""
+    """Return `gateway` or `relay` if a file has a backup header, even if it is damaged or newer; otherwise `None`."""
     with path.open("rb") as file:
         try:
             first = json.loads(file.readline(_HEADER_BYTES_MAX))
@@ -124,15 +124,15 @@ def backup_of(path: Path) -> str | None:
 
 
 def check_archive(path: Path, on_key: Callable[[bytes], None] = lambda key: None) -> tuple[Header, int]:
-    """Read a whole backup: what it is of, and how many keys it has. Values are not held in memory.
+    """Verify a whole backup, and return its header and key count. Values are not held in memory.
 
     Args:
-        path: the file.
+        path: the backup file.
         on_key: called with each key, before the digest is verified.
 
     Raises:
-        BackupBad: it is none, or damaged.
-        OSError: it cannot be read.
+        BackupBad: the file is not a backup, or is damaged.
+        OSError: the file cannot be read.
     """
     with path.open("rb") as file:
         header = _read_header(file, path)
@@ -144,10 +144,10 @@ def check_archive(path: Path, on_key: Callable[[bytes], None] = lambda key: None
 
 
 def entries_of(path: Path) -> Iterator[Entry]:
-    """The keys of a backup; `check_archive` first, because damage shows at the end.
+    """Yield the entries of a backup. Call `check_archive` first, because damage is detected only at the end.
 
     Raises:
-        BackupBad, OSError: as `check_archive`.
+        BackupBad, OSError: as in `check_archive`.
     """
     with path.open("rb") as file:
         _read_header(file, path)

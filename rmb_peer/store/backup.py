@@ -1,7 +1,7 @@
-"""Copies the data of a gateway or relay out of its store while it runs, and back into an empty one.
+"""Online backup and restore of a gateway's or relay's Redis data.
 
-The store takes no writes while it is read, so that the copy is of one instant; reads go on. A pause ends by itself when
-this program is killed.
+Writes are paused during a backup (CLIENT PAUSE), so that it is a consistent snapshot; reads continue. The pause expires
+by itself if this program is killed.
 """
 
 import time
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from redis import Redis
 
 PAUSE_S_DEFAULT = 3.0
-"""Longest pause: leases in a relay's store last five seconds."""
+"""Default limit on the write pause. It must be below the five-second leases in a relay's Redis."""
 
 BATCH_KEYS_MAX = 512
 BATCH_BYTES = 8 * 1024 * 1024
-"""About what one question fetches; the number of keys follows from the questions before."""
+"""Target size of one batch. The number of keys per batch adapts to the size of earlier batches."""
 
 _DUMP = """
 local time = redis.call("TIME")
@@ -43,22 +43,22 @@ for _, key in ipairs(KEYS) do
 end
 return found
 """
-"""Ten times as fast as a question for each key."""
+"""Lua script that returns the server time and each key's TTL and DUMP. Ten times as fast as separate commands."""
 
 
 class BackupFailed(LocalError):
-    """Nothing was written, or restored; the text says what to do."""
+    """A failed backup or restore; nothing was written. The message says what to do."""
 
 
 @dataclass(frozen=True, slots=True)
 class BackupScope:
-    """Whose data it is.
+    """The set of Redis keys that belong to a gateway or relay.
 
     Attributes:
         of: `gateway` or `relay`.
-        format_key: the hash with the version of the data.
-        prefixes: begin the names of its keys; none for the whole database.
-        made_anew: keys that a restored store must not have, because they say that nothing was missed.
+        format_key: the hash that holds the data format version.
+        prefixes: the key prefixes to include; empty for the whole database.
+        made_anew: keys to exclude, because after a restore they would wrongly indicate that no data was lost.
     """
 
     of: str
@@ -68,11 +68,11 @@ class BackupScope:
 
     @property
     def staging(self) -> bytes:
-        """Begins the temporary names of keys while a restore replaces existing data."""
+        """The prefix of the temporary keys that a restore writes before it replaces existing data."""
         return f"{self.format_key}.staged:".encode()
 
     def keys(self, redis: "Redis") -> Iterator[bytes]:
-        """Every key that belongs into a backup, once. That of the version does not."""
+        """Yield each key to back up once, excluding the format version key."""
         seen = {key.encode() for key in (self.format_key, *self.made_anew)}
         for key in redis.scan_iter(count=1000):
             if key not in seen and key.startswith(self.prefixes or b"") and not key.startswith(self.staging):
@@ -82,13 +82,13 @@ class BackupScope:
 
 @dataclass(frozen=True, slots=True)
 class Copied:
-    """What a copy amounts to.
+    """The result of a backup or restore.
 
     Attributes:
-        header: what the backup says about itself.
-        keys: their number.
-        paused_s: how long the store took no writes.
-        expired: keys whose time was over before they could be restored.
+        header: the backup's metadata.
+        keys: the number of keys copied.
+        paused_s: how long writes were paused.
+        expired: the number of keys that had expired and were not restored.
     """
 
     header: Header
@@ -98,17 +98,17 @@ class Copied:
 
 
 def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | None) -> Copied:
-    """Copy everything into a file, and read the file again.
+    """Write all keys in scope to a backup file, and verify the file.
 
     Args:
-        redis: the store.
-        kept: whose data.
-        path: the file; an older one is replaced at the end.
-        pause_s: how long the store may take no writes; `None` when nobody else uses it.
+        redis: the source.
+        kept: the keys to back up.
+        path: the backup file; an existing backup is replaced at the end.
+        pause_s: maximum time to pause writes; `None` for no pause, if no other client uses Redis.
 
     Raises:
-        BackupFailed, BackupBad, DataUnfit: it cannot be copied, or was not written well.
-        OSError, exceptions.RedisError: the file, or the store, cannot be used.
+        BackupFailed, BackupBad, DataUnfit: the data cannot be backed up, or the file failed verification.
+        OSError, exceptions.RedisError: a file or Redis operation failed.
     """
     check_fields(redis.hgetall(kept.format_key), "the store")  # type: ignore[arg-type]
     now = datetime.now(UTC).isoformat(timespec="seconds")
@@ -135,17 +135,19 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
 
 
 def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = False) -> Copied:
-    """Copy a backup into a store. A failure changes nothing; if this program is killed, nothing starts on a part.
+    """Restore a backup into Redis.
+
+    A failure changes nothing. If this program is killed, gateways and relays will not start on the partial data.
 
     Args:
-        redis: the store.
-        kept: whose data.
-        path: the backup.
-        replace: whether existing data is deleted, in one transaction at the end. Otherwise the store must be empty.
+        redis: the target.
+        kept: the keys that the backup may contain.
+        path: the backup file.
+        replace: replace existing data, in one transaction at the end. Otherwise the target must be empty.
 
     Raises:
-        BackupFailed, BackupBad, DataUnfit: the backup does not fit, or the store holds something.
-        OSError, exceptions.RedisError: the file, or the store, cannot be used.
+        BackupFailed, BackupBad, DataUnfit: the backup is invalid or incompatible, or the target is not empty.
+        OSError, exceptions.RedisError: a file or Redis operation failed.
     """
     header = _check_backup(kept, path)
     interrupted = redis.hexists(kept.format_key, RESTORING)
@@ -208,10 +210,10 @@ def _check_backup(kept: BackupScope, path: Path) -> Header:
 
 
 class _Target:
-    """The store that a backup is restored into.
+    """The Redis server into which a backup is restored.
 
     Attributes:
-        written: the keys that were sent to it.
+        written: the keys sent to the server so far.
     """
 
     def __init__(self, redis: "Redis", prefix: bytes, unused_key: bytes, header: Header) -> None:
@@ -223,7 +225,7 @@ class _Target:
         self._reads = cache(lambda version: self._try(empty_string(version)) is None)
 
     def check(self, entries: Iterable[Entry]) -> None:
-        """Have the store parse one value of each form, without storing it."""
+        """Check that the server can parse one value of each RDB type and version, without storing any."""
         if error := self._try(empty_string(VERSION_OLDEST)):
             raise BackupFailed(f"the store rejects RESTORE ({error}): nothing was changed")
         tried = set()
@@ -234,7 +236,7 @@ class _Target:
                     raise self._unreadable(entry, error)
 
     def write(self, entries: Iterable[Entry]) -> int:
-        """Store the entries; returns how many had expired."""
+        """Restore the entries, and return how many were skipped because they had expired."""
         now_ms, expired = time.time() * 1000, 0
         for batch in _batches(entries):
             alive = [entry for entry in batch if not entry.expires_ms or entry.expires_ms > now_ms]
@@ -251,7 +253,7 @@ class _Target:
         return expired
 
     def _try(self, payload: bytes) -> Exception | None:
-        """RESTORE with an expiry time in the past parses the value and discards it."""
+        """Test a payload with RESTORE and a past expiry time, which stores nothing. Return the error, if any."""
         try:
             self._redis.restore(self._unused_key, 1, payload, absttl=True)
         except exceptions.ResponseError as error:
@@ -281,7 +283,7 @@ def _pause(redis: "Redis", pause_s: float) -> None:
 
 
 def _read(redis: "Redis", keys: Iterable[bytes]) -> Iterator[Entry]:
-    """Values in batches, small ones at first: a key can hold many megabytes."""
+    """Yield the entries for `keys`, fetched in batches that start small, because a value can be many megabytes."""
     batch: list[bytes] = []
     size = 1
     for key in keys:
@@ -309,7 +311,7 @@ def _dump(redis: "Redis", keys: list[bytes]) -> list[Entry]:
 
 
 def _dump_singly(redis: "Redis", keys: list[bytes]) -> list[Any]:
-    """The same where no script may run while writes are paused, as on Redis 6.2."""
+    """Fetch the same data as `_DUMP` with a pipeline, for servers that block scripts during a pause (Redis 6.2)."""
     with redis.pipeline(transaction=False) as questions:
         questions.time()
         for key in keys:
@@ -332,10 +334,10 @@ def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 
 def _server_version(redis: "Redis") -> str:
-    """Which server the store is, as far as its user may know.
+    """Return the server's name and version, or an empty string if INFO is denied.
 
     Raises:
-        BackupFailed: it is a part of a cluster, which has no one instant.
+        BackupFailed: the server is part of a cluster, which has no consistent snapshot.
     """
     try:
         told: dict[str, Any] = redis.info()

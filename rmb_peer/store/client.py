@@ -1,6 +1,6 @@
-"""A client of a store: connects at the first command, and again after a failure. It repeats no command.
+"""A pipelined Redis client that connects lazily and reconnects after a failure. It never retries a command.
 
-Commands under way when a connection ends fail with `exceptions.ConnectionError`; they may have taken effect.
+Commands in flight when a connection closes fail with `exceptions.ConnectionError`; they may have taken effect.
 """
 
 import asyncio
@@ -18,14 +18,14 @@ from rmb_peer.store.script import Script
 
 
 class StoreClient:
-    """For any number of callers; commands of one caller are sent in the order of its calls."""
+    """A Redis client that multiplexes any number of callers on one connection, keeping each caller's command order."""
 
     def __init__(self, address: StoreAddress, *, answer_s_max: float = ANSWER_S_MAX) -> None:
-        """Nothing is connected yet.
+        """Create the client. It connects on first use.
 
         Args:
-            address: where the store is.
-            answer_s_max: longest wait for an answer, as in `StoreConnection`.
+            address: the server's address.
+            answer_s_max: the reply timeout, as in `StoreConnection`.
         """
         self._address = address
         self._answer_s_max = answer_s_max
@@ -35,15 +35,15 @@ class StoreClient:
         self._leaving: set[asyncio.Task[None]] = set()
 
     async def call(self, command: Command, large: bool = False) -> Any:
-        """Send a command and wait for its answer: bytes, an integer, `None` or a list of these.
+        """Send a command and return its reply: bytes, an integer, `None` or a list of these.
 
         Args:
-            command: its words.
-            large: see `pack`.
+            command: the command name and arguments.
+            large: avoid copying large arguments; see `pack`.
 
         Raises:
-            exceptions.RedisError: what the store answered, of the class that redis-py has for it; `ConnectionError` and
-                `TimeoutError` among them when there is no answer.
+            exceptions.RedisError: an error reply, as the matching redis-py class; `ConnectionError` or `TimeoutError`
+            if there is no reply.
         """
         connection = self._connection
         if connection is None or not connection.ready:
@@ -51,27 +51,27 @@ class StoreClient:
         return await connection.send(pack(command, large))
 
     async def run(self, script: Script, arguments: Command, large: bool = False) -> Any:
-        """Run a script; load it first if the store does not have it.
+        """Run a Lua script, loading it first if the server has not cached it.
 
         Args:
-            script: which one.
-            arguments: beyond its settings.
-            large: see `pack`.
+            script: the script.
+            arguments: the ARGV values that follow the script's constant settings.
+            large: avoid copying large arguments; see `pack`.
 
         Raises:
-            exceptions.RedisError: as `call`.
+            exceptions.RedisError: as in `call`.
         """
         return await self.run_packed(script.packed(arguments, large), script.load)
 
     async def run_packed(self, packed: Packed, load: Command) -> Any:
-        """Run a script whose call is packed already.
+        """Send an encoded EVALSHA command. On NOSCRIPT, load the script and send it again.
 
         Args:
-            packed: the command that runs it.
-            load: the command that loads it.
+            packed: the encoded command that runs the script.
+            load: the command that loads the script.
 
         Raises:
-            exceptions.RedisError: as `call`.
+            exceptions.RedisError: as in `call`.
         """
         connection = self._connection
         if connection is None or not connection.ready:
@@ -83,10 +83,10 @@ class StoreClient:
             return await (await self._ready()).send(packed)
 
     async def call_many(self, commands: Sequence[Command]) -> list[Any]:
-        """Send several commands with nothing in between, and wait for all answers; the first error is raised.
+        """Send commands as one contiguous pipeline and return all replies.
 
         Raises:
-            exceptions.RedisError: as `call`.
+            exceptions.RedisError: the first error, as in `call`.
         """
         answers = await self.answers_of([pack(command) for command in commands])
         for answer in answers:
@@ -95,10 +95,10 @@ class StoreClient:
         return answers
 
     async def answers_of(self, commands: Sequence[Packed]) -> list[Any]:
-        """As `call_many`, with packed commands; errors of the store are among the answers.
+        """Send encoded commands as one contiguous pipeline and return all replies, including error replies.
 
         Raises:
-            exceptions.RedisError: there is no answer.
+            exceptions.RedisError: the connection failed or timed out.
         """
         connection = self._connection
         if connection is None or not connection.ready:
@@ -106,14 +106,14 @@ class StoreClient:
         return await connection.send_many(commands)
 
     def begin(self, commands: Sequence[Packed]) -> asyncio.Future[list[Any]]:
-        """As `answers_of`, without waiting here; no task is made where a connection stands."""
+        """Start a pipeline like `answers_of` and return a future for the replies. Avoids a task when connected."""
         connection = self._connection
         if connection is not None and connection.ready:
             return connection.send_many(commands)
         return asyncio.ensure_future(self.answers_of(commands))
 
     def leave(self) -> None:
-        """Connect anew for the next command. The present connection ends when its commands are answered."""
+        """Use a new connection for the next command. The current one closes once its pending replies arrive."""
         left, self._connection = self._connection, None
         if left is not None and not left.lost:
             task = asyncio.create_task(_end(left))
@@ -121,7 +121,7 @@ class StoreClient:
             task.add_done_callback(self._leaving.discard)
 
     async def close(self) -> None:
-        """Release the connection; what is under way fails, and so does every later call."""
+        """Close the client permanently. Pending commands and all later calls fail."""
         self._closed = True
         await end_tasks(self._leaving)
         if self._connecting is not None:
@@ -131,7 +131,7 @@ class StoreClient:
             await self._connection.close()
 
     async def _ready(self) -> StoreConnection:
-        """A connection that takes commands; the caller must send before it awaits anything else."""
+        """Return a connection that can accept commands, connecting if needed. Send on it before any other `await`."""
         while True:
             if self._closed:
                 raise exceptions.ConnectionError("the client was closed")
@@ -142,14 +142,14 @@ class StoreClient:
                 await connection.room()
                 continue
             if self._connecting is None:
-                # A task of its own: it serves everybody who waits, and one who gives up does not end it for the others.
+                # A shared task, so that cancelling one waiter does not abort the attempt for the others.
                 self._connecting = asyncio.create_task(self._connect())
                 self._connecting.add_done_callback(_hear)
             await asyncio.shield(self._connecting)
 
     async def _connect(self) -> None:
-        # Both are set before the task is done: awaiting one that is done does not let the loop go on, so a caller that
-        # still saw it would ask for ever.
+        # Set both before the task completes. Awaiting a finished task does not yield to the event loop, so a caller
+        # that still saw it would spin forever.
         try:
             self._connection = await self._connected()
         finally:
@@ -188,7 +188,7 @@ class StoreClient:
 
 
 async def _end(connection: StoreConnection) -> None:
-    """Close a connection behind its last answer."""
+    """Close a connection after all its pending replies have arrived."""
     try:
         await connection.send(pack(("PING",)))
     except exceptions.RedisError:
@@ -198,13 +198,13 @@ async def _end(connection: StoreConnection) -> None:
 
 
 def _hear(task: asyncio.Task[None]) -> None:
-    """Read the exception, because all callers may be gone."""
+    """Retrieve a task's exception, so that asyncio does not log it if all waiters were cancelled."""
     if not task.cancelled():
         task.exception()
 
 
 def _why(address: StoreAddress, error: OSError) -> str:
-    """The error text that redis-py has."""
+    """Format a connection error in the same way as redis-py."""
     match error.args:
         case ():
             return f"Error connecting to {address.name}."

@@ -1,9 +1,9 @@
-"""One pipelined connection to a store that speaks the Redis protocol (RESP 2).
+"""A pipelined Redis connection (RESP 2).
 
-A command on an idle connection leaves at once; the others of one turn of the event loop leave in one write. None needs
-a task, a lock or a timer of its own: one timer watches the oldest command without an answer. A failure ends the
-connection and every command on it; so does the answer that the server is a replica, because a new connection may reach
-the new primary.
+A command on an idle connection is written immediately; other commands of the same event loop iteration share one write.
+Commands need no task, lock or timer of their own: one timer watches the oldest pending command. Any failure closes the
+connection and fails all pending commands. So does a reply that the server is a replica, because a new connection may
+reach the new primary.
 """
 
 import asyncio
@@ -18,25 +18,25 @@ from rmb_peer.store.address import Command
 from rmb_peer.store.errors import DEMOTED, error_of
 
 ANSWER_S_MAX = 30.0
-"""Longest wait for an answer. A server that rewrites its append-only file on a slow disk can pause for seconds."""
+"""Default reply timeout. A server that rewrites its append-only file on a slow disk can stall for seconds."""
 
 COMMANDS_MAX = 1024
-"""Commands under way, after which callers wait; far more than a gateway has at once."""
+"""Number of pending commands at which callers must wait; far more than a gateway has at once."""
 
 UNSENT_BYTES_MAX = 8 * 1024 * 1024
-"""Unsent bytes, after which callers wait: half of the largest message."""
+"""Size of the write buffer at which callers must wait: half the maximum message size."""
 
 ANSWER_BYTES_MAX = 1024 * 1024 * 1024
-"""Bytes of one answer. Twice the largest value that a server stores by default, so that any item can be fetched."""
+"""Maximum size of a reply: twice Redis's default value size limit, so that any value can be fetched."""
 
 LARGE_BYTES = 64 * 1024
-"""An argument of at least this size is not copied into the command; below, one copy costs less than a write."""
+"""Size from which an argument is written without copying. Below it, a copy is cheaper than an extra write."""
 
 _SLICE_BYTES = 256 * 1024
-"""Part of a large argument that is written at once: the transport copies what the socket does not take."""
+"""Chunk size for writing a large argument, because the transport copies whatever the socket does not accept."""
 
 _TURN_BYTES = 1024 * 1024
-"""Most bytes of one turn of the loop, under a millisecond, so that large values do not block other tasks."""
+"""Maximum bytes written per event loop iteration (under a millisecond), so that large values do not block tasks."""
 
 _INCOMPLETE = object()
 
@@ -44,11 +44,11 @@ Packed = list[bytes]
 
 
 def pack(command: Command, large: bool = False) -> Packed:
-    """A command as it is sent, in pieces.
+    """Encode a command in RESP, as a list of byte chunks.
 
     Args:
-        command: its words.
-        large: whether an argument may reach `LARGE_BYTES`; such arguments become pieces of their own, not copied.
+        command: the command name and arguments.
+        large: whether an argument may reach `LARGE_BYTES`; such arguments become separate chunks, without a copy.
     """
     if not large:
         return [_packed(command)]
@@ -66,19 +66,19 @@ def pack(command: Command, large: bool = False) -> Packed:
 
 
 class StoreConnection(asyncio.Protocol):
-    """The protocol of the connection.
+    """The asyncio protocol for one pipelined Redis connection.
 
     Attributes:
-        ready: whether it takes commands now: connected, and within its limits.
-        lost: whether it has ended.
+        ready: whether it can accept commands: it is connected and below its limits.
+        lost: whether the connection has closed.
     """
 
     def __init__(self, answer_s_max: float = ANSWER_S_MAX, on_demoted: Callable[[], None] = lambda: None) -> None:
-        """Begin unconnected; the loop's `create_connection` connects it.
+        """Create an unconnected protocol object for the loop's `create_connection`.
 
         Args:
-            answer_s_max: longest wait for an answer; then the connection counts as dead.
-            on_demoted: called when the server says that it is a replica, after the connection has ended.
+            answer_s_max: the reply timeout, after which the connection is considered dead.
+            on_demoted: called after the connection is closed because the server reported that it is a replica.
         """
         self.ready = False
         self.lost = False
@@ -92,22 +92,22 @@ class StoreConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._ended = self._loop.create_future()
         self._room: asyncio.Future[None] | None = None
-        # Who waits, since when, and for several commands the answers so far; only their last one has the future.
+        # Per pending command: future, send time, and a pipeline's replies so far. Only its last command has the future.
         self._unanswered: deque[tuple[asyncio.Future[Any] | None, float, list[Any] | None]] = deque()
         self._unsent: deque[bytes | memoryview] = deque()
         self._unsent_bytes = 0
-        self._answer_bytes = 0  # of the answer that is not complete yet
+        self._answer_bytes = 0  # size of the incomplete reply
         self._flush_is_due = False
         self._paused = False
         self._watch: asyncio.TimerHandle | None = None
 
     def send(self, packed: Packed) -> asyncio.Future[Any]:
-        """Send a command; its answer is the future's result, an error of the store its exception.
+        """Send a command and return a future for its reply. An error reply becomes the future's exception.
 
-        If the future is cancelled, its answer is dropped.
+        If the future is cancelled, the reply is discarded.
 
         Raises:
-            exceptions.ConnectionError: the connection has ended.
+            exceptions.ConnectionError: the connection is closed.
         """
         alone = not self._unanswered and len(packed) == 1 and len(packed[0]) <= _SLICE_BYTES
         if alone and self._transport is not None and not self._transport.is_closing():
@@ -118,10 +118,10 @@ class StoreConnection(asyncio.Protocol):
         return future
 
     def send_many(self, commands: Sequence[Packed]) -> asyncio.Future[list[Any]]:
-        """Send several commands with nothing in between; the result lists their answers, errors among them.
+        """Send commands as one contiguous pipeline. Return a future for all replies, including error replies.
 
         Raises:
-            exceptions.ConnectionError: the connection has ended.
+            exceptions.ConnectionError: the connection is closed.
         """
         future = self._loop.create_future()
         answers: list[Any] = []
@@ -131,19 +131,19 @@ class StoreConnection(asyncio.Protocol):
         return future
 
     async def room(self) -> None:
-        """Wait until it takes commands again, or has ended."""
+        """Wait until the connection can accept commands again, or has closed."""
         while not (self.ready or self.lost):
             if self._room is None:
                 self._room = self._loop.create_future()
             await asyncio.shield(self._room)
 
     async def close(self) -> None:
-        """End the connection; commands that are not answered fail."""
+        """Close the connection. Pending commands fail."""
         self._fail(exceptions.ConnectionError("the connection was closed here"))
         if self._transport is not None:
             await asyncio.shield(self._ended)
 
-    # --- what the transport calls ---
+    # --- called by asyncio ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -162,14 +162,14 @@ class StoreConnection(asyncio.Protocol):
         self._flush()
 
     def data_received(self, data: bytes) -> None:
-        """Resolve the future of every complete answer."""
+        """Parse received bytes and resolve the future of each complete reply."""
         reader, unanswered = self._reader, self._unanswered
         self._answer_bytes += len(data)
         try:
             reader.feed(data)
             while (answer := reader.gets()) is not _INCOMPLETE:
                 self._answer_bytes = 0
-                if not unanswered:  # "max number of clients reached" comes unasked, too
+                if not unanswered:  # "max number of clients reached" is sent unsolicited
                     text = str(answer) if isinstance(answer, exceptions.RedisError) else "an answer to no question"
                     self._fail(exceptions.ConnectionError(text))
                     return
@@ -194,7 +194,7 @@ class StoreConnection(asyncio.Protocol):
         elif not self.ready:
             self._look_for_room()
 
-    # --- inside ---
+    # --- internals ---
 
     def _error_of(self, text: str) -> exceptions.RedisError:
         error = error_of(text)
@@ -233,7 +233,7 @@ class StoreConnection(asyncio.Protocol):
             self._look_for_room()
 
     def _flush_much(self, transport: asyncio.Transport) -> None:
-        """Write until the socket takes no more, small pieces together and large ones in slices of themselves."""
+        """Write until the transport pauses or `_TURN_BYTES` is reached. Join small chunks and slice large ones."""
         written = 0
         while self._unsent and not self._paused and not self.lost and written < _TURN_BYTES:
             together: list[bytes | memoryview] = []
@@ -256,7 +256,7 @@ class StoreConnection(asyncio.Protocol):
             self._loop.call_soon(self._flush)
 
     def _look_for_room(self) -> None:
-        """Callers go on when half of everything is free, so that they do not come and go one by one."""
+        """Wake blocked callers once both queues are at most half full. The hysteresis wakes them in batches."""
         if self.lost or len(self._unanswered) > COMMANDS_MAX // 2 or self._unsent_bytes > UNSENT_BYTES_MAX // 2:
             return
         self.ready = self._transport is not None
@@ -282,7 +282,7 @@ class StoreConnection(asyncio.Protocol):
             self._transport.abort()
         for future, _, _ in self._unanswered:
             if future is not None and not future.done():
-                future.set_exception(type(error)(*error.args))  # each its own: a traceback grows where it is raised
+                future.set_exception(type(error)(*error.args))  # one each: raising extends its traceback
         self._unanswered.clear()
         self._unsent.clear()
         self._unsent_bytes = 0
@@ -294,7 +294,7 @@ class StoreConnection(asyncio.Protocol):
             room.set_result(None)
 
 
-_packed: Callable[[Command], bytes] = cast(Any, pack_command)  # its annotation knows tuples of one element only
+_packed: Callable[[Command], bytes] = cast(Any, pack_command)  # its annotation allows only 1-tuples
 
 
 def _reading(error: Exception) -> str:

@@ -1,6 +1,6 @@
-"""The version of the data in a store: written by whoever opens it first, checked by everybody who opens it later.
+"""The data format version in Redis: written by the first program that opens the database, and checked by later ones.
 
-A store without one is of version 1, from before it was written down.
+A database without a version has format 1.
 """
 
 from collections.abc import Awaitable
@@ -12,28 +12,28 @@ from rmb_peer import __version__
 from rmb_peer.protocol.errors import LocalError
 
 FORMAT = 1
-"""What this release writes, and the newest that it reads."""
+"""The data format version that this release writes, and the newest that it can read."""
 
 FORMAT_SINCE = "0.1.0"
 """The first release that reads `FORMAT`."""
 
 VERSION, RELEASE, RESTORING = "version", "release", "restoring"
-"""Fields of the key: the format, the first release that reads it, and whether a restore has not ended yet."""
+"""Fields of the format hash: the version, the first release that reads it, and a marker for an unfinished restore."""
 
 
 class DataUnfit(LocalError):
-    """This program must not touch the data; the text says what to do."""
+    """Stored data that this release must not use. The message says what to do."""
 
 
 def check_fields(fields: dict[bytes, bytes], where: str) -> None:
-    """Compare what a store says with what we can read. Pure.
+    """Check that this release can read data with the given format fields. No I/O.
 
     Args:
-        fields: of the key.
-        where: names the store.
+        fields: the contents of the format hash.
+        where: the name of the data source, for error messages.
 
     Raises:
-        DataUnfit: a later release wrote it, or a restore was cut off.
+        DataUnfit: the format is too new, or a restore was interrupted.
     """
     if RESTORING.encode() in fields:
         raise DataUnfit(f"{where} holds a part of a backup: run the restore again, to its end")
@@ -48,16 +48,16 @@ def check_fields(fields: dict[bytes, bytes], where: str) -> None:
 
 
 async def check_format(store: Any, key: str, where: str) -> None:
-    """Check the data of a store, and write down its version if nobody has.
+    """Check the data format version in Redis, and write it if it is missing.
 
     Args:
-        store: a client of redis-py, for one server or a cluster.
-        key: the hash that has it.
-        where: names the store in errors.
+        store: a redis-py client, for one server or a cluster.
+        key: the hash that holds the version.
+        where: the name of the server, for error messages.
 
     Raises:
-        DataUnfit: see `check_fields`.
-        RedisError: the store does not answer.
+        DataUnfit: the format is too new, or a restore was interrupted.
+        RedisError: the version cannot be read.
     """
     fields = await cast(Awaitable[dict[bytes, bytes]], store.hgetall(key))
     check_fields(fields, where)
@@ -65,4 +65,4 @@ async def check_format(store: Any, key: str, where: str) -> None:
         try:
             await store.hset(key, mapping={VERSION: FORMAT, RELEASE: FORMAT_SINCE})
         except RedisError:
-            return  # a store that takes nothing now; the next start writes it
+            return  # Redis is rejecting writes; the next start tries again

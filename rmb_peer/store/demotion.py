@@ -1,6 +1,6 @@
-"""Leaves a server that has become a replica, with all connections to it.
+"""Redis failover handling: drops all connections to a server that has become a replica.
 
-One refused write tells of it. Connections that only read would stay, and see old data without an error.
+One rejected write reveals the demotion. Read-only connections would otherwise stay and silently read stale data.
 """
 
 import asyncio
@@ -9,23 +9,23 @@ from weakref import WeakKeyDictionary, WeakSet
 
 
 class Connected(Protocol):
-    """A client with connections to a server."""
+    """A Redis client that can be told to reconnect."""
 
     def leave(self) -> None:
-        """Connect anew for what comes next."""
+        """Use new connections for subsequent commands."""
         ...
 
 
 _CLIENTS: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, WeakSet[Connected]]] = WeakKeyDictionary()
-"""By event loop, each of which has its own clients, and by host and port."""
+"""The registered clients, by event loop and by server address."""
 
 
 def connected(client: Connected, server: str) -> None:
-    """Remember that a client connects to a server; call it in the event loop that uses the client."""
+    """Register a client as connected to a server. Call this in the event loop that uses the client."""
     _CLIENTS.setdefault(asyncio.get_running_loop(), {}).setdefault(server, WeakSet()).add(client)
 
 
 def leave(server: str) -> None:
-    """Have every client of this event loop leave a server."""
+    """Make every client of this event loop that is connected to `server` reconnect."""
     for client in list(_CLIENTS.get(asyncio.get_running_loop(), {}).get(server, ())):
         client.leave()

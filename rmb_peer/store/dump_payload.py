@@ -1,15 +1,15 @@
-"""Rewrites a value from DUMP for a server that rejects its RDB version. Pure.
+"""Conversion of DUMP payloads for a server that rejects their RDB version. No I/O.
 
 A payload is a type byte, the value in RDB format, the RDB version (2 bytes) and a CRC-64. Valkey 9 labels every value
-with version 80, which no Redis reads, although the types up to 21 are the same in both (`rdb.h`, `rdb.c`). A type that
-the target knows only gets another version; a newer type is converted to its equivalent in an older version.
+with version 80, which no Redis reads, although the types up to 21 are the same in both (`rdb.h`, `rdb.c`). If the
+target knows the type, only the version is changed; a newer type is converted to its older equivalent.
 """
 
 import struct
 from collections.abc import Callable, Iterator
 
 VERSION_OLDEST = 9
-"""Of Redis 6.2. Redis 7.0 has 10; Redis 7.2 and Valkey 8 have 11."""
+"""The oldest supported RDB version, that of Redis 6.2. Redis 7.0 has 10; Redis 7.2 and Valkey 8 have 11."""
 
 _LIST, _SET, _ZSET, _HASH, _STREAM_1 = 1, 2, 3, 4, 15
 _HASH_LISTPACK, _ZSET_LISTPACK, _QUICKLIST_2, _STREAM_2, _SET_LISTPACK, _STREAM_3 = range(16, 22)
@@ -29,17 +29,17 @@ _CRC_TABLE = [_crc_of_byte(value) for value in range(256)]
 
 
 def empty_string(version: int) -> bytes:
-    """A payload that tests whether a server reads this RDB version."""
+    """Return the DUMP payload of an empty string, for testing whether a server accepts this RDB version."""
     return _with_footer(b"\0\0", version)
 
 
 def form_of(payload: bytes) -> bytes:
-    """Type and version: whether a server can read a valid payload depends on these alone."""
+    """Return a payload's type and RDB version bytes, which alone determine whether a server can read it."""
     return payload[:1] + payload[-_FOOTER.size : -8]
 
 
 def for_target(payload: bytes, reads: Callable[[int], bool]) -> bytes:
-    """The same value in a form that the target reads; `reads` says whether it reads an RDB version.
+    """Convert a DUMP payload to a form that the target server accepts. `reads` tests an RDB version on the target.
 
     Raises:
         ValueError: the payload is malformed, or its type has no older equivalent.
@@ -68,29 +68,29 @@ def for_target(payload: bytes, reads: Callable[[int], bool]) -> bytes:
 
 
 class _Reader:
-    """Reads RDB's lengths and strings. Every method raises `ValueError` if the data ends early."""
+    """A reader for RDB lengths and strings. Every method raises `ValueError` if the data ends early."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data
         self.at = 0
 
     def read(self, count: int) -> bytes:
-        """So many bytes."""
+        """Read exactly `count` bytes."""
         if count > len(self.data) - self.at:
             raise ValueError("the value is malformed")
         self.at += count
         return self.data[self.at - count : self.at]
 
     def byte(self) -> int:
-        """One byte."""
+        """Read one byte."""
         return self.read(1)[0]
 
     def integer(self, count: int) -> bytes:
-        """A little-endian integer, as decimal digits."""
+        """Read a signed little-endian integer of `count` bytes, and return its decimal digits."""
         return b"%d" % int.from_bytes(self.read(count), "little", signed=True)
 
     def length(self) -> int:
-        """A number of 6, 14, 32 or 64 bits."""
+        """Read an RDB length of 6, 14, 32 or 64 bits."""
         first = self.byte()
         if first < 0x80:
             return first if first < 0x40 else (first & 0x3F) << 8 | self.byte()
@@ -99,7 +99,7 @@ class _Reader:
         return int.from_bytes(self.read(4 if first == 0x80 else 8))
 
     def string(self, *, skip: bool = False) -> bytes:
-        """A string; with `skip` it is not decompressed."""
+        """Read an RDB string. With `skip`, a compressed string is not decompressed."""
         first = self.byte()
         if 0xC0 <= first <= 0xC2:
             return self.integer(1 << (first & 3))
@@ -112,7 +112,7 @@ class _Reader:
 
 
 def _stream(reader: _Reader, kind: int, older: int) -> bytes:
-    """Without the fields that the older type lacks. They are statistics: entries, groups and pending entries stay."""
+    """Convert a stream to an older RDB type by dropping statistics. Entries, groups and pending entries are kept."""
     parts, start = [bytes([older])], 0
 
     def drop(read: Callable[[], object]) -> None:
@@ -154,7 +154,7 @@ def _list_items(reader: _Reader) -> Iterator[bytes]:
 
 
 def _collection(kind: int, items: list[bytes]) -> bytes:
-    """A list, set, hash or sorted set as a sequence of strings. The length of a score is always one byte."""
+    """Encode a list, set, hash or sorted set as a plain RDB sequence of strings. A score's length is one byte."""
     count = len(items) // 2 if kind in (_HASH, _ZSET) else len(items)
     parts = [bytes([kind]), _length(count)]
     for index, item in enumerate(items):
@@ -188,7 +188,7 @@ def _listpack(data: bytes) -> Iterator[bytes]:
 
 
 def _decompress(data: bytes) -> bytes:
-    """LZF."""
+    """Decompress LZF data."""
     reader, out = _Reader(data), bytearray()
     while reader.at < len(data):
         control = reader.byte()

@@ -1,4 +1,4 @@
-"""What the errors of a store mean, whichever version of Redis or Valkey it is. Pure."""
+"""Classification of Redis error replies, consistent across versions of Redis and Valkey. No I/O."""
 
 import re
 from typing import Any, cast
@@ -7,36 +7,36 @@ from redis import exceptions
 from redis.asyncio.connection import DefaultParser
 
 DEMOTED = (exceptions.ReadOnlyError, exceptions.MasterDownError)
-"""The server is a replica. After a failover its name leads to the new primary, but only for new connections."""
+"""Errors that mean the server is a replica. After a failover, only new connections reach the new primary."""
 
 _NOT_ALLOWED = ("ACL failure in script", "The user executing the script can't")
-"""First words of a missing right inside a script, which has no code of its own: since Redis 7.2, and up to 7.0."""
+"""Prefixes of a permission error inside a script, which has no error code: since Redis 7.2, and up to 7.0."""
 
 _NO_LOGIN = ("Authentication required", "HELLO must be called with the client already authenticated")
-"""What a server with a password says to whoever gives none."""
+"""Prefixes of the error that a password-protected server returns to an unauthenticated client."""
 
 _IN_SCRIPT = re.compile(
     r"(?:ERR )?Error running script \(call to f_\w+\): @user_script:\d+: (?:@user_script: \d+: )?-?"
     rf"|(?={'|'.join(_NOT_ALLOWED)})"
 )
-"""What Redis up to 6.2 puts before an error that ends a script. Later versions begin with the error itself."""
+"""The prefix that Redis 6.2 and earlier add to errors raised in a script. Later versions have none."""
 
 
 def error_of(text: str) -> exceptions.RedisError:
-    """The error that an answer tells of, of the class that redis-py has for it."""
+    """Convert the text of an error reply to the matching redis-py exception."""
     parse: Any = DefaultParser.parse_error
     error = cast(exceptions.RedisError, parse(_IN_SCRIPT.sub("", text, count=1)))
     return exceptions.NoPermissionError(str(error)) if str(error).startswith(_NOT_ALLOWED) else error
 
 
 def unwrapped(error: exceptions.RedisError) -> exceptions.RedisError:
-    """An error of redis-py, as `error_of` would have made it."""
-    found = _IN_SCRIPT.search(str(error))  # behind "Command # 1 (…) of pipeline caused error: " in a pipeline
+    """Return the underlying error if a redis-py exception wraps a script error, otherwise the exception itself."""
+    found = _IN_SCRIPT.search(str(error))  # a pipeline prepends "Command # 1 (…) of pipeline caused error: "
     return error if found is None else error_of(str(error)[found.end() :])
 
 
 def reason_of(error: BaseException) -> str:
-    """Why a store cannot be used, for people."""
+    """Describe a Redis error for users, with advice for authentication failures."""
     text = str(error)
     if isinstance(error, exceptions.AuthenticationError):
         if text.startswith(_NO_LOGIN):

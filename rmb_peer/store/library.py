@@ -1,4 +1,4 @@
-"""Clients of redis-py, as every part of both programs opens them."""
+"""Factories for the redis-py clients used by the gateway and the relay."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -19,16 +19,16 @@ from rmb_peer.store.errors import DEMOTED, unwrapped
 from rmb_peer.store.url import FORMS, normal_url
 
 CONNECT_S_MAX = 5.0
-"""Longest wait for a connection; the store should be near."""
+"""Connect timeout for Redis, which is expected to be nearby."""
 
 CONNECTIONS_MAX = 50
-"""Connections of one client. A command waits until one of them is free."""
+"""Size of a client's connection pool. A command waits for a free connection."""
 
 FREE_S_MAX = 30.0
-"""Longest wait for that."""
+"""Timeout for getting a free connection from the pool."""
 
 AWAY = (exceptions.RedisError, OSError, TimeoutError)
-"""The errors of a store that is away or refuses."""
+"""The exceptions raised when Redis is unreachable or rejects a command."""
 
 _CLOSED = "the client was closed"
 
@@ -36,16 +36,16 @@ T = TypeVar("T")
 
 
 REPEAT_S_FIRST, REPEAT_S_MAX = 0.01, 1.0
-"""Pauses before a command is repeated."""
+"""Range of the backoff before a command is retried."""
 
 
 class _Attempts(Retry):
-    """Sends each command once, or as often as the caller allows.
+    """A redis-py retry policy with a fixed number of retries, which also handles failover.
 
-    When the server has become a replica, the connection is closed, and every other one that is idle; see `demotion`.
+    If the server has become a replica, this connection and all idle ones are closed; see `demotion`.
     """
 
-    __eq__ = object.__eq__  # the library's compares settings only
+    __eq__ = object.__eq__  # redis-py's compares only the settings
     __hash__ = object.__hash__
 
     def __init__(self, repeats: int) -> None:
@@ -56,13 +56,13 @@ class _Attempts(Retry):
         self._leaving: set[asyncio.Task[None]] = set()
 
     def leave(self) -> None:
-        """Close the connections that are idle."""
+        """Close the pool's idle connections."""
         task = asyncio.create_task(self.pool.disconnect(inuse_connections=False))
         self._leaving.add(task)
         task.add_done_callback(self._leaving.discard)
 
     def __deepcopy__(self, memo: object) -> Self:
-        """All connections share it."""
+        """Return `self`, so that all connections share one policy."""
         return self
 
     async def call_with_retry(self, do: Callable[[], Awaitable[T]], *arguments: Any, **options: Any) -> T:
@@ -80,10 +80,10 @@ class _Attempts(Retry):
 
 
 class _Connection(AbstractConnection):
-    """Stands in front of the library's connections of any kind.
+    """A mixin for redis-py connections that prevents reconnects after closing, and lost cancellations.
 
     Attributes:
-        retired: its client was closed. A command that is under way, or repeated, would connect again behind that.
+        retired: the client is closed. Without this flag, an in-flight or retried command would reconnect.
     """
 
     retired = False
@@ -96,15 +96,18 @@ class _Connection(AbstractConnection):
             raise exceptions.ConnectionError(_CLOSED)
 
     async def send_packed_command(self, *arguments: Any, **options: Any) -> None:
-        """With a time limit the library writes through `asyncio.wait_for`, which on Python 3.11 swallows a cancellation
-        that comes as the write ends (CPython issue 86296). The task still counts it."""
+        """Send a command, and raise any cancellation that redis-py swallowed.
+
+        With a timeout, redis-py writes through `asyncio.wait_for`, which on Python 3.11 loses a cancellation that
+        arrives as the write completes (CPython issue 86296). `Task.cancelling` still counts it.
+        """
         task = asyncio.current_task()
         before = task.cancelling() if task else 0
         try:
             await super().send_packed_command(*arguments, **options)
         finally:
             if task and task.cancelling() > before:
-                await self.disconnect(nowait=True)  # the next command would get this one's answer
+                await self.disconnect(nowait=True)  # otherwise the next command would get this reply
                 raise asyncio.CancelledError
 
 
@@ -114,7 +117,7 @@ def _guarded(kind: type[AbstractConnection]) -> type[_Connection]:
 
 
 class _Pool(BlockingConnectionPool):
-    """A pool that stays closed."""
+    """A connection pool that cannot reconnect once it is closed."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -136,11 +139,11 @@ class _Pool(BlockingConnectionPool):
         return connection
 
     async def release(self, connection: AbstractConnection) -> None:
-        if connection in self._in_use_connections:  # a client's only one comes back from `aclose` and from its command
+        if connection in self._in_use_connections:  # a single connection is released by both `aclose` and its command
             await super().release(connection)
 
     async def retire(self, closing: Awaitable[None]) -> None:
-        """Leave nothing open, however the library's own `closing` ends: it works in tasks, which can be cancelled."""
+        """Close the pool permanently. Disconnect everything even if redis-py's `closing` fails or is cancelled."""
         self._retired = True
         for connection in self._made:
             connection.retired = True
@@ -152,7 +155,7 @@ class _Pool(BlockingConnectionPool):
 
 
 class _Client(Redis):
-    """A client that owns its pool."""
+    """A redis-py client whose `aclose` closes its pool permanently."""
 
     connection_pool: _Pool
 
@@ -161,19 +164,19 @@ class _Client(Redis):
 
 
 def open_redis(url: str, *, single_connection_client: bool = False, repeats: int = 0, **options: Any) -> Redis:
-    """A client; nothing is connected yet. When all its connections are in use, commands wait for one.
+    """Create an asyncio redis-py client that connects lazily. Commands wait if all pooled connections are in use.
 
-    Answers have no time limit, because blocking commands take their time: put `asyncio.timeout` around calls.
-    Closing is final, also for commands that are under way.
+    There is no reply timeout, because of blocking commands: wrap calls in `asyncio.timeout`. Closing is permanent, and
+    also ends commands in flight.
 
     Args:
-        url: any form that `normal_url` knows.
+        url: any form that `normal_url` accepts.
         single_connection_client: whether all commands use one connection.
-        repeats: how often a command is sent again when its connection fails. It may have taken effect.
-        options: of the pool and its connections. The parameters of the URL come first.
+        repeats: how often to retry a command after a connection failure. It may already have taken effect.
+        options: pool and connection options. URL parameters take precedence.
 
     Raises:
-        ValueError: `url` is no URL of a store; the text repeats no part of it.
+        ValueError: `url` is not a valid Redis URL; the message does not quote it.
     """
     attempts = _Attempts(repeats)
     defaults = {
@@ -190,10 +193,10 @@ def open_redis(url: str, *, single_connection_client: bool = False, repeats: int
 
 
 def open_synchronous_redis(url: str, *, answer_s_max: float) -> "synchronous.Redis":
-    """As `open_redis`, for commands that look at a store and end.
+    """Create a blocking redis-py client with a reply timeout and no retries, for short-lived commands.
 
     Raises:
-        ValueError: as `open_redis`.
+        ValueError: `url` is not a valid Redis URL.
     """
     redis = synchronous.Redis.from_url(
         normal_url(url),
@@ -206,8 +209,8 @@ def open_synchronous_redis(url: str, *, answer_s_max: float) -> "synchronous.Red
 
 
 def _check(pool: Any) -> None:
-    """Find parameters that the library does not know: it would complain at the first command only."""
+    """Raise `ValueError` for unknown URL parameters, which redis-py would report only at the first command."""
     try:
-        pool.connection_class(**pool.connection_kwargs)  # only a description: nothing connects here
-    except (TypeError, UnboundLocalError, exceptions.RedisError):  # redis-py 6.2 stumbles over an unknown `protocol`
+        pool.connection_class(**pool.connection_kwargs)  # does not connect
+    except (TypeError, UnboundLocalError, exceptions.RedisError):  # redis-py 6.2 fails on an unknown `protocol`
         raise ValueError(f"it has a parameter that is not known; expected {FORMS}") from None

@@ -1,4 +1,4 @@
-"""Lua scripts whose constant arguments are packed once."""
+"""Redis Lua scripts, with their constant arguments encoded once."""
 
 from collections.abc import Sequence
 from functools import lru_cache
@@ -9,20 +9,20 @@ from rmb_peer.store.connection import Packed, pack
 
 
 class Script:
-    """One script with its keys and settings.
+    """A Lua script with fixed keys and leading arguments.
 
     Attributes:
-        load: the command that loads it.
-        words: the beginning of the command that runs it.
+        load: the SCRIPT LOAD command.
+        words: the constant start of the EVALSHA command.
     """
 
     def __init__(self, source: str, key_names: Sequence[str], settings: Sequence[str | int] = ()) -> None:
-        """Describe a script.
+        """Encode the constant part of the script's EVALSHA command.
 
         Args:
-            source: in Lua.
+            source: the Lua source.
             key_names: KEYS.
-            settings: the first of ARGV, the same every time.
+            settings: the leading ARGV values, which are the same for every call.
         """
         digest = sha1(source.encode(), usedforsecurity=False).hexdigest()
         self.load: Command = ("SCRIPT", "LOAD", source)
@@ -32,11 +32,11 @@ class Script:
         self._head_for = lru_cache(self._head)
 
     def packed(self, arguments: Command, large: bool = False) -> Packed:
-        """The command that runs it.
+        """Return the encoded EVALSHA command for one call.
 
         Args:
-            arguments: the rest of ARGV, at least one.
-            large: see `pack`.
+            arguments: the remaining ARGV values; at least one.
+            large: avoid copying large arguments; see `pack`.
         """
         pieces = pack(arguments, large)
         head, own_head_bytes = self._head_for(len(arguments))
@@ -44,34 +44,29 @@ class Script:
         return pieces
 
     def _head(self, count: int) -> tuple[bytes, int]:
-        """What comes before so many arguments, and how many bytes `pack` has put there."""
+        """Return the encoded command prefix for `count` arguments, and the size of the `pack` header it replaces."""
         return b"*%d\r\n%b" % (len(self.words) + count, self._beginning), len(b"*%d\r\n" % count)
 
 
 class KeyedScript:
-    """A script whose keys differ from call to call.
+    """A Lua script whose keys differ from call to call.
 
     Attributes:
-        source: in Lua.
-        load: the command that loads it.
+        source: the Lua source.
+        load: the SCRIPT LOAD command.
     """
 
     def __init__(self, source: str) -> None:
-        """Describe a script.
-
-        Args:
-            source: in Lua.
-        """
         self.source = source
         self.load: Command = ("SCRIPT", "LOAD", source)
         self._digest = sha1(source.encode(), usedforsecurity=False).hexdigest()
 
     def packed(self, keys: Command, arguments: Command, large: bool = False) -> Packed:
-        """The command that runs it.
+        """Return the encoded EVALSHA command for one call.
 
         Args:
             keys: KEYS.
             arguments: ARGV.
-            large: see `pack`.
+            large: avoid copying large arguments; see `pack`.
         """
         return pack(("EVALSHA", self._digest, len(keys), *keys, *arguments), large)

@@ -1,4 +1,4 @@
-"""What kind of server a store is, and whether it keeps what it is given. Asked once at the start."""
+"""Startup checks of a Redis server: readiness, version, cluster mode and eviction policy."""
 
 import asyncio
 import logging
@@ -18,10 +18,10 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
 
 VERSION_MIN = (6, 2)
-"""Has BLMOVE, and ranges of streams without their first entry."""
+"""Oldest supported Redis version: the first with BLMOVE and exclusive stream ranges."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.1, 2.0
-"""Pause between questions while the server reads its file, which can take minutes."""
+"""Range of the retry delay while the server loads its data, which can take minutes."""
 
 _PASSING = (exceptions.BusyLoadingError, exceptions.MasterDownError)
 _QUESTIONS = [pack(command) for command in (("PING",), ("HELLO", 2), ("INFO",))]
@@ -30,12 +30,12 @@ _LOG = get_logger("store")
 
 @dataclass(frozen=True, slots=True)
 class StoreServer:
-    """A server, as far as its user may know it.
+    """The properties of a Redis server, as far as the user's permissions reveal them.
 
     Attributes:
-        version: such as `7.2.4`; empty when it is not told.
-        is_cluster: whether it is in cluster mode, even with one node.
-        eviction: see `eviction_problem`.
+        version: such as `7.2.4`; empty if unknown.
+        is_cluster: whether cluster mode is enabled, even with one node.
+        eviction: a warning if the server may evict keys; see `eviction_problem`.
     """
 
     version: str = ""
@@ -44,7 +44,7 @@ class StoreServer:
 
     @property
     def too_old(self) -> str | None:
-        """Why this version cannot be used; `None` when it can, or is not known."""
+        """An error message if the server's version is too old; `None` if it is supported or unknown."""
         numbers = self.version.split(".")[:2]
         if not all(map(str.isdecimal, numbers)) or tuple(map(int, numbers)) >= VERSION_MIN:
             return None
@@ -52,7 +52,7 @@ class StoreServer:
 
 
 async def ask_server(redis: Redis, answer_s_max: float = ANSWER_S_MAX) -> StoreServer:
-    """As `server_when_ready`, for the server of a client of redis-py."""
+    """Wait until the server of a redis-py client is ready, and return its properties."""
     client = StoreClient(StoreAddress.of(redis), answer_s_max=answer_s_max)
     try:
         return await server_when_ready(client)
@@ -61,10 +61,10 @@ async def ask_server(redis: Redis, answer_s_max: float = ANSWER_S_MAX) -> StoreS
 
 
 async def server_when_ready(client: StoreClient) -> StoreServer:
-    """Ask a server what it is. While it reads its file, as after a reboot, or cannot write it, this waits and says so.
+    """Return a server's properties. While it is loading its data or cannot save it, log a warning and wait.
 
     Raises:
-        exceptions.RedisError: there is no answer, or the login is refused.
+        exceptions.RedisError: the server does not respond, or authentication fails.
     """
     pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
     waits = False
@@ -86,7 +86,7 @@ async def server_when_ready(client: StoreClient) -> StoreServer:
 
 
 def eviction_problem(memory: Mapping[str, Any]) -> str | None:
-    """Why a server may throw away what it was given, from `INFO memory`; `None` when it will not."""
+    """Return a warning if the fields of `INFO memory` show that the server may evict keys, otherwise `None`."""
     policy = memory.get("maxmemory_policy", "noeviction")
     if str(memory.get("maxmemory", 0)) == "0" or policy == "noeviction":
         return None
@@ -94,13 +94,13 @@ def eviction_problem(memory: Mapping[str, Any]) -> str | None:
 
 
 def info_of(text: bytes) -> dict[str, str]:
-    """The lines of an answer to INFO."""
+    """Parse an INFO reply into a dictionary."""
     lines = (line.partition(":") for line in text.decode(errors="replace").splitlines())
     return {name: value for name, separator, value in lines if separator}
 
 
 def _server_of(hello: Any, info: Any) -> StoreServer:
-    """What two answers tell. Hosted servers often refuse INFO, and those before Redis 6 do not know HELLO."""
+    """Combine the HELLO and INFO replies. Hosted servers often deny INFO, and Redis before 6 has no HELLO."""
     told = info_of(info) if isinstance(info, bytes) else {}
     greeting = dict(zip(hello[::2], hello[1::2], strict=False)) if isinstance(hello, list) else {}
     version = greeting.get(b"version") or told.get("redis_version", "").encode()

@@ -1,7 +1,7 @@
-"""The URL of a store, as people write it and as libraries read it. Pure.
+"""Normalisation and redaction of Redis URLs. No I/O.
 
-A URL library ends the host at the first `#`, `/` or `?`, so a password that holds one of them would lead to another
-server. Here the login ends at the `@` behind which a place of a server stands.
+URL parsers end the host at the first `#`, `/` or `?`, so a password that contains one would select the wrong server.
+Here the credentials end at the first `@` that is followed by a valid server address.
 """
 
 import re
@@ -11,7 +11,7 @@ FORMS = (
     "redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] (an IPv6 address in brackets, % in a password as %25), "
     "rediss://… for TLS, or unix:///PATH"
 )
-"""What an error says about a URL that is none. It repeats no part of it: any part may belong to a password."""
+"""The accepted URL forms, for error messages. Errors never quote the URL, because any part could be a password."""
 
 PORT_MAX = 65535
 
@@ -23,20 +23,20 @@ _PERCENT_ALONE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 
 
 def normal_url(url: str) -> str:
-    """A URL that every library reads alike: the scheme is redis, rediss or unix, and the login is percent-encoded.
+    """Normalise a Redis URL: the scheme becomes redis, rediss or unix, and the credentials are percent-encoded.
 
     Args:
         url: `redis://`, `rediss://`, `valkey://`, `valkeys://` or `unix://`.
 
     Raises:
-        ValueError: it has another form; the text says which are known.
+        ValueError: the URL is invalid; the message lists the accepted forms.
     """
     scheme, login, place = _parts(url)
     return f"{scheme}://{_encoded(login)}{place}"
 
 
 def public_url(url: str) -> str:
-    """The URL without user name, password and parameters, for errors and logs."""
+    """Return the URL without user name, password and parameters, for errors and logs."""
     try:
         scheme, _, place = _parts(url)
     except ValueError:
@@ -45,7 +45,7 @@ def public_url(url: str) -> str:
 
 
 def _parts(url: str) -> tuple[str, str, str]:
-    """Scheme, login with its `@`, and all behind that."""
+    """Split a Redis URL into its scheme, its credentials including the `@`, and the rest."""
     written, separator, rest = url.strip().partition("://")
     scheme = _SCHEMES.get(written.lower())
     if scheme is None or not separator:
@@ -66,7 +66,7 @@ def _is_place(scheme: str, text: str) -> bool:
 
 
 def _encoded(login: str) -> str:
-    """Percent-encoded where it is not yet. The first colon divides user and password."""
+    """Percent-encode `user:password@`, keeping existing escapes. The first colon separates user and password."""
     if not login:
         return ""
     user, colon, password = login[:-1].partition(":")
