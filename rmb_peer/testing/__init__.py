@@ -1,1 +1,1 @@
-"""Pytest fixtures for people who write services: a real network on this machine."""
+"""Pytest fixtures for testing services against a real relay and gateways on the local machine."""

@@ -1,4 +1,4 @@
-"""The network of `rmb-peer dev`, for tests: it runs in a thread of its own, so that they may be async or not."""
+"""The `rmb-peer dev` network for tests. It runs in its own thread, so tests can be synchronous or async."""
 
 import asyncio
 import threading
@@ -14,11 +14,11 @@ from rmb_peer.protocol.signatures import KEY_TYPES
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """One gateway of the network.
+    """One gateway of the test network.
 
     Attributes:
-        redis_url: its store, where programs push and pop.
-        twin: who it is.
+        redis_url: the URL of the gateway's Redis.
+        twin: the gateway's twin id.
     """
 
     redis_url: str
@@ -26,22 +26,18 @@ class Side:
 
 
 class TestNetwork:
-    """A relay and two gateways; a context manager.
+    """A context manager that runs a local relay and two gateways.
 
     Attributes:
-        a: the side that asks.
-        b: the side that answers.
-        relay_url: for gateways and direct clients of your own.
+        a: the caller's gateway.
+        b: the service's gateway.
+        relay_url: the relay's URL, for additional gateways and direct clients.
     """
 
-    __test__ = False  # for pytest, which collects what is called so
+    __test__ = False  # stops pytest from collecting this class
 
     def __init__(self, folder: Path) -> None:
-        """Prepare; nothing runs before it is entered.
-
-        Args:
-            folder: for data; made if needed.
-        """
+        """Configure the network, which starts on entry. `folder` is its data directory, created if needed."""
         self._folder = folder
         self._ready: Future[Network] = Future()
         self._thread = threading.Thread(target=self._run, name="rmb-network", daemon=True)
@@ -52,10 +48,10 @@ class TestNetwork:
         self.relay_url = ""
 
     def __enter__(self) -> Self:
-        """Start everything, and wait until both gateways are connected.
+        """Start the relay and gateways, and wait until both gateways are connected.
 
         Raises:
-            PartFailed, EmbeddedServerFailed: a part did not start; the text has its last lines.
+            PartFailed, EmbeddedServerFailed: a process did not start; the message includes its last output.
         """
         self._thread.start()
         network = self._ready.result()
@@ -64,7 +60,7 @@ class TestNetwork:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop everything."""
+        """Stop the gateways and the relay."""
         self._loop.call_soon_threadsafe(self._stop.set)
         self._thread.join()
 

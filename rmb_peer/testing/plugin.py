@@ -1,6 +1,6 @@
-"""The fixtures `rmb_network` and `rmb_service`; pytest finds them where this package is installed.
+"""The pytest plugin that provides the `rmb_network` and `rmb_service` fixtures.
 
-Everything else is imported when a test asks for one of them: every run of pytest on the machine reads this file.
+Other imports are deferred until a fixture is used, because every pytest run in the environment loads this file.
 """
 
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="session")
 def rmb_network(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[TestNetwork]":
-    """A relay and two gateways on loopback; `.a` and `.b` have `redis_url` and `twin`."""
+    """Start a relay and two gateways on loopback. `.a` and `.b` each have a `redis_url` and a `twin`."""
     from rmb_peer.testing.network import TestNetwork
 
     with TestNetwork(tmp_path_factory.mktemp("rmb")) as network:
@@ -24,7 +24,7 @@ def rmb_network(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[TestNetwo
 
 @pytest.fixture
 def rmb_service(rmb_network: "TestNetwork") -> "Iterator[ServiceRunner]":
-    """Runs a service until the test ends, and asks it: `rmb_service(service).call("add", [1, 2])`."""
+    """Provide a runner that starts a service for one test: `rmb_service(service).call("add", [1, 2])`."""
     from rmb_peer.testing.services import ServiceRunner
 
     with ServiceRunner(rmb_network) as runner:

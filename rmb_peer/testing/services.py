@@ -1,4 +1,4 @@
-"""Runs services under test behind side B of a network, and asks them from side A."""
+"""Helpers that run a service under test behind gateway B of a test network, and call it through gateway A."""
 
 import os
 import subprocess
@@ -15,35 +15,34 @@ from rmb_peer.store.library import open_synchronous_redis
 from rmb_peer.testing.network import TestNetwork
 
 CALL_S_MAX = 10.0
-"""How long a test waits for an answer, unless it says otherwise."""
+"""Default timeout for a call in a test."""
 
 STOP_S_MAX = 10.0
-"""How long a program may take to end after SIGTERM."""
+"""Time that a service process has to exit after SIGTERM, before it is killed."""
 
 
 class ServiceFailed(AssertionError):
-    """The service under test has ended, so nobody will answer."""
+    """The service under test has exited, so calls cannot succeed."""
 
 
 class RunningService:
-    """A service that runs until the test ends.
+    """A handle for calling a service under test.
 
     Attributes:
-        twin: whom to ask for it.
+        twin: the twin id of the service's gateway.
     """
 
     def __init__(self, client: SyncClient, twin: int, failure: Callable[[], str | None]) -> None:
-        """Made by `ServiceRunner`."""
         self.twin = twin
         self._client = client
         self._failure = failure
 
     def call(self, command: str, payload: object = b"", *, timeout_s: float = CALL_S_MAX) -> Answer:
-        """Ask it, through both gateways and the relay.
+        """Call the service through both gateways and the relay, and return its response.
 
         Raises:
-            ServiceFailed: it does not run any more.
-            CallError: it answered with an error, or not in time; see `rmb_peer.sdk`.
+            ServiceFailed: the service is no longer running.
+            CallError: the service returned an error or timed out; see `rmb_peer.sdk`.
         """
         failure = self._failure()
         if failure is not None:
@@ -52,16 +51,15 @@ class RunningService:
 
 
 class ServiceRunner:
-    """Call it with a service to run that; a context manager that stops them all."""
+    """A callable that starts services under test. As a context manager, it stops them all on exit."""
 
     def __init__(self, network: TestNetwork) -> None:
-        """Use the fixture `rmb_service`."""
         self._network = network
         self._stack = ExitStack()
         self._client: SyncClient
 
     def __enter__(self) -> Self:
-        """Be ready to ask."""
+        """Create the client that calls the services."""
         self._stack.callback(self._forget)
         self._client = self._stack.enter_context(SyncClient(self._network.a.redis_url))
         return self
@@ -71,11 +69,10 @@ class ServiceRunner:
         self._stack.close()
 
     def __call__(self, service: Service | Sequence[str]) -> RunningService:
-        """Run a service.
+        """Start a service and return a handle for calling it.
 
         Args:
-            service: what your module has; or a program in any language and its arguments, which finds its Redis in the
-                variable RMB_REDIS.
+            service: a `Service`, or the command line of a program that reads its Redis URL from RMB_REDIS.
         """
         failure = self._run(service) if isinstance(service, Service) else self._start(service)
         return RunningService(self._client, self._network.b.twin, failure)
@@ -87,7 +84,7 @@ class ServiceRunner:
         def run() -> None:
             try:
                 ours.run()
-            except BaseException as error:  # noqa: BLE001 - told to the test that asks
+            except BaseException as error:  # noqa: BLE001 - reported to the test on its next call
                 errors.append(error)
 
         thread = threading.Thread(target=run, name="rmb-service", daemon=True)
@@ -111,7 +108,7 @@ class ServiceRunner:
         return lambda: None if program.poll() is None else f"{words[0]} ended with exit code {program.returncode}"
 
     def _forget(self) -> None:
-        """Requests that nobody took would reach the service of another test."""
+        """Delete unconsumed requests, so that they do not reach another test's service."""
         redis = open_synchronous_redis(self._network.b.redis_url, answer_s_max=ANSWER_S_MAX)
         with redis:
             kept = {LOCAL_REQUESTS.encode(), LOCAL_REPLIES.encode()}
