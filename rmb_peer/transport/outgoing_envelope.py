@@ -8,7 +8,7 @@ from rmb_peer.protocol.link.outcomes import LinkOutcome
 
 
 class Reached(StrEnum):
-    """The delivery state of a message, as acknowledged on the link. The state names are those of architecture 4."""
+    """The delivery state of a message, as far as the link has acknowledged it."""
 
     READ_BY_RELAY = "read-by-relay"
     """rmb.1: the relay has read the message, but the protocol cannot report what happened next."""
