@@ -9,7 +9,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketException
 from websockets.frames import CloseCode
@@ -26,16 +26,13 @@ from rmb_peer.transport.dialling import dial
 from rmb_peer.transport.driver import DriverContext, Speaker, until_one_fails
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.negotiation import Offer
-from rmb_peer.transport.outgoing_envelope import LinkStatus, OutgoingEnvelope
+from rmb_peer.transport.outgoing_envelope import LinkStatus, OutgoingEnvelope, Reached
 from rmb_peer.transport.refused import TICKET_HEADER, understand
 from rmb_peer.transport.retries import Retries
 from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.sign_in import SignIn
 from rmb_peer.transport.tcp import limit_unsent
-
-if TYPE_CHECKING:
-    from rmb_peer.transport.relay_pool import RelayPool
 
 RHYTHM = Rhythm(gap_s=0.05)
 """Keepalive timing for relay links: one ping confirms all envelopes sent within 50 ms.
@@ -56,6 +53,30 @@ def no_ticket(url: str) -> str | None:
     return None
 
 
+class LinkOwner(Protocol):
+    """The interface through which a link gets envelopes to send and reports results. `RelayPool` implements it."""
+
+    def next_parcel(self, link: "RelayLink") -> OutgoingEnvelope | None:
+        """Dequeue the link's next envelope. Return `None` if there is none or the send window is full."""
+        ...
+
+    def arrived(self, link: "RelayLink", parcel: OutgoingEnvelope, reached: Reached) -> None:
+        """Handle the acknowledgement of an envelope."""
+        ...
+
+    def refused(self, link: "RelayLink", parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:
+        """Handle the relay's rejection of an envelope."""
+        ...
+
+    def give_back(self, link: "RelayLink", parcels: list[OutgoingEnvelope]) -> None:
+        """Requeue the unacknowledged envelopes of a closed connection."""
+        ...
+
+    def link_changed(self, link: "RelayLink") -> None:
+        """Handle a connect or disconnect of the link."""
+        ...
+
+
 class RelayLink:
     """A reconnecting link to one relay.
 
@@ -67,7 +88,7 @@ class RelayLink:
     def __init__(
         self,
         url: str,
-        pool: "RelayPool",
+        pool: LinkOwner,
         inbox: Inbox,
         *,
         make_token: Callable[[], str] = str,
