@@ -66,21 +66,21 @@ class ClientSocket(asyncio.Protocol):
         self.on_pong: Callable[[bytes], None] = lambda payload: None
         self._protocol = protocol
         self._loop = asyncio.get_running_loop()
-        self._answered: asyncio.Future[None] = self._loop.create_future()
+        self._handshake_done: asyncio.Future[None] = self._loop.create_future()
         self._lost: asyncio.Future[None] = self._loop.create_future()
         self._writable = asyncio.Event()
         self._writable.set()
-        self._gathered: list[bytes] = []
-        self._gathered_bytes = 0
+        self._coalesced: list[bytes] = []
+        self._coalesced_bytes = 0
         self._messages = 0
         self._fragments = bytearray()
         self._is_text = False
         self._unread: deque[bytes | str] = deque()
         self._unread_bytes = 0
-        self._held_up = False
+        self._reading_paused = False
         self._closing = False
         self._reader: asyncio.Future[None] | None = None
-        self._cut: asyncio.TimerHandle | None = None
+        self._abort_timer: asyncio.TimerHandle | None = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -111,7 +111,7 @@ class ClientSocket(asyncio.Protocol):
         self._protocol.send_request(request)
         self._write()
         try:
-            await self._answered
+            await self._handshake_done
             if self._protocol.handshake_exc is not None:
                 raise self._protocol.handshake_exc
         except BaseException:
@@ -137,8 +137,8 @@ class ClientSocket(asyncio.Protocol):
                 self._reader = None
         message = self._unread.popleft()
         self._unread_bytes -= len(message) + MESSAGE_OVERHEAD_BYTES
-        if self._held_up and self._unread_bytes <= UNREAD_BYTES_MAX // 2:
-            self._read_on()
+        if self._reading_paused and self._unread_bytes <= UNREAD_BYTES_MAX // 2:
+            self._resume_reading()
         return message
 
     async def send(self, message: bytes, *, more: bool = False) -> None:
@@ -181,7 +181,7 @@ class ClientSocket(asyncio.Protocol):
         self._closing = True
         self._unread.clear()
         self._unread_bytes = 0
-        self._read_on()
+        self._resume_reading()
         if self._protocol.state is State.OPEN:
             self._protocol.send_close(code, reason)
             self._write()
@@ -200,11 +200,11 @@ class ClientSocket(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Wake all tasks that are waiting on the connection."""
         self._protocol.receive_eof()
-        if self._cut is not None:
-            self._cut.cancel()
+        if self._abort_timer is not None:
+            self._abort_timer.cancel()
         self._lost.set_result(None)
         self._writable.set()
-        self._wake(self._answered)
+        self._wake(self._handshake_done)
         self._wake(self._reader)
 
     def pause_writing(self) -> None:
@@ -235,11 +235,11 @@ class ClientSocket(asyncio.Protocol):
                 self._frame(event)
             elif isinstance(event, Response):
                 self.answer = read_response(event)
-                self._wake(self._answered)
+                self._wake(self._handshake_done)
         if self._unread:
             self._wake(self._reader)
             if self._unread_bytes > UNREAD_BYTES_MAX and not self.transport.is_closing():
-                self._held_up = True
+                self._reading_paused = True
                 self.transport.pause_reading()
 
     def _frame(self, frame: Frame) -> None:
@@ -302,20 +302,20 @@ class ClientSocket(asyncio.Protocol):
         """
         for data in self._protocol.data_to_send():
             if answers or data[:1] != _PONG:
-                self._gathered.append(data)
-                self._gathered_bytes += len(data)
-        if more and self._gathered_bytes < GATHERED_BYTES_MAX:
+                self._coalesced.append(data)
+                self._coalesced_bytes += len(data)
+        if more and self._coalesced_bytes < GATHERED_BYTES_MAX:
             return
-        frames, self._gathered, self._gathered_bytes = self._gathered, [], 0
+        frames, self._coalesced, self._coalesced_bytes = self._coalesced, [], 0
         if frames and not self.transport.is_closing():
             self.transport.write(frames[0] if len(frames) == 1 else b"".join(frames))
             if not frames[-1]:  # an empty chunk signals EOF
                 self.transport.close()
-        if self._protocol.close_expected() and self._cut is None:
-            self._cut = self._loop.call_later(CLOSE_S_MAX, self.transport.abort)
+        if self._protocol.close_expected() and self._abort_timer is None:
+            self._abort_timer = self._loop.call_later(CLOSE_S_MAX, self.transport.abort)
 
-    def _read_on(self) -> None:
-        self._held_up = False
+    def _resume_reading(self) -> None:
+        self._reading_paused = False
         if not self.transport.is_closing():
             self.transport.resume_reading()
 

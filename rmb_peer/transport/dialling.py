@@ -50,9 +50,9 @@ async def dial(
     try:
         async with asyncio.timeout(dial_s_max):
             if proxy is None:
-                line = await connect_tcp(addresses or [uri.host], uri.port)
+                sock = await connect_tcp(addresses or [uri.host], uri.port)
                 await asyncio.get_running_loop().create_connection(
-                    lambda: connection, sock=line, ssl=tls, server_hostname=uri.host if tls else None
+                    lambda: connection, sock=sock, ssl=tls, server_hostname=uri.host if tls else None
                 )
             else:
                 await connect_through(proxy, uri.host, uri.port, connection, tls)

@@ -62,15 +62,15 @@ class Health:
 
     def __init__(self) -> None:
         self.silent = False
-        self._sick = False
+        self._unhealthy = False
         self._silence_s = 0.0
-        self._looked_at_s: float | None = None
+        self._checked_at_s: float | None = None
         self._probation_until_s = float("-inf")
         self._probation_s = PROBATION_S_FIRST
 
     def state(self, now_s: float) -> State:
         """Return the relay's health state at time `now_s`."""
-        if self._sick:
+        if self._unhealthy:
             return State.SICK
         return State.PROBATION if now_s < self._probation_until_s else State.WELL
 
@@ -83,26 +83,26 @@ class Health:
             round_trip_s: the latest measured round-trip time, if any.
             stuck: whether the send window has been full for `STUCK_S`.
         """
-        passed_s = 0.0 if self._looked_at_s is None else min(now_s - self._looked_at_s, LOOK_S_MAX)
-        self._looked_at_s = now_s
+        passed_s = 0.0 if self._checked_at_s is None else min(now_s - self._checked_at_s, LOOK_S_MAX)
+        self._checked_at_s = now_s
         self._silence_s = min(self._silence_s + passed_s, unanswered_s)
-        patience_s = silence_patience_s(round_trip_s)
-        self.silent = self._silence_s >= patience_s
+        timeout_s = silence_patience_s(round_trip_s)
+        self.silent = self._silence_s >= timeout_s
         if stuck or self.silent:
-            self._sick = True
-        elif self._sick and unanswered_s < patience_s / 2:
+            self._unhealthy = True
+        elif self._unhealthy and unanswered_s < timeout_s / 2:
             self._recovered(now_s)
 
     def connected(self, now_s: float) -> None:
         """Record a new connection to the relay. An unhealthy relay moves to probation."""
         self._silence_s = 0.0
-        self._looked_at_s = now_s
+        self._checked_at_s = now_s
         self.silent = False
-        if self._sick:
+        if self._unhealthy:
             self._recovered(now_s)
 
     def _recovered(self, now_s: float) -> None:
-        self._sick = False
+        self._unhealthy = False
         if now_s > self._probation_until_s + STEADY_S:
             self._probation_s = PROBATION_S_FIRST
         self._probation_until_s = now_s + self._probation_s

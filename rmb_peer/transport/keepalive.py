@@ -89,7 +89,7 @@ class Pulse(Generic[Entry]):
                 ping = self._heartbeat.expire(now_s, self._sent_bytes - transport.get_write_buffer_size(), arriving_s)
             except LinkDead:
                 transport.abort()
-                raise TimeoutError(f"no answer to a ping for {self._rhythm.dead_s:g} s") from None
+                raise TimeoutError(f"no response to a ping for {self._rhythm.dead_s:g} s") from None
             if ping is not None:
                 self._pinged_at_s = self._clock()
                 await self._socket.ping(ping)

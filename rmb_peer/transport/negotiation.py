@@ -36,29 +36,29 @@ class Offer:
         """Start by offering `protocols`. `clock` returns monotonic seconds."""
         self._protocols = tuple(protocols)
         self._clock = clock
-        self._without_until_s = clock()
+        self._fallback_until_s = clock()
         self._offered: tuple[str, ...] = ()
-        self._doubt_s = DOUBT_S_FIRST
+        self._reoffer_delay_s = DOUBT_S_FIRST
 
     def make(self) -> tuple[str, ...]:
         """Return the subprotocols to offer in a new connection attempt; empty during a fallback period."""
-        self._offered = self._protocols if self._clock() >= self._without_until_s else ()
+        self._offered = self._protocols if self._clock() >= self._fallback_until_s else ()
         return self._offered
 
     def accepted(self, by_our_relay: bool) -> None:
         """Record a successful handshake. Shorten the fallback period if the server is rmb-relay."""
         if by_our_relay and not self._offered:
-            self._without_until_s = min(self._without_until_s, self._clock() + self._doubt_s)
-            self._doubt_s = min(self._doubt_s * DOUBT_GROWTH, WITHOUT_S)
+            self._fallback_until_s = min(self._fallback_until_s, self._clock() + self._reoffer_delay_s)
+            self._reoffer_delay_s = min(self._reoffer_delay_s * DOUBT_GROWTH, WITHOUT_S)
 
     def due(self) -> None:
         """End the fallback period, even if the timer set from `again_s` fired slightly early."""
-        self._without_until_s = self._clock()
+        self._fallback_until_s = self._clock()
 
     def again_s(self) -> float | None:
         """Return the seconds until rmb.2 is offered again, or `None` if the last attempt did not omit it."""
         left_out = self._protocols and not self._offered
-        return max(0.0, self._without_until_s - self._clock()) if left_out else None
+        return max(0.0, self._fallback_until_s - self._clock()) if left_out else None
 
     def failed(self, error: Exception, understood: bool) -> bool:
         """Record a failed attempt or connection, and return whether it starts a fallback period without the offer.
@@ -68,10 +68,10 @@ class Offer:
             understood: whether the relay had shown that it implements the protocol it selected.
         """
         if understood and self._offered:
-            self._doubt_s = DOUBT_S_FIRST
+            self._reoffer_delay_s = DOUBT_S_FIRST
         if not _may_be_the_offer(error, understood):
             return False
-        self._without_until_s = self._clock() + (WITHOUT_S if self._offered else 0.0)
+        self._fallback_until_s = self._clock() + (WITHOUT_S if self._offered else 0.0)
         return bool(self._offered)
 
 

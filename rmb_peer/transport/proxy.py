@@ -31,8 +31,8 @@ async def connect_through(
     """
     loop, name = asyncio.get_running_loop(), host if tls else None
     if proxy.is_socks:
-        line = await _socks(proxy, host, port)
-        await loop.create_connection(lambda: connection, sock=line, ssl=tls, server_hostname=name)
+        sock = await _socks(proxy, host, port)
+        await loop.create_connection(lambda: connection, sock=sock, ssl=tls, server_hostname=name)
         return
     transport = await _tunnel(proxy, host, port)
     transport.set_protocol(connection)
@@ -46,24 +46,24 @@ async def connect_through(
 async def _socks(proxy: Proxy, host: str, port: int) -> socket.socket:
     try:
         from python_socks import ProxyError, ProxyType
-        from python_socks.async_.asyncio import Proxy as Way
+        from python_socks.async_.asyncio import Proxy as SocksProxy
     except ImportError:
         raise ProxyFailed(f"a SOCKS proxy needs the package {SOCKS_PACKAGE}") from None
     kind = ProxyType.SOCKS4 if proxy.socks_version == 4 else ProxyType.SOCKS5
     try:
-        way = Way(kind, proxy.host, proxy.port, proxy.user, proxy.password, rdns=proxy.resolves_names)
-        return await way.connect(host, port)
+        socks = SocksProxy(kind, proxy.host, proxy.port, proxy.user, proxy.password, rdns=proxy.resolves_names)
+        return await socks.connect(host, port)
     except ProxyError as error:
-        raise ProxyFailed(f"the proxy refuses: {error}") from None
+        raise ProxyFailed(f"the proxy rejected the connection: {error}") from None
 
 
 async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
     """Open a tunnel to the relay with HTTP CONNECT (RFC 9110, 9.3.6)."""
-    line = await connect_tcp([proxy.host], proxy.port)
+    sock = await connect_tcp([proxy.host], proxy.port)
     secure = proxy.scheme == "https"
     name = proxy.host if secure else None
-    transport, answer = await asyncio.get_running_loop().create_connection(
-        _Answer, sock=line, ssl=secure or None, server_hostname=name
+    transport, response = await asyncio.get_running_loop().create_connection(
+        _ConnectResponse, sock=sock, ssl=secure or None, server_hostname=name
     )
     target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     request = f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n"
@@ -71,17 +71,17 @@ async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
         request += f"Proxy-Authorization: {proxy.login}\r\n"
     try:
         transport.write(f"{request}\r\n".encode())
-        head = await answer.complete
+        head = await response.complete
         if not _CONNECTED.match(head):
             status = head.partition(b"\r\n")[0][:200].decode(errors="replace")
-            raise ProxyFailed(f"the proxy does not connect: {status or 'no answer'}")
+            raise ProxyFailed(f"the proxy did not open a tunnel: {status or 'no response'}")
     except BaseException:
         transport.abort()
         raise
     return transport
 
 
-class _Answer(asyncio.Protocol):
+class _ConnectResponse(asyncio.Protocol):
     """A reader for the headers of a proxy's CONNECT response. No data follows them until the client sends some."""
 
     def __init__(self) -> None:

@@ -19,7 +19,7 @@ _NO_UPGRADE = ": the WebSocket upgrade did not arrive; the web server in front o
 """Hint appended to a relay's 404. A relay accepts upgrades on any path (spec rmb 6.1), so the upgrade was lost."""
 
 _LATER = frozenset({429, 503})
-_AWAY = 500
+_BACKEND_DOWN_STATUS_MIN = 500
 """Lowest status by which a reverse proxy reports an unavailable backend. Lower statuses suggest a wrong URL."""
 
 
@@ -44,13 +44,13 @@ def understand(answer: Answer) -> Refused:
     if answer.headers.get(REFUSAL_HEADER.lower()) == _NOT_ADMITTED:
         return Refused("relay does not admit this twin", answer.text, max(wait_s, NOT_ADMITTED_S))
     if answer.status in _LATER:
-        return Refused("relay asks us to come back later", answer.text, wait_s)
+        return Refused("relay is temporarily unavailable", answer.text, wait_s)
     if answer.by_relay:
-        return Refused("relay refused the connection", f"{answer.text}{_NO_UPGRADE if answer.status == 404 else ''}")
+        return Refused("relay rejected the connection", f"{answer.text}{_NO_UPGRADE if answer.status == 404 else ''}")
     reason = answer.text
-    if answer.status < _AWAY:
+    if answer.status < _BACKEND_DOWN_STATUS_MIN:
         reason += "; if this lasts, check the URL, and that the web server passes WebSocket upgrades on"
-    return Refused("a web server answers in place of the relay", reason)
+    return Refused("a web server responded instead of the relay", reason)
 
 
 def _seconds(text: str | None) -> float:

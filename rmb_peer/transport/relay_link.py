@@ -41,7 +41,7 @@ A ping and its pong wake each program once, which costs as much as a single mess
 envelopes is more than a gateway can sign in 50 ms, and an unresponsive relay takes seconds to time out.
 """
 
-_NOT_NOW = frozenset({CloseCode.TRY_AGAIN_LATER, CloseCode.POLICY_VIOLATION})
+_LONG_BACKOFF_CODES = frozenset({CloseCode.TRY_AGAIN_LATER, CloseCode.POLICY_VIOLATION})
 """Close codes that call for a long backoff: the relay is full, the twin has too many sessions, or access was revoked.
 """
 
@@ -123,15 +123,15 @@ class RelayLink:
         self._sign_in = sign_in or SignIn(url, lambda name: make_token(), takes_header=False)
         self._ticket_of = ticket_of
         self._random = random
-        self._stay_away_s = 0.0
-        self._sent_away_until_s = 0.0
+        self._retry_after_s = 0.0
+        self._retry_at_s = 0.0
         self._clock = clock
         self._wall_clock = wall_clock
         self._retries = Retries(clock, random)
-        self._manners = ReconnectPolicy(random)
+        self._reconnect_policy = ReconnectPolicy(random)
         self._twin = twin
         self._frame_bytes_max = frame_bytes_max(message_bytes_max)
-        self._around = DriverContext(
+        self._context = DriverContext(
             url,
             partial(pool.next_parcel, self),
             partial(pool.arrived, self),
@@ -142,19 +142,19 @@ class RelayLink:
             message_bytes_max,
         )
         self._offer = Offer(offers, clock)
-        self._speaker: Speaker | None = None
+        self._driver: Speaker | None = None
         self._understood = False
         self._held_s = 0.0
         """How long the last connection stayed open after its handshake."""
         self._round_trip_s: float | None = None
         self._last_error: tuple[float, str] | None = None
-        self._dated: tuple[float, Answer] | None = None
+        self._last_response: tuple[float, Answer] | None = None
         """The monotonic time and content of the relay's last handshake response, used to detect clock skew."""
 
     @property
     def unconfirmed(self) -> int:
         """The number of envelopes sent on the current connection that have no outcome yet."""
-        return self._speaker.in_flight if self._speaker else 0
+        return self._driver.in_flight if self._driver else 0
 
     @property
     def has_room(self) -> bool:
@@ -163,61 +163,61 @@ class RelayLink:
 
     def fits(self, size_bytes: int) -> bool:
         """Return whether the link is connected and its send window has capacity for an envelope of this size."""
-        return self._speaker is not None and self._speaker.has_room(size_bytes)
+        return self._driver is not None and self._driver.has_room(size_bytes)
 
     @property
     def unanswered_s(self) -> float:
         """How long a ping has been outstanding without traffic in either direction."""
-        return self._speaker.pulse.unanswered_s() if self._speaker else 0.0
+        return self._driver.pulse.unanswered_s() if self._driver else 0.0
 
     @property
     def round_trip_s(self) -> float | None:
         """The latest round-trip time, possibly of an earlier connection; `None` before the first pong."""
-        latest_s = self._speaker.pulse.round_trip_s if self._speaker else None
+        latest_s = self._driver.pulse.round_trip_s if self._driver else None
         return self._round_trip_s if latest_s is None else latest_s
 
     def status(self) -> LinkStatus:
         """Return a snapshot of the link's state."""
-        speaker = self._speaker
+        driver = self._driver
         return LinkStatus(
             url=self.url,
             connected=self.connected,
-            protocol=speaker.name if speaker else None,
+            protocol=driver.name if driver else None,
             round_trip_s=self.round_trip_s,
             in_flight=self.unconfirmed,
             last_error=self._last_error,
-            let_in=self.connected and speaker is not None and speaker.understood,
-            sent_away_s=max(0.0, self._sent_away_until_s - self._clock()),
+            let_in=self.connected and driver is not None and driver.understood,
+            sent_away_s=max(0.0, self._retry_at_s - self._clock()),
             wrong_clock=self._wrong_clock(),
         )
 
     def _wrong_clock(self) -> str | None:
-        if self._dated is None:
+        if self._last_response is None:
             return None
-        at_s, answer = self._dated
+        at_s, answer = self._last_response
         return answer.wrong_clock(self._wall_clock() - (self._clock() - at_s))
 
     def wake(self) -> None:
         """Wake the writer task to check for envelopes to send."""
-        if self._speaker is not None:
-            self._speaker.wake()
+        if self._driver is not None:
+            self._driver.wake()
 
     def look(self) -> None:
         """Trigger a keepalive check, which refreshes `unanswered_s`."""
-        if self._speaker is not None:
-            self._speaker.pulse.soon()
+        if self._driver is not None:
+            self._driver.pulse.soon()
 
     def probe(self) -> None:
         """Schedule a ping to check that the relay is alive."""
-        if self._speaker is not None:
-            self._speaker.probe()
+        if self._driver is not None:
+            self._driver.probe()
 
     async def run(self) -> None:
         """Connect, and reconnect with backoff after each failure, until cancelled."""
         while True:
             self._understood = False
             self._held_s = 0.0
-            self._stay_away_s = 0.0
+            self._retry_after_s = 0.0
             not_now, away = False, True
             try:
                 await self._one_connection()
@@ -228,27 +228,27 @@ class RelayLink:
                 away = not self._refused(error, answer)
             except ConnectionClosed as error:
                 self._failed(error, "relay closed the connection", str(error))
-                self._stay_away_s = self._after_close(error)
-                not_now = error.rcvd is not None and error.rcvd.code in _NOT_NOW
+                self._retry_after_s = self._after_close(error)
+                not_now = error.rcvd is not None and error.rcvd.code in _LONG_BACKOFF_CODES
                 if not_now:
                     self._retries.refused()
                 away = error.rcvd is None or error.rcvd.code == CloseCode.GOING_AWAY
             except LinkBroken as error:
-                self._failed(error, "relay does not keep to the rules of the link", str(error))
+                self._failed(error, "relay violated the link protocol", str(error))
                 away = False
             except (OSError, TimeoutError, WebSocketException) as error:
                 self._failed(error, "no connection to the relay", why_unreachable(error))
             # Add jitter in case the relay gave many gateways the same retry delay.
-            stay_away_s = self._stay_away_s * (1.0 + self._random() / 4)
-            pause_s = max(self._retries.pause_s(away=away), stay_away_s)
-            self._sent_away_until_s = self._clock() + pause_s if not_now or stay_away_s else 0.0
+            retry_after_s = self._retry_after_s * (1.0 + self._random() / 4)
+            pause_s = max(self._retries.pause_s(away=away), retry_after_s)
+            self._retry_at_s = self._clock() + pause_s if not_now or retry_after_s else 0.0
             await asyncio.sleep(pause_s)
 
     def _after_close(self, error: ConnectionClosed) -> float:
         """Return the reconnect delay in seconds for the relay's Close frame, and warn if the session was superseded."""
         if error.rcvd is None:
             return 0.0
-        pause_s = self._manners.closed(error.rcvd.code, error.rcvd.reason, self._held_s)
+        pause_s = self._reconnect_policy.closed(error.rcvd.code, error.rcvd.reason, self._held_s)
         if error.rcvd.code == SUPERSEDED:
             text = "another gateway with this identity took over"
             self._report(text, f"stop one of the two; this one tries again in {pause_s:.0f} s")
@@ -257,14 +257,14 @@ class RelayLink:
     def _refused(self, error: InvalidStatus, answer: Answer) -> bool:
         """Log a rejected handshake and set the retry delay. Return whether the relay, not a proxy, rejected it."""
         refused = understand(answer)
-        self._stay_away_s = refused.wait_s
+        self._retry_after_s = refused.wait_s
         self._failed(error, refused.event, refused.reason)
         if answer.by_relay:
             self._compare_clocks(answer)
         return answer.by_relay
 
     def _compare_clocks(self, answer: Answer) -> None:
-        self._dated = self._clock(), answer
+        self._last_response = self._clock(), answer
         if (advice := self._wrong_clock()) is not None:
             self._report("wrong clock", advice)
 
@@ -278,43 +278,43 @@ class RelayLink:
             limit_unsent(socket.transport)
             self._sign_in.accepted(socket.answer)
             self._compare_clocks(socket.answer)
-            speaker = Rmb2(socket, self._around) if socket.subprotocol else Rmb1(socket, self._around)
+            driver = Rmb2(socket, self._context) if socket.subprotocol else Rmb1(socket, self._context)
             self._offer.accepted(socket.answer.by_our_relay)
             offer_again_s = self._offer.again_s() if socket.answer.by_our_relay else None
             try:
                 if offer_again_s is None:
-                    await self._speak(speaker)
+                    await self._run_driver(driver)
                 else:
-                    await until_one_fails(self._speak(speaker), asyncio.sleep(offer_again_s))
+                    await until_one_fails(self._run_driver(driver), asyncio.sleep(offer_again_s))
                     self._offer.due()
             except LinkBroken as error:
                 await socket.close_broken(error)
                 raise
 
-    async def _speak(self, speaker: Speaker) -> None:
-        self._speaker = speaker
+    async def _run_driver(self, driver: Speaker) -> None:
+        self._driver = driver
         began_s = self._clock()
         self._set_connected(True)
         too_large: str | None = None
         try:
-            await speaker.run()
+            await driver.run()
         except ConnectionClosed as error:
             if error.rcvd is not None and error.rcvd.code == CloseCode.MESSAGE_TOO_BIG:
                 too_large = error.rcvd.reason or "message is too large"
             raise
         finally:
-            self._speaker = None
+            self._driver = None
             self._held_s = self._clock() - began_s
             self._retries.lost(self._held_s)
-            self._understood = speaker.understood
-            self._round_trip_s = speaker.pulse.round_trip_s or self._round_trip_s
-            parcels = speaker.take_unended()
+            self._understood = driver.understood
+            self._round_trip_s = driver.pulse.round_trip_s or self._round_trip_s
+            parcels = driver.take_unended()
             if too_large is not None:
-                self._refuse_largest(parcels, too_large)
+                self._reject_largest(parcels, too_large)
             self._pool.give_back(self, parcels)
             self._set_connected(False)
 
-    def _refuse_largest(self, parcels: list[OutgoingEnvelope], reason: str) -> None:
+    def _reject_largest(self, parcels: list[OutgoingEnvelope], reason: str) -> None:
         """Fail the largest envelope after a "message too big" close, so that it does not close the next connection."""
         if not parcels:
             return
@@ -325,14 +325,14 @@ class RelayLink:
 
     def _set_connected(self, connected: bool) -> None:
         self.connected = connected
-        if self._speaker is not None:
-            event(_LOG, logging.INFO, "now connected", relay=self.url, twin=self._twin, protocol=self._speaker.name)
+        if self._driver is not None:
+            event(_LOG, logging.INFO, "now connected", relay=self.url, twin=self._twin, protocol=self._driver.name)
         self._pool.link_changed(self)
 
     def _failed(self, error: Exception, text: str, reason: str) -> None:
         self._report(text, reason)
         if self._offer.failed(error, self._understood):
-            self._report("relay does not take the offer of rmb.2", "the next attempt goes without it")
+            self._report("rmb.2 negotiation failed", "the next attempt uses rmb.1")
 
     def _report(self, text: str, reason: str) -> None:
         self._last_error = self._clock(), f"{text}: {reason}"

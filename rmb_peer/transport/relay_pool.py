@@ -219,7 +219,7 @@ class RelayPool:
         if any(other.link.connected for other in self._lanes):
             for other in tuple(self._lanes):
                 if not other.link.connected:
-                    self._leave(other)
+                    self._fail_over(other)
         link.wake()
 
     # --- periodic tasks -----------------------------------------------------------------------------------------------
@@ -229,7 +229,7 @@ class RelayPool:
         async with asyncio.TaskGroup() as tasks:
             for lane in self._lanes:
                 if is_exposed(lane.link.url):
-                    text = "others on the way to this relay can read who writes to whom, and sign in as us: use wss://"
+                    text = "unencrypted relay connection: eavesdroppers can see addresses and reuse tokens; use wss://"
                     event(_LOG, logging.WARNING, text, relay=lane.link.url)
                 tasks.create_task(lane.link.run())
             tasks.create_task(self._sweep_for_ever())
@@ -244,13 +244,13 @@ class RelayPool:
             return
         now_s = self._clock()
         for lane in self._lanes:
-            self._look_at(lane, now_s)
+            self._check_health(lane, now_s)
         self._put_best_first(now_s)
         for lane in tuple(self._lanes):
             if not lane.link.connected:
                 continue
             if lane.health.state(now_s) is State.SICK:
-                self._leave(lane)
+                self._fail_over(lane)
 
     async def _sweep_for_ever(self) -> None:
         while True:
@@ -276,18 +276,18 @@ class RelayPool:
             self._end(parcel)
             parcel.expired(parcel.tried)
 
-    def _look_at(self, lane: RelayQueue, now_s: float) -> None:
+    def _check_health(self, lane: RelayQueue, now_s: float) -> None:
         link = lane.link
         if not link.connected:
             return
-        was_sick = lane.health.state(now_s) is State.SICK
+        was_unhealthy = lane.health.state(now_s) is State.SICK
         stuck = lane.full_s(now_s) >= STUCK_S
         lane.health.look(now_s, link.unanswered_s, link.round_trip_s, stuck=stuck)
-        is_sick = lane.health.state(now_s) is State.SICK
-        if is_sick and not was_sick:
-            event(_LOG, logging.WARNING, "relay does not answer", relay=link.url, unended=len(lane.offered))
-        elif was_sick and not is_sick:
-            event(_LOG, logging.INFO, "relay answers again", relay=link.url)
+        is_unhealthy = lane.health.state(now_s) is State.SICK
+        if is_unhealthy and not was_unhealthy:
+            event(_LOG, logging.WARNING, "relay is not responding", relay=link.url, unended=len(lane.offered))
+        elif was_unhealthy and not is_unhealthy:
+            event(_LOG, logging.INFO, "relay is responding again", relay=link.url)
         oldest = next(iter(lane.offered.values()), None)
         if oldest is not None and now_s - oldest[1] >= PROBE_AFTER_S:
             link.probe()
@@ -323,7 +323,7 @@ class RelayPool:
             self._lanes.remove(best)
             self._lanes.insert(0, best)
 
-    def _leave(self, lane: RelayQueue) -> None:
+    def _fail_over(self, lane: RelayQueue) -> None:
         """Fail over the conversations of an unhealthy or disconnected relay, sending copies of its in-flight envelopes.
 
         Conversations with a large envelope in flight stay if the relay is only congested, because another relay would

@@ -42,7 +42,7 @@ class Rmb1(Speaker):
         self._unconfirmed_bytes = 0
         self._pongs = HeldPongs()
         self._wake = asyncio.Event()
-        self._answer_soon = asyncio.Event()
+        self._pong_due = asyncio.Event()
         socket.on_ping = self._pinged
 
     @property
@@ -65,14 +65,14 @@ class Rmb1(Speaker):
         return self.pulse.take_unconfirmed()
 
     async def run(self) -> None:
-        await until_one_fails(self.pulse.run(), self._read(), self._write(), self._answer())
+        await until_one_fails(self.pulse.run(), self._read(), self._write(), self._send_pongs())
 
     async def _read(self) -> None:
         around = self._around
         for number in count(1):
             frame = await self._socket.recv()
             self.pulse.heard()
-            done = partial(self._dealt_with, number)
+            done = partial(self._processed, number)
             if isinstance(frame, str):
                 error = InvalidPayloadType()
                 event(_LOG, logging.WARNING, str(error), code=error.code, relay=around.url)
@@ -95,24 +95,24 @@ class Rmb1(Speaker):
             self._socket.flush()
             await self._wake.wait()
 
-    async def _answer(self) -> None:
+    async def _send_pongs(self) -> None:
         """Send pongs when they are due. Runs as a separate task, because the writer may block on a slow connection."""
         while True:
-            self._answer_soon.clear()
+            self._pong_due.clear()
             for payload in self._pongs.take_answerable():
                 await self._socket.pong(payload)
-            await self._answer_soon.wait()
+            await self._pong_due.wait()
 
     def _pinged(self, messages_before: int, payload: bytes) -> None:
         self.pulse.heard()
         self._pongs.pinged(messages_before, payload)
         if self._pongs.answerable():
-            self._answer_soon.set()
+            self._pong_due.set()
 
-    def _dealt_with(self, number: int) -> None:
+    def _processed(self, number: int) -> None:
         self._pongs.dealt_with(number)
         if self._pongs.answerable():
-            self._answer_soon.set()
+            self._pong_due.set()
 
     def _confirmed(self, parcels: list[OutgoingEnvelope]) -> None:
         for parcel in parcels:

@@ -61,7 +61,7 @@ class Rmb2(Speaker):
         )
         self.understood = False
         self._soon = SingleWaiterEvent()
-        self._wants_room = False
+        self._window_was_full = False
         self._timer: asyncio.TimerHandle | None = None
         socket.on_ping = lambda messages_before, payload: self.pulse.heard()
 
@@ -73,7 +73,7 @@ class Rmb2(Speaker):
         """Return whether the relay's window has capacity for an envelope of this size."""
         if self._link.outgoing.has_room(size_bytes):
             return True
-        self._wants_room = True
+        self._window_was_full = True
         return False
 
     def wake(self) -> None:
@@ -96,7 +96,7 @@ class Rmb2(Speaker):
         try:
             await until_one_fails(self.pulse.run(), self._read(), self._write())
         except asyncio.CancelledError:
-            await self._last_words()
+            await self._flush_acks()
             raise
         finally:
             if self._timer is not None:
@@ -107,13 +107,13 @@ class Rmb2(Speaker):
             data = await self._socket.recv()
             self.pulse.heard()
             if isinstance(data, str):
-                raise LinkBroken("a text message")
+                raise LinkBroken("received a text message, expected a binary frame")
             heard = self._link.received(data)
             self.understood = True
             for parcel, outcome in heard.ended:
                 self._end(parcel, outcome)
-            if self._wants_room:
-                self._wants_room = False
+            if self._window_was_full:
+                self._window_was_full = False
                 self._soon.set()
             for number, envelope in heard.envelopes:
                 frame = Received(envelope, partial(self._settle, number))
@@ -152,7 +152,7 @@ class Rmb2(Speaker):
         if not self._may_wait():
             self._soon.set()
 
-    async def _last_words(self) -> None:
+    async def _flush_acks(self) -> None:
         """Send pending acknowledgements before closing, so that the relay does not redeliver stored messages."""
         try:
             async with asyncio.timeout(LAST_WORDS_S_MAX):

@@ -81,13 +81,13 @@ class SignIn:
         if self._in_header and missed and answer.status in _MAY_MISS_THE_QUERY:
             self._takes_header, self._loses_header = False, answer.by_our_relay
             return True
-        name = None if self._renamed else self._its_name(answer.body)
+        name = None if self._renamed else self._advertised_name(answer.body)
         if name is None:
             return False
         self._name, self._renamed = name, True
         return True
 
-    def _its_name(self, body: bytes) -> str | None:
+    def _advertised_name(self, body: bytes) -> str | None:
         found = _KNOWN_AS.search(body)
         try:
             names = [normalize_relay(name) for name in found[1].decode().split(", ")] if found else []

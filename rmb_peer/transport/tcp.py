@@ -39,8 +39,8 @@ async def answering_address(host: str, port: int) -> str:
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     if len(found) < 2:
         return host
-    with await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_S) as line:
-        address: str = line.getpeername()[0]
+    with await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_S) as sock:
+        address: str = sock.getpeername()[0]
         return address
 
 

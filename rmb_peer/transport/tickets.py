@@ -58,7 +58,12 @@ class Tickets:
             try:
                 self._tickets = self._read()
             except BadRequest as error:
-                event(_LOG, logging.WARNING, "ticket cannot be read again, the last one is used", reason=str(error))
+                event(
+                    _LOG,
+                    logging.WARNING,
+                    "cannot reload the ticket file; using the previous tickets",
+                    reason=str(error),
+                )
         return self._tickets.get(relay_of_url(url))
 
     def _read(self) -> dict[str, str]:
@@ -77,7 +82,11 @@ class Tickets:
             self._foreign = foreign
             for line in foreign:  # do not log the line: any of its words could be the ticket
                 event(
-                    _LOG, logging.WARNING, "the ticket in this line is for none of the relays", origin=origin, line=line
+                    _LOG,
+                    logging.WARNING,
+                    "ignoring a ticket that matches no configured relay",
+                    origin=origin,
+                    line=line,
                 )
         return tickets
 

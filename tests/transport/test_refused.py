@@ -17,7 +17,7 @@ from rmb_peer.transport.refused import NOT_ADMITTED_S, RETRY_AFTER_S_MAX, Refuse
 def test_later(status: int, retry_after: str, wait_s: float) -> None:
     """It stays away for as long as it is told, within reason; without a time the ordinary pauses do."""
     refused = understand(Answer(status, {"retry-after": retry_after}, b"busy"))
-    assert refused == Refused("relay asks us to come back later", f"{status} busy", wait_s)
+    assert refused == Refused("relay is temporarily unavailable", f"{status} busy", wait_s)
 
 
 def test_not_admitted() -> None:
@@ -31,13 +31,13 @@ def test_not_admitted() -> None:
 def test_another_refusal_of_a_relay() -> None:
     """The ordinary pauses; a time that nobody asked for is ignored."""
     refused = understand(Answer(401, {"retry-after": "500"}, b"twin not found 7"))
-    assert refused == Refused("relay refused the connection", "401 twin not found 7")
+    assert refused == Refused("relay rejected the connection", "401 twin not found 7")
 
 
 def test_a_relay_that_got_no_upgrade() -> None:
     """It takes them on any path, so the web server in front of it did not pass this one on."""
     refused = understand(Answer(404, {}, b"page not found"))
-    assert refused.event == "relay refused the connection"
+    assert refused.event == "relay rejected the connection"
     assert "the WebSocket upgrade did not arrive" in refused.reason
 
 
@@ -45,10 +45,10 @@ def test_a_web_server_in_place_of_the_relay() -> None:
     """One that says that the relay is away needs no advice; one without a relay may have a wrong URL."""
     for status in (502, 521, 530):
         refused = understand(Answer(status, {}, b"<html>"))
-        assert refused == Refused("a web server answers in place of the relay", str(status))
+        assert refused == Refused("a web server responded instead of the relay", str(status))
     for status in (200, 301, 404):
         refused = understand(Answer(status, {}, b"404 page not found"))
-        assert refused.event == "a web server answers in place of the relay"
+        assert refused.event == "a web server responded instead of the relay"
         assert "check the URL" in refused.reason and "upgrades" in refused.reason
 
 

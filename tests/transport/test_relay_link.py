@@ -227,12 +227,12 @@ async def test_a_wrong_clock_is_called_so() -> None:
     [
         (
             b"HTTP/1.1 429 No\r\nRMB-Refusal: too_many\r\nRetry-After: 60\r\nContent-Length: 4\r\n\r\nmany",
-            "relay asks us to come back later: 429 many",
+            "relay is temporarily unavailable: 429 many",
             60.0 * (1 + 0.999 / 4),
         ),
         (
             b"HTTP/1.1 503 No\r\nRetry-After: 7\r\nContent-Length: 4\r\n\r\nbusy",
-            "relay asks us to come back later: 503 busy",
+            "relay is temporarily unavailable: 503 busy",
             7.0 * (1 + 0.999 / 4),
         ),
         (

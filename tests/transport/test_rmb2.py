@@ -166,7 +166,7 @@ async def test_a_server_that_refuses_because_of_the_offer() -> None:
     async with picky_server(refuse) as (url, offers), scene(url) as s:
         await s.until(lambda: s.link.connected)
         assert offers == ["rmb.2", None]
-        text = "relay does not take the offer of rmb.2: the next attempt goes without it"
+        text = "rmb.2 negotiation failed: the next attempt uses rmb.1"
         assert (s.link.status().last_error or (0, ""))[1] == text
 
 
@@ -183,7 +183,7 @@ async def test_a_server_that_selects_what_it_does_not_speak(says: bytes | str) -
 
 
 NOISE = {
-    "no frame": (b"\xff\xff", "no frame"),
+    "no frame": (b"\xff\xff", "malformed frame"),
     "a text": ("text", "a text message"),
     "a gap": (pb.Frame(first=7, envelopes=[b"x"]).SerializeToString(), "envelope 7 after 0"),
     "an ending of nothing": (pb.Frame(safe=1).SerializeToString(), "1 is acknowledged, but 0 were sent"),
@@ -195,7 +195,7 @@ NOISE = {
 async def test_a_relay_that_breaks_the_rules_is_left(noise: bytes | str, reason: str) -> None:
     """It hears 1002 and the reason; the link reports it, dials again and speaks rmb.2 as before."""
     async with linked_relay() as relay, connected(relay) as (s, _):
-        await s.until(lambda: s.link._speaker is not None and s.link._speaker.understood)
+        await s.until(lambda: s.link._driver is not None and s.link._driver.understood)
         connection = relay.connections[1]
         await connection.send(noise)
         async with asyncio.timeout(WAIT_S):
@@ -232,7 +232,7 @@ async def test_endings_reach_their_parcels() -> None:
 async def test_what_is_there_in_one_turn_travels_in_one_frame() -> None:
     """A hundred parcels, one frame."""
     async with linked_relay() as relay, connected(relay) as (s, session):
-        await s.until(lambda: s.link._speaker is not None and s.link._speaker.understood)
+        await s.until(lambda: s.link._driver is not None and s.link._driver.understood)
         await s.until(lambda: session.frames)
         before = len(session.frames)
         s.send(*map(str, range(100)))
@@ -263,7 +263,7 @@ async def test_the_window_of_the_relay_is_kept(window: Window) -> None:
         relay.window = window
         relay.ends = lambda envelope: None
         async with connected(relay) as (s, session):
-            await s.until(lambda: s.link._speaker is not None and s.link._speaker.understood)
+            await s.until(lambda: s.link._driver is not None and s.link._driver.understood)
             s.send(*map(str, range(30)), size_bytes=80)
             for ended in range(30):
                 await relay.until(lambda ended=ended: len(relay.held) == min(ended + 3, 30))  # type: ignore[misc]
@@ -277,7 +277,7 @@ async def test_one_parcel_larger_than_the_window_travels_alone() -> None:
     async with linked_relay() as relay:
         relay.window = Window(10, 1000)
         async with connected(relay) as (s, _):
-            await s.until(lambda: s.link._speaker is not None and s.link._speaker.understood)
+            await s.until(lambda: s.link._driver is not None and s.link._driver.understood)
             s.send("a")
             s.send("large", size_bytes=MESSAGE_BYTES_MAX - 1000)
             s.send("b")
@@ -288,7 +288,7 @@ async def test_one_parcel_larger_than_the_window_travels_alone() -> None:
 async def test_acknowledgements_do_not_wait_for_a_large_message() -> None:
     """What is to be said about endings goes out with the first part of a large envelope, not with its last byte."""
     async with linked_relay() as relay, connected(relay) as (s, session):
-        await s.until(lambda: s.link._speaker is not None and s.link._speaker.understood)
+        await s.until(lambda: s.link._driver is not None and s.link._driver.understood)
         await s.until(lambda: session.frames)
         await relay.deliver(1, Envelope(uid="in"))
         await s.until(lambda: len(s.inbox))
@@ -412,7 +412,7 @@ async def test_a_silent_relay_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
     async with linked_relay() as relay, connected(relay) as (s, _):
         relay.connections[1].transport.pause_reading()
         await relay.until(lambda: relay.accepted > 1)
-        await s.until(lambda: "no answer to a ping" in (s.link.status().last_error or (0, ""))[1])
+        await s.until(lambda: "no response to a ping" in (s.link.status().last_error or (0, ""))[1])
 
 
 async def test_the_status_of_a_link() -> None:
@@ -440,7 +440,7 @@ async def test_the_status_of_a_link() -> None:
 async def test_parcels_wait_in_the_pool_while_the_line_is_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     """No more than a frame's worth is taken at once: the rest can still leave by another relay."""
     async with linked_relay() as relay, connected(relay) as (s, _):
-        await s.until(lambda: s.link._speaker is not None and s.link._speaker.understood)
+        await s.until(lambda: s.link._driver is not None and s.link._driver.understood)
         free, send = asyncio.Event(), ClientSocket.send
 
         async def busy(socket: ClientSocket, frame: bytes) -> None:

@@ -63,7 +63,7 @@ def test_a_ticket_for_none_of_the_relays(tmp_path: Path) -> None:
     with LogLines("rmb.link") as lines:
         tickets = Tickets(path, [ONE, TWO])
         assert tickets.of(ONE) == "a"
-    (line,) = lines.named("the ticket in this line is for none of the relays")
+    (line,) = lines.named("ignoring a ticket that matches no configured relay")
     assert (line["line"], "geheim" in str(lines.lines)) == (2, False)
 
 
@@ -95,7 +95,7 @@ def test_a_new_ticket_is_used(tmp_path: Path) -> None:
     path.unlink()
     with LogLines("rmb.link") as lines:
         assert tickets.of(ONE) == "new"
-    assert lines.named("ticket cannot be read again, the last one is used")
+    assert lines.named("cannot reload the ticket file; using the previous tickets")
 
 
 @pytest.mark.parametrize(
