@@ -40,11 +40,11 @@ def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bo
     """
     is_request = envelope.WhichOneof("message") == "request"
     if envelope.schema and is_request and not any_schema and not _MEDIA_TYPE.fullmatch(envelope.schema):
-        raise Displaced("its content type (`shm`) is none, such as application/json")
+        raise Displaced("its content type (`shm`) is not a media type such as application/json")
     if envelope.federation and not all(map(_is_relay, envelope.federation.split(_BETWEEN_RELAYS))):
-        raise Displaced("`federation` names no relay")
+        raise Displaced("`federation` is not a valid relay name")
     if envelope.relays and not all(map(_is_relay, envelope.relays)):
-        raise Displaced("`relays` names something else")
+        raise Displaced("`relays` contains an invalid relay name")
     if sealed:
         _check_ciphertext(envelope)
 

@@ -94,7 +94,7 @@ def seal_and_sign(
     if stamp_envelope(envelope, now_s) is None:
         raise MessageExpired
     if receiver_public_key is not None:
-        assert envelope.WhichOneof("payload") != "cipher", "sealed already: this would send the empty text instead"
+        assert envelope.WhichOneof("payload") != "cipher", "already encrypted; the payload would be lost"
         envelope.cipher = encryption.seal(envelope.plain, receiver_public_key)
     envelope.signature = signer.sign(challenge(envelope))
 

@@ -210,7 +210,7 @@ class NotAllowed(CommandRefused):
     """The access rules do not allow this twin to call the command."""
 
     def __init__(self, twin: int, command: str) -> None:
-        super().__init__(f"twin {twin} may not ask for '{command}' here")
+        super().__init__(f"twin {twin} is not allowed to call '{command}'")
 
 
 class Displaced(PeerError):
@@ -219,7 +219,7 @@ class Displaced(PeerError):
     code = 400
 
     def __init__(self, detail: str) -> None:
-        super().__init__(f"the message may have been changed on the way: {detail}")
+        super().__init__(f"the message may have been modified in transit: {detail}")
 
 
 class NotSealed(PeerError):
@@ -228,7 +228,7 @@ class NotSealed(PeerError):
     code = 106
 
     def __init__(self) -> None:
-        super().__init__("the payload came in clear, and this twin takes only sealed ones")
+        super().__init__("the payload is unencrypted, but this twin accepts only sealed payloads")
 
 
 class UnexpectedPlaintext(NotSealed):
@@ -244,7 +244,7 @@ class UnsafeToSign(PeerError):
     code = 400
 
     def __init__(self) -> None:
-        super().__init__("the uid or the session id spells part of an envelope, so no reply can be signed for it")
+        super().__init__("the uid or the session id resembles part of an envelope, so a reply cannot be signed safely")
 
 
 class OldFormat(PeerError):
@@ -253,7 +253,7 @@ class OldFormat(PeerError):
     code = 106
 
     def __init__(self) -> None:
-        super().__init__("the message came in format 1, and this twin takes only sealed format 2")
+        super().__init__("the message is in format 1, but this twin accepts only sealed format 2")
 
 
 class UnknownBuiltin(PeerError):
@@ -280,8 +280,8 @@ class NoRoom(PeerError):
     code = 429
 
     def __init__(self, twin: int | None) -> None:
-        whose = "too much" if twin is None else f"too much of twin {twin}"
-        super().__init__(f"{whose} waits for services here: try again later")
+        sender = "" if twin is None else f" from twin {twin}"
+        super().__init__(f"too much data{sender} is queued for services: try again later")
 
 
 class NotForUs(PeerError):
@@ -296,7 +296,7 @@ class UnsignedMessage(PeerError):
     code = 104
 
     def __init__(self, kind: str) -> None:
-        super().__init__(f"{kind} without a source twin: only errors of a relay come unsigned")
+        super().__init__(f"{kind} without a source twin: only relay errors may be unsigned")
 
 
 class PeerSideFailure(PeerError):

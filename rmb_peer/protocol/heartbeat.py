@@ -58,7 +58,7 @@ class Heartbeat(Generic[Entry]):
         self._covered = 0
         """The number of unconfirmed entries that were written before the outstanding ping."""
         self._uncovered_bytes = 0
-        self._calm_until: float | None = None
+        self._delay_until: float | None = None
         """Deadline for sending a ping for entries that no ping covers yet; `None` if there are none."""
         self._number = 0
         self._outstanding: bytes | None = None
@@ -103,7 +103,7 @@ class Heartbeat(Generic[Entry]):
     def hurry(self) -> None:
         """Schedule the ping for unconfirmed entries as soon as the minimum ping interval allows."""
         if self._unconfirmed:
-            self._calm_until = 0.0
+            self._delay_until = 0.0
 
     def read(self, entry: Entry) -> list[Entry]:
         """Confirm an entry without a ping, because the peer has shown that it read it (for example by responding).
@@ -119,7 +119,7 @@ class Heartbeat(Generic[Entry]):
         del self._unconfirmed[:count]
         self._covered = max(0, self._covered - count)
         if len(self._unconfirmed) == self._covered:
-            self._calm_until, self._uncovered_bytes = None, 0
+            self._delay_until, self._uncovered_bytes = None, 0
         return confirmed
 
     def heard(self, now: float) -> None:
@@ -142,7 +142,7 @@ class Heartbeat(Generic[Entry]):
         self._number += 1
         self._outstanding = self._number.to_bytes(8)
         self._covered = len(self._unconfirmed)
-        self._calm_until, self._uncovered_bytes = None, 0
+        self._delay_until, self._uncovered_bytes = None, 0
         self._pinged_at = self._progress_at = self._checked_at = now
         return self._outstanding
 
@@ -162,8 +162,8 @@ class Heartbeat(Generic[Entry]):
         """
         if self._outstanding is None:
             self._drained = drained_bytes
-            if self._unconfirmed and self._calm_until is None:
-                self._calm_until = now + self._rhythm.calm_s
+            if self._unconfirmed and self._delay_until is None:
+                self._delay_until = now + self._rhythm.calm_s
             confirm = bool(self._unconfirmed) and now >= self._confirm_at()
             return self.ping(now) if confirm or now >= self._heard_at + self._rhythm.idle_s else None
         self._checked_at = now
@@ -186,4 +186,4 @@ class Heartbeat(Generic[Entry]):
         """Return the time at which the ping for the unconfirmed entries is due."""
         gap_at, rhythm = self._pinged_at + self._rhythm.gap_s, self._rhythm
         many = len(self._unconfirmed) > rhythm.few_entries or self._uncovered_bytes > rhythm.few_bytes
-        return gap_at if many or self._calm_until is None else max(gap_at, self._calm_until)
+        return gap_at if many or self._delay_until is None else max(gap_at, self._delay_until)

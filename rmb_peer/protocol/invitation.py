@@ -63,10 +63,10 @@ def read_invitation(text: str) -> Invitation:
     """
     tokens = find_tokens(text, PREFIX, _checked_body)
     if not tokens:
-        raise BadRequest(f"this is no invitation: one begins with {PREFIX}, and `rmb-relay invite` makes it")
+        raise BadRequest(f"no invitation found: expected a string from `rmb-relay invite` that begins with {PREFIX}")
     bodies = set(filter(None, tokens))
     if not bodies:
-        raise BadRequest("the invitation is damaged or not whole: copy it again, from its first letter to its last")
+        raise BadRequest("the invitation is damaged or incomplete: copy all of it again")
     if len(bodies) > 1:
         raise BadRequest("the text contains several different invitations: paste only one")
     [body] = bodies
@@ -83,7 +83,7 @@ def read_invitation(text: str) -> Invitation:
     except (KeyError, ValueError, BadRequest):
         invitation = None
     if invitation is None or len(invitation.relay_key) != RELAY_KEY_BYTES:
-        raise BadRequest("the invitation names no relay that this program could use: ask for another")
+        raise BadRequest("the invitation contains no usable relay: request a new one")
     return invitation
 
 
@@ -104,7 +104,7 @@ def _fields(body: bytes) -> dict[int, list[bytes]]:
         size = int.from_bytes(body[1:_HEAD_BYTES])
         value, rest = body[_HEAD_BYTES : _HEAD_BYTES + size], body[_HEAD_BYTES + size :]
         if len(body) < _HEAD_BYTES or len(value) < size:
-            raise ValueError("cut off")
+            raise ValueError("truncated field")
         found.setdefault(body[0], []).append(value)
         body = rest
     return found

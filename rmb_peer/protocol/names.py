@@ -57,9 +57,9 @@ def check_topic(name: str) -> None:
         BadRequest: it is empty, too long, or contains control characters or lone surrogates.
     """
     if _UNUSABLE.search(name):
-        raise BadRequest("the name of a topic has no control characters")
+        raise BadRequest("a topic name must not contain control characters")
     if not 0 < len(name.encode()) <= TOPIC_BYTES_MAX:
-        raise BadRequest(f"a topic has a name of 1 to {TOPIC_BYTES_MAX} bytes")
+        raise BadRequest(f"a topic name must be 1 to {TOPIC_BYTES_MAX} bytes long")
 
 
 def normalize_relay(name: str) -> str:
@@ -116,7 +116,7 @@ def relay_of_url(url: str) -> str:
     except ValueError:
         parts = None
     if parts is None or parts.scheme not in ("ws", "wss") or not parts.hostname or "@" in parts.netloc:
-        shown = repr(url[:80]) if "@" not in url else "what was given"  # it may contain a password
+        shown = repr(url[:80]) if "@" not in url else "the given value"  # it may contain a password
         raise BadRequest(f"{shown} is not a relay URL: expected ws://host[:port] or wss://host[:port]")
     host = f"[{parts.hostname}]" if "[" in parts.netloc else parts.hostname
     own_port = 443 if parts.scheme == "wss" else 80

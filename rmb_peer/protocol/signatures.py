@@ -17,7 +17,7 @@ SIGNATURE_BYTES = 65
 ACCOUNT_BYTES = 32
 _ED25519 = 0x65  # "e"
 _SR25519 = 0x73  # "s"
-_NOBODY = bytes(ACCOUNT_BYTES)
+_IDENTITY_POINT = bytes(ACCOUNT_BYTES)
 """The Ristretto identity element. It has no private key, and one signature verifies for every message."""
 
 
@@ -103,7 +103,7 @@ def _sr25519_verifier() -> Callable[[bytes, bytes, bytes], bool]:
 
 
 def _verify_sr25519(raw: bytes, message: bytes, account: bytes) -> bool:
-    if account == _NOBODY:
+    if account == _IDENTITY_POINT:
         return False
     try:
         return bool(_sr25519_verifier()(raw, message, account))

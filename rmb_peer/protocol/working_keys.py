@@ -78,7 +78,11 @@ def why_not_valid(twin: Twin, key: bytes, now_s: int) -> str | None:
         return None
     if twin.descends_from(key):
         return f"this key was the root of twin {twin.id}, and has been replaced: use the new one"
-    what = "is outside its time" if any(listed.key == key for listed in twin.keys) else "was revoked, or has ended"
+    what = (
+        "is expired or not yet valid"
+        if any(listed.key == key for listed in twin.keys)
+        else "was revoked or has expired"
+    )
     return f"this working key of twin {twin.id} {what}: make another with `rmb-peer keys rotate`"
 
 

@@ -406,7 +406,7 @@ def test_sealing_twice_is_a_mistake_of_ours() -> None:
     """A sealed payload cannot be sealed again: that would silently send the empty text."""
     envelope = request()
     seal_and_sign(envelope, A.signer, A.encryption, B.public_key, NOW_S)
-    with pytest.raises(AssertionError, match="sealed already"):
+    with pytest.raises(AssertionError, match="already encrypted"):
         seal_and_sign(envelope, A.signer, A.encryption, B.public_key, NOW_S)
 
 

@@ -38,7 +38,7 @@ def test_a_changed_letter_is_found(place: int) -> None:
     text = SMALL.text()
     other = "a" if text[place] != "a" else "b"
     for damaged in (text[:place] + other + (text[place:][1:]), text[:place] + text[place:][1:]):
-        with pytest.raises(BadRequest, match="copy it again"):
+        with pytest.raises(BadRequest, match="damaged or incomplete"):
             read_invitation(damaged)
 
 
@@ -66,7 +66,7 @@ def test_later_fields_are_skipped() -> None:
 )
 def test_what_names_no_relay(body: bytes) -> None:
     """Right checksum, wrong content."""
-    with pytest.raises(BadRequest, match="ask for another"):
+    with pytest.raises(BadRequest, match="no usable relay"):
         read_invitation(made_of(body))
 
 

@@ -57,7 +57,7 @@ class KeptBody:
         for note in frame.bodies:
             place = note.number - frame.first
             if not before < place < len(envelopes):
-                raise LinkBroken(f"a body of envelope {note.number}, which is not next in its frame")
+                raise LinkBroken(f"body note for envelope {note.number} is out of order or outside its frame")
             before = place
             if note.keep_bytes:
                 self._body, self._reuses_left = envelopes[place][-note.keep_bytes :], REUSES_MAX

@@ -19,14 +19,14 @@ class Incoming:
         """
         self._window = window
         self._pacing = Pacing(window.messages, window.size_bytes, answers=answers)
-        self._fresh_bytes = 0
+        self._unreported_bytes = 0
         """Total size of the envelopes whose outcome has not been sent yet."""
         self._urgent = False
         """Whether a rejection is pending. Rejections are sent without delay, because the sender must act."""
         self._last = 0
         self._unended: dict[int, int] = {}  # in sequence order
         self._unended_bytes = 0
-        self._fresh: dict[int, LinkOutcome] = {}
+        self._unreported: dict[int, LinkOutcome] = {}
         """Outcomes that have not been sent yet, by sequence number."""
 
     @property
@@ -37,16 +37,18 @@ class Incoming:
     @property
     def something_to_say(self) -> bool:
         """Whether there are outcomes to send."""
-        return bool(self._fresh)
+        return bool(self._unreported)
 
     def wait_s(self, now_s: float) -> float | None:
         """Return how long pending outcomes may wait to be piggybacked on an envelope; `None` if there are none."""
-        fresh = len(self._fresh)
-        if not fresh:
+        unreported = len(self._unreported)
+        if not unreported:
             return None
         if self._urgent:
             return 0.0
-        return self._pacing.wait_s(now_s, fresh, fresh + len(self._unended), self._fresh_bytes + self._unended_bytes)
+        return self._pacing.wait_s(
+            now_s, unreported, unreported + len(self._unended), self._unreported_bytes + self._unended_bytes
+        )
 
     def arrived(self, first: int, sizes: list[int]) -> None:
         """Record consecutive received envelopes, given the first sequence number and their sizes.
@@ -57,13 +59,13 @@ class Incoming:
         if not sizes:
             return
         if first != self._last + 1:
-            raise LinkBroken(f"envelope {first} after {self._last}")
+            raise LinkBroken(f"out of sequence: envelope {first} after {self._last}")
         run_bytes = sum(sizes)
         window = self._window
         if (
             len(self._unended) + len(sizes) > window.messages or self._unended_bytes + run_bytes > window.size_bytes
         ) and not self._fit_one_by_one(sizes):
-            raise LinkBroken(f"more than the window of {window.messages} is on its way")
+            raise LinkBroken(f"exceeded the window of {window.messages} messages and {window.size_bytes} bytes")
         for size_bytes in sizes:
             self._last += 1
             self._unended[self._last] = size_bytes
@@ -73,8 +75,8 @@ class Incoming:
         """Record the outcome of a received envelope. Call once per envelope, in any order."""
         size_bytes = self._unended.pop(number)
         self._unended_bytes -= size_bytes
-        self._fresh_bytes += size_bytes
-        self._fresh[number] = outcome
+        self._unreported_bytes += size_bytes
+        self._unreported[number] = outcome
         if outcome.ending is _REFUSED:
             self._urgent = True
 
@@ -84,14 +86,14 @@ class Incoming:
         Args:
             runs_max: maximum runs per frame. Further outcomes stay pending, and the cumulative number stays below them.
         """
-        fresh = self._fresh
-        numbers = sorted(fresh) if len(fresh) > 1 else [*fresh]
+        unreported = self._unreported
+        numbers = sorted(unreported) if len(unreported) > 1 else [*unreported]
         reach = next(iter(self._unended)) - 1 if self._unended else self._last
         runs: list[Run] = []
         run: Run | None = None
         after = said = 0
         for number in numbers:
-            outcome = fresh[number]
+            outcome = unreported[number]
             if outcome.ending is not _SAFE or number > reach:
                 if run is not None and number == after and (outcome is run.outcome or outcome == run.outcome):
                     run.more += 1
@@ -104,13 +106,13 @@ class Incoming:
                 after = number + 1
             said += 1
         if said == len(numbers):
-            fresh.clear()
-            self._fresh_bytes = 0
+            unreported.clear()
+            self._unreported_bytes = 0
             self._urgent = False
             self._pacing.said()
         else:  # the caller fetches the rest immediately
             for number in numbers[:said]:
-                del fresh[number]
+                del unreported[number]
         return reach, runs
 
     def _fit_one_by_one(self, sizes: list[int]) -> bool:

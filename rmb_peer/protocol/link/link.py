@@ -95,8 +95,8 @@ class Link(Generic[Entry]):
         self._incoming = Incoming(window, answers=answers)
         self._window: Window | None = window
         """The receive window to announce; `None` once it has been sent."""
-        self._heard_window = False
-        self._part_went = False
+        self._has_peer_window = False
+        self._sent_part_last = False
         self._body_of = body_of
         self._sent_body: SentBody | None = None
         self._kept_body = KeptBody() if keeps_body else None
@@ -177,12 +177,12 @@ class Link(Generic[Entry]):
             _write_run(run, frame.outcomes.add())
         # Alternate between parts of a large envelope and the envelopes that overtake it.
         part = b""
-        if in_parts and not (queued and self._part_went):
+        if in_parts and not (queued and self._sent_part_last):
             frame.part = part = outgoing.take_part(self._is_short)
             queued = outgoing.queued  # the last part may have been queued
-        self._part_went = part != b""
+        self._sent_part_last = part != b""
         # Send outcomes ahead of a large envelope, so that the peer's window does not wait for it.
-        if not self._part_went and queued and not (endings and outgoing.next_bytes > FRAME_BYTES_MAX):
+        if not self._sent_part_last and queued and not (endings and outgoing.next_bytes > FRAME_BYTES_MAX):
             number, envelopes = outgoing.take_run(FRAME_MESSAGES_MAX, FRAME_BYTES_MAX)
             frame.first = number
             if number <= outgoing.joined < number + len(envelopes):
@@ -213,15 +213,15 @@ class Link(Generic[Entry]):
         try:
             frame = _parse_frame(data)
         except DecodeError as error:
-            raise LinkBroken(f"no frame: {error}") from None
-        if frame.HasField("window") or not self._heard_window:
-            self._hear_window(frame)
+            raise LinkBroken(f"malformed frame: {error}") from None
+        if frame.HasField("window") or not self._has_peer_window:
+            self._apply_peer_window(frame)
         envelopes = frame.envelopes[:]  # iterating over a repeated field costs an exception at the end
         if frame.part or frame.joined:
             self._join(frame, envelopes)
         if frame.bodies or frame.forget_body:
             if self._kept_body is None:
-                raise LinkBroken("no body is kept here")
+                raise LinkBroken("received a shared body, but this side does not cache bodies")
             self._kept_body.restore(frame, envelopes, FRAME_BYTES_MAX)
         self._incoming.arrived(frame.first, [len(envelope) for envelope in envelopes])
         ended = self.outgoing.end(map(_run, frame.outcomes[:]), frame.safe)
@@ -233,16 +233,16 @@ class Link(Generic[Entry]):
         if frame.joined:
             place = frame.joined - frame.first
             if not 0 <= place < len(envelopes):
-                raise LinkBroken(f"the end of an envelope, {frame.joined}, is not in its frame")
+                raise LinkBroken(f"the last part of envelope {frame.joined} is not in its frame")
             envelopes[place] = self._joining.join(envelopes[place])
 
-    def _hear_window(self, frame: pb.Frame) -> None:
-        if frame.HasField("window") == self._heard_window:
-            raise LinkBroken("a window belongs into the first frame, and only there")
+    def _apply_peer_window(self, frame: pb.Frame) -> None:
+        if frame.HasField("window") == self._has_peer_window:
+            raise LinkBroken("the window must be announced in the first frame, and only there")
         self.outgoing.window = announced(frame.window.messages, frame.window.size_bytes)
         self.outgoing.takes_parts = frame.window.parts
         self._sent_body = SentBody() if frame.window.keeps_body else None
-        self._heard_window = True
+        self._has_peer_window = True
 
 
 def _run(message: pb.Outcome) -> Run:

@@ -22,8 +22,8 @@ class Outgoing(Generic[Entry]):
         self.window = FIRST_WINDOW
         self.takes_parts = False
         """Whether the peer accepts envelopes in parts."""
-        self._aside: PartQueue[Entry] | None = None if conversation is None else PartQueue(conversation)
-        self._aside_count = 0
+        self._parts: PartQueue[Entry] | None = None if conversation is None else PartQueue(conversation)
+        self._deferred_count = 0
         """The number of envelopes in the part queue, which have no sequence number yet."""
         self.joined = 0
         """Sequence number of an envelope whose last part is queued, for the frame's `joined` field; else 0."""
@@ -35,7 +35,7 @@ class Outgoing(Generic[Entry]):
     @property
     def unended(self) -> int:
         """The number of queued or sent envelopes that have no outcome yet."""
-        return len(self._unended) + self._aside_count
+        return len(self._unended) + self._deferred_count
 
     @property
     def queued(self) -> bool:
@@ -49,14 +49,14 @@ class Outgoing(Generic[Entry]):
 
     def has_room(self, size_bytes: int = 0) -> bool:
         """Return whether the peer's window has capacity for another envelope of this size."""
-        window, messages = self.window, len(self._unended) + self._aside_count
+        window, messages = self.window, len(self._unended) + self._deferred_count
         if messages == 0:
             return window.messages > 0
         return messages < window.messages and self._unended_bytes + size_bytes <= window.size_bytes
 
     def put(self, entry: Entry, data: bytes) -> None:
         """Queue an envelope for sending. Check `has_room` first."""
-        if (self._aside_count or len(data) > PART_BYTES) and self._set_aside(entry, data):
+        if (self._deferred_count or len(data) > PART_BYTES) and self._defer(entry, data):
             return
         self._last += 1
         self._unended[self._last] = (entry, len(data))
@@ -83,7 +83,7 @@ class Outgoing(Generic[Entry]):
     @property
     def in_parts(self) -> bool:
         """Whether a large envelope is being sent in parts."""
-        return self._aside_count > 0
+        return self._deferred_count > 0
 
     def entry_of(self, number: int) -> Entry:
         """Return the entry of the unacknowledged envelope with this sequence number."""
@@ -97,28 +97,28 @@ class Outgoing(Generic[Entry]):
         Args:
             is_short: returns whether an entry's body is cached by the peer, so that it needs no parts (`bodies`).
         """
-        aside = self._aside
-        assert aside is not None
+        parts = self._parts
+        assert parts is not None
         if self.joined:
             return b""
-        whole = aside.next_whole
+        whole = parts.next_whole
         at_once = is_short is not None and whole is not None and is_short(whole)
-        part = b"" if at_once else aside.next_part()
+        part = b"" if at_once else parts.next_part()
         if not part:
             self.joined = 0 if at_once else self._last + 1
-            for entry, size_bytes, place, data in aside.released():
+            for entry, size_bytes, place, data in parts.released():
                 self._last += 1
                 self._unended[self._last] = (entry, size_bytes)
                 self._queue.append(data)
-                aside.late[self._last] = place
-                self._aside_count -= 1
+                parts.late[self._last] = place
+                self._deferred_count -= 1
         return part
 
-    def _set_aside(self, entry: Entry, data: bytes) -> bool:
-        aside = self._aside
-        if aside is None or not self.takes_parts or not aside.put(entry, data, self._last):
+    def _defer(self, entry: Entry, data: bytes) -> bool:
+        parts = self._parts
+        if parts is None or not self.takes_parts or not parts.put(entry, data, self._last):
             return False
-        self._aside_count += 1
+        self._deferred_count += 1
         self._unended_bytes += len(data)
         return True
 
@@ -154,21 +154,21 @@ class Outgoing(Generic[Entry]):
             entry, size_bytes = self._unended.pop(number)
             freed_bytes += size_bytes
             ended.append((entry, outcome))
-        if self._aside is not None and self._aside.late:
+        if self._parts is not None and self._parts.late:
             for number in ends:
-                self._aside.late.pop(number, None)
+                self._parts.late.pop(number, None)
         self._unended_bytes -= freed_bytes
         return ended
 
     def take_unended(self) -> list[Entry]:
         """Remove and return all unacknowledged entries, in order. Call after the connection has closed."""
-        aside = self._aside
-        if aside is None or not (aside.late or self._aside_count):
+        parts = self._parts
+        if parts is None or not (parts.late or self._deferred_count):
             entries = [entry for entry, _ in self._unended.values()]
         else:
             numbered = [(entry, (number, 0)) for number, (entry, _) in self._unended.items()]
-            entries = aside.in_order(numbered)
-            self._aside_count = self.joined = 0
+            entries = parts.in_order(numbered)
+            self._deferred_count = self.joined = 0
         self._unended.clear()
         self._unended_bytes = 0
         self._queue.clear()
@@ -182,5 +182,5 @@ def announced(messages: int, size_bytes: int) -> Window:
         LinkBroken: the window is zero, so nothing could be sent.
     """
     if messages == 0 or size_bytes == 0:
-        raise LinkBroken("a window of nothing")
+        raise LinkBroken("the announced window is zero")
     return Window(messages, size_bytes)

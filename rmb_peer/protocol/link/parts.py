@@ -146,7 +146,7 @@ class Joining:
             LinkBroken: no earlier part was received.
         """
         if not self._parts:
-            raise LinkBroken("the end of an envelope of which no part came")
+            raise LinkBroken("received the last part of an envelope without any earlier part")
         self.add(end)
         whole = b"".join(self._parts)
         self._parts = []

@@ -78,7 +78,7 @@ class ReceivingEpoch:
             CannotDecrypt: the key does not match.
         """
         if len(key) != KEY_BYTES or _id_of(key) != self.head.id:
-            raise CannotDecrypt("the key is not that of the epoch")
+            raise CannotDecrypt("the key does not match the epoch id")
         self.cipher = AESGCM(key)
 
 

@@ -125,7 +125,7 @@ def open_box(envelope: Envelope, kind: str, epoch: ReceivingEpoch) -> Box:
     if epoch.cipher is None:
         raise CannotDecrypt("it was sealed for a prekey that this twin has lost, and was not delivered: send it again")
     if not 0 <= envelope.timestamp - epoch.from_s < EPOCH_S:
-        raise CannotDecrypt("the message is not of the time of its epoch")
+        raise CannotDecrypt("the message's timestamp is outside its epoch")
     sealed = envelope.box
     envelope.ClearField("box")
     envelope.ClearField("cipher")

@@ -74,9 +74,9 @@ def check_prekey(prekey: Prekey, twin: Twin, now_s: int) -> None:
         InvalidSignature: the suite is unknown, or the signing key is not valid for this twin.
     """
     if prekey.suite != SUITE_X25519 or len(prekey.key) != KEY_BYTES:
-        raise InvalidSignature(f"the prekey is none of suite {SUITE_X25519}")
+        raise InvalidSignature(f"the prekey is not a valid key of suite {SUITE_X25519}")
     if prekey.signer not in twin.signers(now_s):
-        raise InvalidSignature(f"the key is none of twin {twin.id}: it may be revoked, or its time is over")
+        raise InvalidSignature(f"the key is not valid for twin {twin.id}: it may be revoked or expired")
 
 
 def is_future_dated(from_s: int, now_s: int) -> bool:
@@ -105,7 +105,7 @@ def seal_key(key: bytes, prekey: Prekey, context: bytes) -> bytes:
     try:
         return _HPKE.encrypt(key, X25519PublicKey.from_public_bytes(prekey.key), context)
     except ValueError:
-        raise CannotEncrypt("the twin's prekey is no key") from None
+        raise CannotEncrypt("the twin's prekey is invalid") from None
 
 
 def open_key(sealed: bytes, secret: bytes, context: bytes) -> bytes:
@@ -117,4 +117,4 @@ def open_key(sealed: bytes, secret: bytes, context: bytes) -> bytes:
     try:
         return _HPKE.decrypt(sealed, X25519PrivateKey.from_private_bytes(secret), context)
     except (InvalidTag, ValueError):
-        raise CannotDecrypt("the epoch key does not open") from None
+        raise CannotDecrypt("cannot decrypt the epoch key") from None

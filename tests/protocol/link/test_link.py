@@ -249,7 +249,7 @@ def hello(**fields: object) -> pb.Frame:
 
 
 BROKEN: dict[str, tuple[bytes | pb.Frame, str]] = {
-    "noise": (b"\xff\xff", "no frame"),
+    "noise": (b"\xff\xff", "malformed frame"),
     "no window": (pb.Frame(first=1, envelopes=[b"x"]), "window"),
     "a window of no messages": (pb.Frame(window=pb.Window(size_bytes=1)), "window"),
     "a window of no bytes": (pb.Frame(window=pb.Window(messages=1)), "window"),

@@ -135,7 +135,7 @@ def test_an_end_without_beginning_breaks_the_link(joined: int) -> None:
     """No part came, or the number is not in the frame."""
     _, b = pair()
     frame = pb.Frame(first=1, envelopes=[b"x"], joined=joined)
-    with pytest.raises(LinkBroken, match="the end of an envelope"):
+    with pytest.raises(LinkBroken, match="the last part of"):
         b.received(frame.SerializeToString())
 
 

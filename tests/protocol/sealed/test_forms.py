@@ -165,14 +165,14 @@ def test_nobody_can_sign_a_sealed_key_as_their_own(fixed_hpke):
     other = signer("mallory")
     prekey = Prekey(suite=1, key=OURS.key, signer=other.account)
     epoch = epochs.begin_epoch(sha(b"epoch"), other, Address(8), prekey, TO, THEIRS, NOW)
-    with pytest.raises(CannotDecrypt, match="epoch key does not open"):
+    with pytest.raises(CannotDecrypt, match="cannot decrypt the epoch key"):
         opened(epoch.outer, Twin(8, other.account, frozenset(), None))
 
 
 @pytest.mark.parametrize("after_s", [-1, 600])
 def test_a_stolen_epoch_key_serves_only_its_ten_minutes(after_s):
     epoch = epochs.begin_epoch(sha(b"epoch"), KEY, FROM, OURS, TO, THEIRS, NOW)
-    with pytest.raises(CannotDecrypt, match="time of its epoch"):
+    with pytest.raises(CannotDecrypt, match="outside its epoch"):
         opened(seal_message(Envelope(timestamp=NOW + after_s, response={}), b"", epoch, bytes(12), b""))
 
 
