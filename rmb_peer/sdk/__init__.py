@@ -51,7 +51,7 @@ _ERRORS = (
     "BadAnswer", "CallError", "GatewayError", "MessageExpired", "NoAnswer", "NotTaken", "OrderGap", "RelayError",
     "RelayUnavailable", "RemoteError", "RmbSdkError", "ServiceError", "StoreUnavailable", "UnknownTwin",
 )  # fmt: skip
-_HOMES = {
+_MODULES = {
     "Answer": "calls",
     "Call": "calls",
     "Client": "client",
@@ -68,13 +68,13 @@ _HOMES = {
     "TopicMessage": "topics",
     **dict.fromkeys(_ERRORS, "errors"),
 }
-__all__ = sorted(_HOMES)
+__all__ = sorted(_MODULES)
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"rmb_peer.sdk.{_HOMES[name]}"), name)
+    return getattr(import_module(f"rmb_peer.sdk.{_MODULES[name]}"), name)
 
 
 def __dir__() -> list[str]:

@@ -103,7 +103,7 @@ class Call:
             raise ValueError(f"{len(twins)} destinations: a request has 1 to {DESTINATIONS_MAX}")
         for number in twins:
             if type(number) is not int or not 1 <= number <= U32_MAX:
-                raise ValueError(f"{number!r} is no twin id: expected a number from 1 to {U32_MAX}")
+                raise ValueError(f"{number!r} is not a twin id: expected a number from 1 to {U32_MAX}")
         try:
             check_command(command)
         except CommandRefused as error:
@@ -137,13 +137,13 @@ class Awaited:
 
     def __init__(self, call: Call) -> None:
         self.call = call
-        self._unheard = dict.fromkeys(call.twins)
-        self._nameless_errors = 0
+        self._outstanding = dict.fromkeys(call.twins)
+        self._unattributed_errors = 0
 
     @property
     def missing(self) -> int:
         """The number of responses that are still outstanding."""
-        return len(self._unheard) - self._nameless_errors
+        return len(self._outstanding) - self._unattributed_errors
 
     def heard(
         self,
@@ -169,26 +169,26 @@ class Awaited:
         twin = int(number) if number.isascii() and number.isdigit() and len(number) <= 10 else 0
         if about is not None:
             twin = about
-        elif twin == 0 and len(self._unheard) == 1:
-            twin = next(iter(self._unheard))
-        if twin in self._unheard:
-            del self._unheard[twin]
+        elif twin == 0 and len(self._outstanding) == 1:
+            twin = next(iter(self._outstanding))
+        if twin in self._outstanding:
+            del self._outstanding[twin]
         elif twin or error is None or self.missing <= 0:
             return None
         else:
-            self._nameless_errors += 1
+            self._unattributed_errors += 1
         if error is not None:
             return call_error(source, *error, twin or None, seconds)
         return Answer(twin, source, self.call.command, payload, schema, seconds, traceparent)
 
     def unreadable(self, reason: str) -> CallError:
         """Count a malformed response as received, and return the error for it."""
-        twin = next(iter(self._unheard)) if len(self._unheard) == 1 else None
+        twin = next(iter(self._outstanding)) if len(self._outstanding) == 1 else None
         if twin is None:
-            self._nameless_errors += 1
+            self._unattributed_errors += 1
         else:
-            del self._unheard[twin]
-        return BadAnswer(f"the gateway pushed an answer that is none: {reason}", twin=twin)
+            del self._outstanding[twin]
+        return BadAnswer(f"malformed response from the gateway: {reason}", twin=twin)
 
     def overdue(self, timeout_s: float, taken: bool) -> list[CallError]:
         """Return a timeout error for each outstanding response.
@@ -199,8 +199,8 @@ class Awaited:
         """
         kind = NoAnswer if taken else NotTaken
         text = f"no answer within {timeout_s:g} s" if taken else "no gateway took the request; is one running?"
-        twins: list[int | None] = list(self._unheard)
-        if self._nameless_errors:  # it is unknown which twins those errors referred to
+        twins: list[int | None] = list(self._outstanding)
+        if self._unattributed_errors:  # it is unknown which twins those errors referred to
             twins = [None] * self.missing
         return [kind(text, twin=twin) for twin in twins]
 

@@ -69,7 +69,7 @@ class Client(Caller):
         """
         self._url = redis_url or default_redis()
         self._address = StoreAddress.of(open_redis(self._url))
-        self._askers: dict[asyncio.AbstractEventLoop, _LoopClient] = {}
+        self._loop_clients: dict[asyncio.AbstractEventLoop, _LoopClient] = {}
         forks.watch(self)
 
     async def outcomes(
@@ -77,7 +77,7 @@ class Client(Caller):
     ) -> AsyncGenerator[Outcome, None]:
         if any(call.session is not None for call in calls):
             raise ValueError("a session cannot be addressed through a gateway (spec rmb 5.2): use a direct client")
-        async with contextlib.aclosing(self._asker().outcomes(calls, timeout_s=timeout_s)) as outcomes:
+        async with contextlib.aclosing(self._loop_client().outcomes(calls, timeout_s=timeout_s)) as outcomes:
             async for outcome in outcomes:
                 yield outcome
 
@@ -108,24 +108,24 @@ class Client(Caller):
 
     async def close(self) -> None:
         """Close this event loop's connections and remove its reply list. Safe to call more than once."""
-        asker = self._asker()
-        del self._askers[asyncio.get_running_loop()]
-        await asker.close()
+        client = self._loop_client()
+        del self._loop_clients[asyncio.get_running_loop()]
+        await client.close()
 
     def forked(self) -> object:
         """Reset the client in a forked child, and return the parent's state so that it is not finalised."""
-        of_parent, self._askers = self._askers, {}
-        return of_parent
+        inherited, self._loop_clients = self._loop_clients, {}
+        return inherited
 
-    def _asker(self) -> "_LoopClient":
+    def _loop_client(self) -> "_LoopClient":
         loop = asyncio.get_running_loop()
-        asker = self._askers.get(loop)
-        if asker is None:
-            for other in list(self._askers):
+        client = self._loop_clients.get(loop)
+        if client is None:
+            for other in list(self._loop_clients):
                 if other.is_closed():
-                    self._askers.pop(other, None)
-            asker = self._askers[loop] = _LoopClient(self._url, self._address)
-        return asker
+                    self._loop_clients.pop(other, None)
+            client = self._loop_clients[loop] = _LoopClient(self._url, self._address)
+        return client
 
 
 class _LoopClient(Asker):
@@ -138,10 +138,10 @@ class _LoopClient(Asker):
         super().__init__()
         self._url = url
         self._redis = StoreClient(address)
-        self._answers = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
+        self._replies = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
         self._list = REPLY_LIST_PREFIX + uuid.uuid4().hex
         self._reader: asyncio.Task[None] | None = None
-        self._somebody_waits = asyncio.Event()
+        self._calls_pending = asyncio.Event()
         self._late_until_s = -math.inf
 
     async def close(self) -> None:
@@ -149,12 +149,12 @@ class _LoopClient(Asker):
             self._reader.cancel()
             await asyncio.gather(self._reader, return_exceptions=True)
 
-    async def _ask(self, asked: Mapping[str, PendingCall]) -> None:
-        entries = [self._entry(reference, question) for reference, question in asked.items()]
-        self._somebody_waits.set()
+    async def _send(self, requests: Mapping[str, PendingCall]) -> None:
+        entries = [self._entry(reference, pending) for reference, pending in requests.items()]
+        self._calls_pending.set()
         if self._reader is None:
             self._reader = asyncio.create_task(self._read())
-        waits_s = max(question.timeout_s for question in asked.values())
+        waits_s = max(pending.timeout_s for pending in requests.values())
         try:
             async with asyncio.timeout(min(ANSWER_S_MAX, max(waits_s, PUSH_S_MIN))):
                 large = len(max(entries, key=len)) >= LARGE_BYTES
@@ -162,59 +162,59 @@ class _LoopClient(Asker):
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
-    async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
+    async def _withdraw(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         not_taken = frozenset[str]()
         with contextlib.suppress(*AWAY):  # other commands report a Redis outage
             async with asyncio.timeout(TAKE_BACK_S_MAX):
-                removals = [self._removal(name, question) for name, question in unanswered.items()]
+                removals = [self._removal(name, pending) for name, pending in unanswered.items()]
                 removed = await self._redis.answers_of(removals)
             not_taken = frozenset(name for name, count in zip(unanswered, removed, strict=True) if count == 1)
-        self._expect_late(question for name, question in unanswered.items() if name not in not_taken)
+        self._expect_late(pending for name, pending in unanswered.items() if name not in not_taken)
         if self._reader is not None and self._reader.done():  # closed during a call
             await self._redis.close()
         return not_taken
 
-    def _removal(self, reference: str, question: PendingCall) -> Packed:
-        entry = self._entry(reference, question)
+    def _removal(self, reference: str, pending: PendingCall) -> Packed:
+        entry = self._entry(reference, pending)
         return pack(("LREM", keys.LOCAL_REQUESTS, -1, entry), len(entry) >= LARGE_BYTES)
 
-    def _entry(self, reference: str, question: PendingCall) -> bytes:
-        call = question.awaited.call
+    def _entry(self, reference: str, pending: PendingCall) -> bytes:
+        call = pending.awaited.call
         return request_json(
             reference=reference,
             command=call.command,
-            expiration_s=int(question.timeout_s) + 1,  # round up, so that it outlives the timeout
+            expiration_s=int(pending.timeout_s) + 1,  # round up, so that it outlives the timeout
             payload=call.payload.data,
             tags=call.tag,
             sign=call.sign,
             destinations=list(call.twins),
             reply_list=self._list,
             schema=call.payload.schema,
-            traceparent=question.span.traceparent,
+            traceparent=pending.span.traceparent,
         )
 
     async def _read(self) -> None:
         """Pop and dispatch responses until cancelled. Retry through Redis outages, because requests are in flight."""
         try:
             while True:
-                if not self._questions and time.monotonic() > self._late_until_s:
-                    self._somebody_waits.clear()
-                await self._somebody_waits.wait()
+                if not self._pending and time.monotonic() > self._late_until_s:
+                    self._calls_pending.clear()
+                await self._calls_pending.wait()
                 try:
-                    popped = await self._answers.call(("BRPOP", self._list, POP_S_MAX))
+                    popped = await self._replies.call(("BRPOP", self._list, POP_S_MAX))
                 except NoPermissionError as error:  # retrying would not help
-                    reason = f"{reason_of(error)}: this user needs the keys {REPLY_LIST_PREFIX}*, where answers come"
-                    for question in self._questions.values():
-                        question.arrived.put_nowait(StoreUnavailable(public_url(self._url), reason))
-                    self._somebody_waits.clear()
+                    reason = f"{reason_of(error)}: this user needs the keys {REPLY_LIST_PREFIX}* to receive responses"
+                    for pending in self._pending.values():
+                        pending.arrived.put_nowait(StoreUnavailable(public_url(self._url), reason))
+                    self._calls_pending.clear()
                 except AWAY as error:
                     event(_LOG, logging.DEBUG, "cannot use redis, trying again", reason=str(error))
                     await asyncio.sleep(_RECONNECT_S)
                 else:
                     if popped is not None:
-                        self._came(popped[1])
+                        self._dispatch(popped[1])
         finally:
-            await self._answers.close()
+            await self._replies.close()
             await self._remove_list()
             await self._redis.close()
 
@@ -224,7 +224,7 @@ class _LoopClient(Asker):
         A late response would recreate the list and leak it. The tombstone is not a list, so the gateway treats such a
         response as undeliverable.
         """
-        self._expect_late(self._questions.values())
+        self._expect_late(self._pending.values())
         left_s = self._late_until_s - time.monotonic()
         with contextlib.suppress(*AWAY):
             if left_s > 0:
@@ -233,24 +233,24 @@ class _LoopClient(Asker):
                 await self._redis.call(("DEL", self._list))
 
     def _expect_late(self, unanswered: Iterable[PendingCall]) -> None:
-        ends_s = [question.began_s + question.timeout_s + _LATE_S for question in unanswered]
+        ends_s = [pending.began_s + pending.timeout_s + _LATE_S for pending in unanswered]
         self._late_until_s = max(self._late_until_s, *ends_s, -math.inf)
 
-    def _came(self, raw: bytes) -> None:
+    def _dispatch(self, raw: bytes) -> None:
         try:
             entry = read_answer(raw)
         except UnreadableAnswer as error:
             reference = error.reference
-            if reference is None and len(self._questions) == 1:
-                (reference,) = self._questions
-            question = self._questions.get(reference or "")
-            if question is None:
-                event(_LOG, logging.WARNING, "an answer that is none was thrown away", reason=str(error))
+            if reference is None and len(self._pending) == 1:
+                (reference,) = self._pending
+            pending = self._pending.get(reference or "")
+            if pending is None:
+                event(_LOG, logging.WARNING, "discarded a malformed response", reason=str(error))
             else:
-                question.arrived.put_nowait(question.awaited.unreadable(str(error)))
+                pending.arrived.put_nowait(pending.awaited.unreadable(str(error)))
             return
-        question = self._questions.get(entry.reference or "")
-        if question is None:
-            event(_LOG, logging.DEBUG, "an answer that nobody waits for was thrown away", source=entry.source)
+        pending = self._pending.get(entry.reference or "")
+        if pending is None:
+            event(_LOG, logging.DEBUG, "discarded a response with no pending call", source=entry.source)
         else:
-            question.heard(entry.source, entry.payload, entry.schema, entry.error, traceparent=entry.traceparent)
+            pending.heard(entry.source, entry.payload, entry.schema, entry.error, traceparent=entry.traceparent)

@@ -131,7 +131,7 @@ class DirectClient(Asker):
         self._register = register
         self._any_schema = any_schema
         self._commands = Commands()
-        self._turns: dict[str, asyncio.Semaphore] = {}
+        self._semaphores: dict[str, asyncio.Semaphore] = {}
         self._handling = 0
         self._stopping = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
@@ -154,9 +154,9 @@ class DirectClient(Asker):
         except asyncio.CancelledError:
             await self.close()
             raise
-        self._connected = connected.done() and self._refusal() is None
+        self._connected = connected.done() and self._rejection() is None
         if not self._connected:
-            reason = self._refusal() or "; ".join([f"no answer within {CONNECT_S_MAX:g} s", *self._troubles()])
+            reason = self._rejection() or "; ".join([f"no answer within {CONNECT_S_MAX:g} s", *self._link_errors()])
             if self._running.done():
                 error = self._running.exception()
                 if not isinstance(error, RmbError):
@@ -188,7 +188,7 @@ class DirectClient(Asker):
 
         def register(handler: F) -> F:
             self._commands.add(Command(name, handler, concurrency, timeout_s))
-            self._turns[name] = asyncio.Semaphore(concurrency)
+            self._semaphores[name] = asyncio.Semaphore(concurrency)
             return handler
 
         return register
@@ -216,11 +216,11 @@ class DirectClient(Asker):
             relays = Relays(self._relays, ticket_of=lambda url: self._ticket)
             async with until_stopped() as tasks:
                 self._endpoint = endpoint = Endpoint(who.under(twin), relays, cache, tasks)
-                endpoint.on_request("", self._requested)
-                endpoint.on_answer(self._answered)
+                endpoint.on_request("", self._on_request)
+                endpoint.on_answer(self._on_response)
                 for work in (endpoint.run(), cache.follow()):
                     tasks.create_task(work)
-                while not self._is_settled(endpoint):  # noqa: ASYNC110 - several conditions, none of them an event
+                while not self._is_admitted_or_rejected(endpoint):  # noqa: ASYNC110 - several conditions, none of them an event
                     await asyncio.sleep(_CONNECT_POLL_S)
                 connected.set_result(None)
                 await self._stopping.wait()
@@ -256,70 +256,70 @@ class DirectClient(Asker):
                 while self._handling or endpoint.postponed or not endpoint.pool.idle:  # noqa: ASYNC110 - as above
                     await asyncio.sleep(_DRAIN_POLL_S)
         except TimeoutError:
-            event(_LOG, logging.WARNING, "closed before everything that was sent had arrived")
+            event(_LOG, logging.WARNING, "closed with unfinished requests or unacknowledged messages")
 
-    def _is_settled(self, endpoint: Endpoint) -> bool:
-        return any(link.let_in for link in endpoint.pool.status()) or self._refusal() is not None
+    def _is_admitted_or_rejected(self, endpoint: Endpoint) -> bool:
+        return any(link.let_in for link in endpoint.pool.status()) or self._rejection() is not None
 
-    def _refusal(self) -> str | None:
+    def _rejection(self) -> str | None:
         """Return the reason if every relay has rejected the client with a long retry delay, otherwise `None`."""
         links = [] if self._endpoint is None else self._endpoint.pool.status()
         if not links or any(link.sent_away_s < SENT_AWAY_S_MIN for link in links):
             return None
-        return "; ".join(self._troubles())
+        return "; ".join(self._link_errors())
 
-    def _troubles(self) -> list[str]:
+    def _link_errors(self) -> list[str]:
         """Return the most recent connection error of each relay that has had one."""
         links = [] if self._endpoint is None else self._endpoint.pool.status()
         return [link.last_error[1] for link in links if link.last_error is not None]
 
     # --- outgoing calls -----------------------------------------------------------------------------------------------
 
-    async def _ask(self, asked: Mapping[str, PendingCall]) -> None:
+    async def _send(self, requests: Mapping[str, PendingCall]) -> None:
         if self._endpoint is None or self._running is None or self._running.done():
             raise RelayUnavailable("this client is not connected: use it as an async context manager")
         if self._running.get_loop() is not asyncio.get_running_loop():
             raise RelayUnavailable("this client is connected in another event loop or process: make one for each")
-        if refusal := self._refusal():
-            raise RelayUnavailable(refusal)
-        for uid, question in asked.items():
-            twins = question.awaited.call.twins
+        if rejection := self._rejection():
+            raise RelayUnavailable(rejection)
+        for uid, pending in requests.items():
+            twins = pending.awaited.call.twins
             shared = SharedPayload() if len(twins) > 1 else None
             for twin in twins:
-                self._endpoint.send(self._request(uid, question, twin, shared))
+                self._endpoint.send(self._request(uid, pending, twin, shared))
 
-    def _request(self, uid: str, question: PendingCall, twin: int, shared: SharedPayload | None) -> Draft:
-        call = question.awaited.call
+    def _request(self, uid: str, pending: PendingCall, twin: int, shared: SharedPayload | None) -> Draft:
+        call = pending.awaited.call
         envelope = Envelope(
             uid=uid,
             tags=call.tag,
             timestamp=int(time.time()),
-            expiration=int(question.timeout_s) + 1,  # round up, so that it outlives the timeout
+            expiration=int(pending.timeout_s) + 1,  # round up, so that it outlives the timeout
             schema=call.payload.schema,
             plain=call.payload.data,
             once=os.urandom(ONCE_BYTES),
-            traceparent=question.span.traceparent,
+            traceparent=pending.span.traceparent,
         )
         envelope.request.command = call.command
         Address(twin, call.session).write_to(envelope.destination)
 
         def failed(error: RmbError) -> None:
-            question.heard("", b"", None, (error.code, str(error)), twin)
+            pending.heard("", b"", None, (error.code, str(error)), twin)
 
         return Draft(envelope, failed=failed, signed=call.sign, shared=shared)
 
-    async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
+    async def _withdraw(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         return frozenset()  # sent requests cannot be withdrawn; late responses are discarded
 
-    def _answered(self, arrival: Arrival) -> None:
+    def _on_response(self, arrival: Arrival) -> None:
         arrival.settle()
         envelope = arrival.envelope
-        question = self._questions.get(envelope.uid)
-        if question is None:
-            event(_LOG, logging.DEBUG, "an answer that nobody waits for was thrown away", source=str(arrival.source))
+        pending = self._pending.get(envelope.uid)
+        if pending is None:
+            event(_LOG, logging.DEBUG, "discarded a response with no pending call", source=str(arrival.source))
             return
         is_error = arrival.kind == "error"
-        question.heard(
+        pending.heard(
             str(arrival.source),
             b"" if is_error else arrival.payload,
             envelope.schema if envelope.HasField("schema") else None,
@@ -329,7 +329,7 @@ class DirectClient(Asker):
 
     # --- incoming requests --------------------------------------------------------------------------------------------
 
-    async def _requested(self, arrival: Arrival) -> Answer:
+    async def _on_request(self, arrival: Arrival) -> Answer:
         """Run the handler for a request. Acknowledge it first, because a handler may outlast the relay's timeout."""
         arrival.settle()
         envelope, name = arrival.envelope, arrival.envelope.request.command
@@ -337,7 +337,7 @@ class DirectClient(Asker):
         if command is None:
             raise UnknownCommand(name)
         if self._handling >= HANDLING_MAX:
-            raise ErrorAnswer(TOO_MANY, f"{HANDLING_MAX} requests wait already: try again later")
+            raise ErrorAnswer(TOO_MANY, f"{HANDLING_MAX} requests are already pending: try again later")
         request = Request(
             source=str(arrival.source),
             command=name,
@@ -352,7 +352,7 @@ class DirectClient(Asker):
         )
         self._handling += 1
         try:
-            async with self._turns[name]:
+            async with self._semaphores[name]:
                 if request.ends_at_s <= time.time():
                     raise MessageExpired(envelope)
                 result = await command.answer(request)

@@ -18,7 +18,7 @@ class Forkable(Protocol):
 
 
 _alive: WeakSet[Forkable] = WeakSet()
-_of_parents: list[object] = []
+_inherited: list[object] = []
 """State inherited from the parent process. Never released, because finalisers would close the parent's connections."""
 
 
@@ -28,7 +28,7 @@ def watch(client: Forkable) -> None:
 
 
 def _in_child() -> None:
-    _of_parents.extend([client.forked() for client in _alive])
+    _inherited.extend([client.forked() for client in _alive])
 
 
 if hasattr(os, "register_at_fork"):  # not on Windows, which has no fork

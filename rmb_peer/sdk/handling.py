@@ -122,12 +122,12 @@ class Command:
         A synchronous handler that times out keeps running, because threads cannot be stopped; the caller gets an error.
         """
         with handling(request.command, request.source, request.traceparent) as span:
-            result = await self._ended(request)
+            result = await self._run_handler(request)
             if result.error is not None:
                 span.failed(*result.error)
         return replace(result, traceparent=span.traceparent)
 
-    async def _ended(self, request: Request) -> HandlerResult:
+    async def _run_handler(self, request: Request) -> HandlerResult:
         try:
             async with asyncio.timeout(self.timeout_s) as limit:
                 return HandlerResult(encode(await self._call(request)))
@@ -137,15 +137,15 @@ class Command:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 raise
-            _LOG.exception("a handler failed", extra=self._about(request))
-            return _broken("CancelledError")  # something that the handler awaited was cancelled, not this task
+            _LOG.exception("a handler failed", extra=self._log_fields(request))
+            return _internal_error("CancelledError")  # something that the handler awaited was cancelled, not this task
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - logged, and reported to the caller
             if isinstance(error, TimeoutError) and limit.expired():
                 return HandlerResult(Payload(b""), (TOOK_TOO_LONG, "the service took too long"))
-            _LOG.exception("a handler failed", extra=self._about(request))
-            return _broken("SystemExit" if isinstance(error, TaskExited) else type(error).__name__)
+            _LOG.exception("a handler failed", extra=self._log_fields(request))
+            return _internal_error("SystemExit" if isinstance(error, TaskExited) else type(error).__name__)
 
     def close(self) -> None:
         """Shut down the handler's thread pool without waiting for running threads."""
@@ -170,11 +170,11 @@ class Command:
         except StopIteration as error:  # a future cannot hold StopIteration and would never complete
             raise RuntimeError("the handler raised StopIteration") from error
 
-    def _about(self, request: Request) -> dict[str, object]:
+    def _log_fields(self, request: Request) -> dict[str, object]:
         return {"fields": {"command": self.name, "uid": request.uid, "source": request.source}}
 
 
-def _broken(kind: str) -> HandlerResult:
+def _internal_error(kind: str) -> HandlerResult:
     """Return an error 500 that names only the exception type: its message may be sensitive, and is not encrypted."""
     return HandlerResult(Payload(b""), (FAILED, f"the service failed: {kind}"))
 
@@ -202,7 +202,7 @@ class Commands:
         if command.name in self._commands:
             raise ValueError(f"the command {command.name!r} has a handler already")
         if len(self._commands) >= COMMANDS_MAX:
-            raise ValueError(f"a service answers at most {COMMANDS_MAX} commands")
+            raise ValueError(f"a service can have at most {COMMANDS_MAX} commands")
         if not 1 <= command.concurrency <= CONCURRENCY_MAX:
             raise ValueError(f"concurrency is a number from 1 to {CONCURRENCY_MAX}, not {command.concurrency}")
         if command.timeout_s is not None and not command.timeout_s > 0:
@@ -226,4 +226,4 @@ def check_service_command(name: str) -> None:
     except CommandRefused as error:
         raise ValueError(str(error)) from None
     if f"{name}.".startswith(BUILTIN_PREFIX):
-        raise ValueError(f"commands that begin with {BUILTIN_PREFIX} are answered by the gateway itself")
+        raise ValueError(f"commands that begin with {BUILTIN_PREFIX} are handled by the gateway itself")

@@ -86,15 +86,15 @@ class Slot:
         self.lease = lease
         self._url = url
         self._queue = keys.command_list(lease.command)
-        self._heart = heart
+        self._heartbeat = heart
         self._handle = handle
         self._stopped = stopped
         self._redis = open_redis(url, single_connection_client=True)
         self._end = self._redis.register_script(script_source("finish.lua"))
         self._stopping = asyncio.Event()
         self._aborting = asyncio.Event()
-        self._own_id: int | None = None  # Redis client id; 0 if CLIENT UNBLOCK is not permitted
-        self._waiting_as: int | None = None
+        self._client_id: int | None = None  # Redis client id; 0 if CLIENT UNBLOCK is not permitted
+        self._blocked_client_id: int | None = None
         self._unsure = False  # whether the lease list may hold an entry whose reply was lost
         self._task: asyncio.Future[LeaseEnding] | None = None
         self._lost = False
@@ -108,7 +108,7 @@ class Slot:
         """Dequeue and process entries until `stop` is called."""
         try:
             while not self._stopping.is_set():
-                entry = await self._take()
+                entry = await self._dequeue()
                 if entry is not None:
                     await self._work(entry)
         finally:
@@ -117,16 +117,16 @@ class Slot:
     async def stop(self) -> None:
         """Stop dequeuing and unblock the slot's connection. `run` returns once the current entry is finished."""
         self._stopping.set()
-        if self._waiting_as is None:
+        if self._blocked_client_id is None:
             return
         client = open_redis(self._url)
         try:
-            while self._waiting_as is not None:
+            while self._blocked_client_id is not None:
                 async with asyncio.timeout(ANSWER_S_MAX):
-                    await client.client_unblock(self._waiting_as)
+                    await client.client_unblock(self._blocked_client_id)
                 await asyncio.sleep(_UNBLOCK_S)
         except AWAY as error:  # the slot's connection fails too, or its wait times out
-            event(_LOG, logging.WARNING, "cannot wake a worker that waits", reason=str(error))
+            event(_LOG, logging.WARNING, "cannot unblock a waiting worker", reason=str(error))
         finally:
             await client.aclose()
 
@@ -142,9 +142,9 @@ class Slot:
             self._lost = True
             self._task.cancel()
 
-    async def _take(self) -> bytes | None:
+    async def _dequeue(self) -> bytes | None:
         """Move the oldest queue entry to the lease list and return it. Return `None` on timeout or `stop`."""
-        patience = Patience(self._url)
+        backoff = Patience(self._url)
         while not self._stopping.is_set():
             try:
                 if self._unsure:
@@ -152,12 +152,12 @@ class Slot:
                     self._unsure = False
                     if entry is not None:
                         return entry
-                if self._own_id is None:
-                    self._own_id = await self._find_own_id()
+                if self._client_id is None:
+                    self._client_id = await self._find_client_id()
                 if self._stopping.is_set():
                     break
-                self._waiting_as = self._own_id or None  # from here on `stop` can unblock this connection
-                take_s_max = TAKE_S_MAX if self._own_id else TAKE_ASLEEP_S_MAX
+                self._blocked_client_id = self._client_id or None  # from here on `stop` can unblock this connection
+                take_s_max = TAKE_S_MAX if self._client_id else TAKE_ASLEEP_S_MAX
                 self._unsure = True  # until the reply arrives
                 async with asyncio.timeout(take_s_max + ANSWER_S_MAX):
                     moved = await cast(
@@ -165,28 +165,28 @@ class Slot:
                         self._redis.blmove(self._queue, self.lease.list_name, take_s_max, "RIGHT", "LEFT"),
                     )
                 self._unsure = False
-                if moved is not None and not self._heart.fresh and await self._held() != moved:
+                if moved is not None and not self._heartbeat.fresh and await self._held() != moved:
                     moved = None  # this process stalled, and a janitor has requeued the entry
             except AWAY as error:
-                self._own_id = None
-                self._waiting_as = None
-                await patience.pause(error, self._stopping)
+                self._client_id = None
+                self._blocked_client_id = None
+                await backoff.pause(error, self._stopping)
             else:
-                patience.done()
+                backoff.done()
                 return moved
             finally:
-                self._waiting_as = None
+                self._blocked_client_id = None
         return None
 
-    async def _find_own_id(self) -> int:
+    async def _find_client_id(self) -> int:
         """Return the connection's id for CLIENT UNBLOCK, or 0 if that is denied, as on many hosted servers."""
         async with asyncio.timeout(ANSWER_S_MAX):
             try:
-                own_id = int(await self._redis.client_id())
-                await self._redis.client_unblock(own_id)  # only tests the permission
+                client_id = int(await self._redis.client_id())
+                await self._redis.client_unblock(client_id)  # only tests the permission
             except ResponseError:
                 return 0
-        return own_id
+        return client_id
 
     async def _held(self) -> bytes | None:
         async with asyncio.timeout(ANSWER_S_MAX):
@@ -199,9 +199,7 @@ class Slot:
             ending = await self._task
         except asyncio.CancelledError:
             if self._lost:
-                event(
-                    _LOG, logging.WARNING, "lease lost; somebody else has the request now", lease=self.lease.list_name
-                )
+                event(_LOG, logging.WARNING, "lease lost; abandoning the request", lease=self.lease.list_name)
                 return
             if not self._aborting.is_set():
                 self._task.cancel()
@@ -212,7 +210,7 @@ class Slot:
         await self._finish(entry, ending)
 
     async def _finish(self, entry: bytes, ending: LeaseEnding) -> None:
-        patience = Patience(self._url)
+        backoff = Patience(self._url)
         names = [self.lease.list_name, ending.reply_list or keys.LOCAL_REPLIES, keys.DEAD]
         values: list[bytes | str | int] = [
             entry,
@@ -226,16 +224,16 @@ class Slot:
                 async with asyncio.timeout(ANSWER_S_MAX):
                     ended = await self._end(keys=names, args=values)
             except AWAY as error:
-                self._own_id = None  # the next connection has a different id
+                self._client_id = None  # the next connection has a different id
                 if self._aborting.is_set():
                     # The entry stays in the lease list and is requeued when the heartbeat expires.
-                    event(_LOG, logging.ERROR, "stopped before an answer could be pushed", reason=str(error))
+                    event(_LOG, logging.ERROR, "stopped before the response could be pushed", reason=str(error))
                     return
-                await patience.pause(error, self._aborting)
+                await backoff.pause(error, self._aborting)
             else:
-                patience.done()
+                backoff.done()
                 if not ended and attempt == 0:  # an earlier attempt may have succeeded despite its error
-                    event(_LOG, logging.WARNING, "answer dropped: the lease was lost", lease=self.lease.list_name)
+                    event(_LOG, logging.WARNING, "response dropped: the lease was lost", lease=self.lease.list_name)
                 return
 
 
@@ -270,16 +268,16 @@ class LeaseHeartbeat:
     async def begin(self, slots: Sequence[Slot], retries: dict[str, int], unless: asyncio.Event) -> None:
         """Register the worker and its retry limits in Redis. Retry until that succeeds or `unless` is set."""
         self._slots = slots
-        patience = Patience(self._url)
+        backoff = Patience(self._url)
         while not unless.is_set():
             try:
                 async with asyncio.timeout(ANSWER_S_MAX):
                     await self._redis.hset(keys.RETRIES, mapping=cast(Any, retries))
                 await self.beat()
             except AWAY as error:
-                await patience.pause(error, unless)
+                await backoff.pause(error, unless)
             else:
-                patience.done()
+                backoff.done()
                 return
 
     async def run(self) -> None:

@@ -86,13 +86,13 @@ class Order:
         self._redis = StoreClient(address)
         self._reads = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
         self._receipts = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
-        self._room = asyncio.Semaphore(OPEN_MAX)
+        self._send_slots = asyncio.Semaphore(OPEN_MAX)
         self._unsent: list[bytes] = []
         self._pushing: asyncio.Task[None] | None = None
-        self._in_turn = asyncio.Lock()
+        self._push_lock = asyncio.Lock()
         self._open: dict[str | None, asyncio.Future[OrderedEntry]] = {}
         self._collecting: asyncio.Task[None] | None = None
-        self._in_hand: bytes | None = None
+        self._unacked: bytes | None = None
         self._recent: OrderedDict[int, int] = OrderedDict()  # hashes of recently yielded entries, by number
 
     async def __aenter__(self) -> Self:
@@ -101,8 +101,8 @@ class Order:
     async def __aexit__(self, failure: type[BaseException] | None, *_: object) -> None:
         """Acknowledge the last yielded message, unless the block raised an exception, and close the connections."""
         try:
-            if failure is None and self._in_hand is not None:
-                await self._call(("LREM", self._list, -1, self._in_hand))
+            if failure is None and self._unacked is not None:
+                await self._call(("LREM", self._list, -1, self._unacked))
         finally:
             await self.close()
 
@@ -135,7 +135,7 @@ class Order:
         """
         payload, reference = encode(value), uuid.uuid4().hex
         raw = write_request(OrderedRequest(reference, self.group, payload.data, payload.schema, self._reply_to))
-        async with self._room:
+        async with self._send_slots:
             receipt = self._open[reference] = asyncio.get_running_loop().create_future()
             try:
                 await self._push(raw)
@@ -144,8 +144,12 @@ class Order:
                     entry = await receipt
             except TimeoutError:
                 if await self._call(("LREM", keys.ORDERED, -1, raw)):
-                    raise NotTaken("nobody took the message: no gateway runs, or its px cluster cannot agree") from None
-                raise NoAnswer("no number yet; the gateway has the message, and orders it when it can") from None
+                    raise NotTaken(
+                        "message not dequeued: no gateway is running, or its px cluster cannot commit"
+                    ) from None
+                raise NoAnswer(
+                    "not committed yet; the gateway has the message and will submit it when it can"
+                ) from None
             finally:
                 del self._open[reference]
         if entry.error is not None:
@@ -164,15 +168,15 @@ class Order:
             GatewayError: the gateway does not receive this group.
             StoreUnavailable: Redis is unavailable at the start.
         """
-        await self._check_filled()
+        await self._check_group_received()
         store = RetryingStore(self._reads)
         look: Command = ("BLMOVE", self._list, self._list, "RIGHT", "RIGHT", _WAIT_S)
         while True:
-            drop: list[Command] = [] if self._in_hand is None else [("LREM", self._list, -1, self._in_hand)]
-            self._in_hand = (await store.call_many([*drop, look]))[-1]
-            if self._in_hand is not None:
-                message = self._message(self._in_hand)
-                if self._is_new(message.number, hash(self._in_hand)):
+            drop: list[Command] = [] if self._unacked is None else [("LREM", self._list, -1, self._unacked)]
+            self._unacked = (await store.call_many([*drop, look]))[-1]
+            if self._unacked is not None:
+                message = self._message(self._unacked)
+                if self._is_new(message.number, hash(self._unacked)):
                     yield message
 
     def _is_new(self, number: int, digest: int) -> bool:
@@ -180,9 +184,9 @@ class Order:
         if recent.get(number) == digest:
             return False
         if number <= (last := next(reversed(recent), -1)):
-            self._in_hand = None  # it stays in the list, for the next iteration
+            self._unacked = None  # it stays in the list, for the next iteration
             recent.clear()
-            raise OrderGap(f"number {number} follows {last}: the store or the px cluster went back", range(0))
+            raise OrderGap(f"number {number} follows {last}: Redis or the px cluster was rolled back", range(0))
         recent[number] = digest
         if len(recent) > keys.LIST_ENTRIES_MAX:
             recent.popitem(last=False)
@@ -193,7 +197,7 @@ class Order:
             entry = read_entry(raw)
             twin = int(entry.source or 0)
         except (BadRequest, ValueError) as error:
-            raise BadAnswer(f"{self._list} holds something that no gateway wrote: {error}") from None
+            raise BadAnswer(f"{self._list} contains an entry that no gateway wrote: {error}") from None
         if entry.error is not None:
             if not entry.missed:
                 self._recent.clear()
@@ -201,7 +205,7 @@ class Order:
         number, payload = entry.number or 0, entry.data or b""
         return OrderedMessage(number, twin, payload, entry.schema, entry.reference, entry.now_s, entry.member)
 
-    async def _check_filled(self) -> None:
+    async def _check_group_received(self) -> None:
         """Raise `GatewayError` if the running gateway does not receive this group, so that readers do not hang."""
         live = orjson.loads(await self._call(("GET", keys.STATUS_LIVE)) or b"{}")
         filled = [group["name"] for group in (live.get("order") or {}).get("groups", ())]
@@ -216,7 +220,7 @@ class Order:
         await asyncio.shield(self._pushing)
 
     async def _push_unsent(self) -> None:
-        async with self._in_turn:
+        async with self._push_lock:
             values, self._unsent, self._pushing = self._unsent, [], None
             await self._call(("LPUSH", keys.ORDERED, *values), any(len(value) >= LARGE_BYTES for value in values))
 

@@ -50,7 +50,7 @@ def encode(value: object) -> Payload:
     else:
         payload = Payload(_json(value), JSON_SCHEMA)
     if len(payload.data) > PAYLOAD_BYTES_MAX:
-        raise ValueError(f"a payload of {len(payload.data)} bytes is too large: at most {PAYLOAD_BYTES_MAX} travel")
+        raise ValueError(f"a payload of {len(payload.data)} bytes is too large: the limit is {PAYLOAD_BYTES_MAX}")
     return payload
 
 
@@ -69,12 +69,12 @@ def decode_json(data: bytes) -> Any:
         return json.loads(data) if b"0" * LONG_INTEGER_DIGITS in data.translate(_DIGITS_AS_ZEROS) else value
     except ValueError as error:
         try:
-            return _with_whole_characters(lenient_json.value_of(data))
+            return _without_surrogates(lenient_json.value_of(data))
         except (ValueError, RecursionError):
             raise ValueError(f"the payload is not JSON: {error}") from None
 
 
-def _with_whole_characters(value: Any) -> Any:
+def _without_surrogates(value: Any) -> Any:
     """Replace lone surrogates in all strings of a JSON value with U+FFFD, so that they can be encoded."""
     text = json.dumps(value, ensure_ascii=False)
     return json.loads(text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace"))
@@ -89,7 +89,7 @@ def _json(value: object) -> bytes:
         _exact_json(value)
     except TypeError as error:
         if "64-bit" not in str(error):
-            raise ValueError(f"a payload is bytes, or what JSON can hold: {error}") from None
+            raise ValueError(f"a payload must be bytes or JSON-serialisable: {error}") from None
         return _exact_json(value)
     return data
 
@@ -98,7 +98,7 @@ def _exact_json(value: object) -> bytes:
     try:
         return json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_plain).encode()
     except (TypeError, ValueError, RecursionError) as error:
-        raise ValueError(f"a payload is bytes, or what JSON can hold: {error}") from None
+        raise ValueError(f"a payload must be bytes or JSON-serialisable: {error}") from None
 
 
 def _plain(value: Any) -> object:

@@ -117,13 +117,13 @@ class Caller(ABC):
             ValueError: there are too many calls, or the timeout is invalid.
         """
         total = sum(len(call.twins) for call in calls)
-        endings: list[Outcome] = []
+        results: list[Outcome] = []
         async with contextlib.aclosing(self.outcomes(calls, timeout_s=timeout_s)) as outcomes:
             async for outcome in outcomes:
-                endings.append(outcome)
+                results.append(outcome)
                 if progress is not None:
-                    progress(outcome, len(endings), total)
-        return endings
+                    progress(outcome, len(results), total)
+        return results
 
     @abstractmethod
     def outcomes(self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT) -> AsyncGenerator[Outcome, None]:
@@ -143,56 +143,56 @@ class Asker(Caller):
     """The base class of RPC clients that are bound to one event loop. It tracks pending calls and their timeouts."""
 
     def __init__(self) -> None:
-        self._questions: dict[str, PendingCall] = {}
+        self._pending: dict[str, PendingCall] = {}
 
     async def outcomes(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT
     ) -> AsyncGenerator[Outcome, None]:
         check_timeout(timeout_s)
-        if len(self._questions) + len(calls) > CALLS_MAX:
+        if len(self._pending) + len(calls) > CALLS_MAX:
             raise ValueError(f"more than {CALLS_MAX} calls at the same time")
         if not calls:
             return
         begin_s = time.monotonic()
         arrived: asyncio.Queue[Outcome | StoreUnavailable] = asyncio.Queue()
-        asked = {
+        requests = {
             uuid.uuid4().hex: PendingCall(Awaited(call), arrived, begin_s, timeout_s, begin_call(call))
             for call in calls
         }
         missing = sum(len(call.twins) for call in calls)
-        self._questions |= asked
+        self._pending |= requests
         try:
-            await self._ask(asked)
+            await self._send(requests)
             with contextlib.suppress(TimeoutError):
                 while missing:
                     async with asyncio.timeout(begin_s + timeout_s - time.monotonic()):
                         outcome = await arrived.get()
                     missing -= 1
-                    yield _ending(outcome)
+                    yield _outcome_or_raise(outcome)
         finally:
-            unanswered = {name: question for name, question in asked.items() if question.awaited.missing > 0}
+            unanswered = {name: pending for name, pending in requests.items() if pending.awaited.missing > 0}
             try:
-                not_taken = await self._take_back(unanswered) if unanswered else frozenset[str]()
+                not_taken = await self._withdraw(unanswered) if unanswered else frozenset[str]()
             finally:
-                for reference, question in asked.items():
-                    question.span.end()
-                    del self._questions[reference]
+                for reference, pending in requests.items():
+                    pending.span.end()
+                    del self._pending[reference]
         while not arrived.empty():  # outcomes that arrived at the deadline
-            yield _ending(arrived.get_nowait())
-        for reference, question in asked.items():
-            for failure in question.awaited.overdue(timeout_s, reference not in not_taken):
+            yield _outcome_or_raise(arrived.get_nowait())
+        for reference, pending in requests.items():
+            for failure in pending.awaited.overdue(timeout_s, reference not in not_taken):
                 yield failure
 
     @abstractmethod
-    async def _ask(self, asked: Mapping[str, PendingCall]) -> None:
+    async def _send(self, requests: Mapping[str, PendingCall]) -> None:
         """Send the requests, which are keyed by their correlation ids."""
 
     @abstractmethod
-    async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
+    async def _withdraw(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
         """Try to withdraw abandoned requests, and return the ids of those that were never sent."""
 
 
-def _ending(arrived: Outcome | StoreUnavailable) -> Outcome:
+def _outcome_or_raise(arrived: Outcome | StoreUnavailable) -> Outcome:
     if isinstance(arrived, StoreUnavailable):
         raise arrived
     return arrived

@@ -21,13 +21,13 @@ class Patience:
     def __init__(self, url: str) -> None:
         self._url = url
         self._backoff = Backoff(PAUSE_S_FIRST, PAUSE_S_MAX, random.random)
-        self._away = False
+        self._failing = False
 
     async def pause(self, error: Exception, unless: asyncio.Event) -> None:
         """Log a Redis error and wait for the next backoff delay, or until `unless` is set."""
         reason = reason_of(error)
         event(_LOG, logging.WARNING, "cannot use redis, trying again", redis=public_url(self._url), reason=reason)
-        self._away = True
+        self._failing = True
         try:
             async with asyncio.timeout(self._backoff.next_s()):
                 await unless.wait()
@@ -36,7 +36,7 @@ class Patience:
 
     def done(self) -> None:
         """Record a success. After a failure, log the recovery and reset the backoff."""
-        if self._away:
-            event(_LOG, logging.INFO, "redis answers again", redis=public_url(self._url))
-            self._away = False
+        if self._failing:
+            event(_LOG, logging.INFO, "redis is available again", redis=public_url(self._url))
+            self._failing = False
             self._backoff.reset()

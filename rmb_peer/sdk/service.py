@@ -212,17 +212,17 @@ class Service:
         try:
             entry = read_request(raw)
         except UnreadableRequest as error:
-            event(_LOG, logging.WARNING, "request refused", reason=str(error), bytes=len(raw))
+            event(_LOG, logging.WARNING, "rejected a malformed request", reason=str(error), bytes=len(raw))
             if error.return_to is None:
                 return LeaseEnding("", b"", f"malformed request: {error}")
             return _error(error.return_to, now_s, BAD_REQUEST, f"malformed request: {error}")
         if entry.expired(now_s):
-            event(_LOG, logging.WARNING, "request expired before it was taken", uid=entry.return_to.reference)
+            event(_LOG, logging.WARNING, "request expired before it was dequeued", uid=entry.return_to.reference)
             return _error(entry.return_to, now_s, EXPIRED, "request expired before the service took it")
         try:
             Address.parse(entry.return_to.source)
         except ValueError as error:
-            return LeaseEnding("", b"", f"malformed request: `src` is nobody: {error}")
+            return LeaseEnding("", b"", f"malformed request: invalid `src`: {error}")
         report(LeaseEvent(LeaseStep.IN_SERVICE, entry.return_to.reference, command.name, lease.worker))
         outcome = await command.answer(_request(entry))
         now_s = int(self._unix_time())

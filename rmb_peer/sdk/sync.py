@@ -108,9 +108,9 @@ class SyncClient:
 
     def forked(self) -> object:
         """Reset the client in a forked child, where its background thread does not exist. Return the old state."""
-        of_parent, self._running = self._running, None
+        inherited, self._running = self._running, None
         self._lock = threading.RLock()
-        return of_parent
+        return inherited
 
     def _wait(self, work: Coroutine[Any, Any, T]) -> T:
         with self._lock:

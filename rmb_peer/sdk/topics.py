@@ -55,7 +55,7 @@ SAY_COUNT = 256
 _RECONNECT_S = 0.2
 _WITHDRAW_S = 1.0
 
-_UNTAKEN = (keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
+_QUEUED_LISTS = (keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
 """The lists that hold a publication until a gateway reads it."""
 
 _PUSH_ONCE = """
@@ -97,7 +97,7 @@ class Topic:
         self._via = tuple(via)
         self._list = LIST_PREFIX + uuid.uuid4().hex
         self._receipts = f"{self._list}.said"
-        self._wants = Subscription(
+        self._subscription = Subscription(
             None,
             name,
             self._list,
@@ -108,16 +108,16 @@ class Topic:
             via=self._via,
         )
         try:
-            read_subscription(write_subscription(self._wants))
+            read_subscription(write_subscription(self._subscription))
         except BadRequest as error:
             raise ValueError(str(error)) from None
         self._redis = StoreClient(address)
         self._pops = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
-        self._answers = StoreClient(address, answer_s_max=BEGIN_S + ANSWER_S_MAX)
+        self._replies = StoreClient(address, answer_s_max=BEGIN_S + ANSWER_S_MAX)
         self._waiting: deque[TopicEntry] = deque()
         self._reader = TopicReader()
         self._renewing: asyncio.Task[None] | None = None
-        self._saying = asyncio.Lock()
+        self._publish_lock = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         """Subscribe, and wait until the gateway confirms the subscription.
@@ -128,10 +128,10 @@ class Topic:
             StoreUnavailable: Redis is unavailable.
         """
         try:
-            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(reference=self._list)))
-            while (came := (await self._answers_in(self._list, 1))[0]).reference != self._list:
-                self._waiting.append(came)  # in a busy topic, messages can precede the confirmation
-            self.twin = int(_accepted(came).source)
+            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(reference=self._list)))
+            while (entry := (await self._pop_replies(self._list, 1))[0]).reference != self._list:
+                self._waiting.append(entry)  # in a busy topic, messages can precede the confirmation
+            self.twin = int(_accepted(entry).source)
         except BaseException:
             await self._end()
             raise
@@ -168,11 +168,11 @@ class Topic:
             values: the messages, as for `say`.
             on_wait: if given, wait indefinitely while Redis or the gateway is down, and call this with the reason.
         """
-        unsaid, numbers = map(encode, values), list[int]()
-        async with self._saying:
+        unpublished, numbers = map(encode, values), list[int]()
+        async with self._publish_lock:
             while some := [
                 NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, self._receipts, self._via)
-                for payload in islice(unsaid, SAY_COUNT)
+                for payload in islice(unpublished, SAY_COUNT)
             ]:
                 await self._publish({new.reference: write_publication(new) for new in some}, numbers, on_wait)
         return numbers
@@ -204,11 +204,11 @@ class Topic:
             await self._push(keys.PUBLICATIONS, *pending.values())
         else:
             script = ("EVAL", _PUSH_ONCE, 2, keys.PUBLICATIONS, f"{self._list}.pushed")
-            await self._persist((*script, uuid.uuid4().hex, keys.UNREAD_ERROR_S, *pending.values()), on_wait)
+            await self._call_with_retry((*script, uuid.uuid4().hex, keys.UNREAD_ERROR_S, *pending.values()), on_wait)
         was_queued = True
         while pending:
             try:
-                receipts = await self._answers_in(self._receipts, len(pending))
+                receipts = await self._pop_replies(self._receipts, len(pending))
                 # Ignore receipts for an earlier call that gave up.
                 numbers += [_accepted(each).number for each in receipts if pending.pop(each.reference, None)]
             except asyncio.CancelledError:
@@ -218,7 +218,7 @@ class Topic:
             except StoreUnavailable:
                 if on_wait is None:
                     raise
-                await self._persist(("PING",), on_wait)
+                await self._call_with_retry(("PING",), on_wait)
                 await asyncio.sleep(_RECONNECT_S)
             except NotTaken:
                 if on_wait is None:
@@ -230,21 +230,21 @@ class Topic:
                 if not is_queued and not was_queued:  # checked twice: the gateway may have just dequeued it
                     raise _unconfirmed(len(pending), len(numbers)) from None
                 was_queued = is_queued
-                on_wait("the gateway does not respond; messages wait for it in its Redis")
+                on_wait("the gateway does not respond; messages are queued in its Redis")
 
     async def _withdraw(self, values: Sequence[bytes]) -> int:
         """Remove the publications that no gateway has dequeued, and return how many were removed."""
-        commands = [("LREM", name, 1, value) for value in values for name in _UNTAKEN]
+        commands = [("LREM", name, 1, value) for value in values for name in _QUEUED_LISTS]
         try:
             return sum((await self._redis.call_many([("MULTI",), *commands, ("EXEC",)]))[-1])
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
     async def _is_queued(self, value: bytes, on_wait: Callable[[str], None]) -> bool:
-        names = (*_UNTAKEN, f"{keys.TAKING_PUBLICATIONS}:batch")
-        return any([await self._persist(("LPOS", name, value), on_wait) is not None for name in names])
+        names = (*_QUEUED_LISTS, f"{keys.TAKING_PUBLICATIONS}:batch")
+        return any([await self._call_with_retry(("LPOS", name, value), on_wait) is not None for name in names])
 
-    async def _persist(self, command: Command, on_wait: Callable[[str], None]) -> Any:
+    async def _call_with_retry(self, command: Command, on_wait: Callable[[str], None]) -> Any:
         """Retry a command until Redis responds, and return the reply."""
         reported = False
         while True:
@@ -263,15 +263,15 @@ class Topic:
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
-    async def _answers_in(self, list_name: str, most: int) -> list[TopicEntry]:
+    async def _pop_replies(self, list_name: str, most: int) -> list[TopicEntry]:
         """Pop between one and `most` gateway replies from a list. Raise `NotTaken` if none arrives in time."""
         try:
-            popped = await self._answers.call(("BRPOP", list_name, BEGIN_S))
-            more = popped and most > 1 and await self._answers.call(("RPOP", list_name, most - 1))
+            popped = await self._replies.call(("BRPOP", list_name, BEGIN_S))
+            more = popped and most > 1 and await self._replies.call(("RPOP", list_name, most - 1))
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
         if popped is None:
-            raise NotTaken("no gateway that knows topics runs on this Redis")
+            raise NotTaken("no gateway that supports topics is running on this Redis")
         return [read_message(raw) for raw in (popped[1], *(more or ()))]
 
     async def _renew(self) -> None:
@@ -281,17 +281,17 @@ class Topic:
 
     async def _subscribe_again(self) -> None:
         with contextlib.suppress(StoreUnavailable):
-            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(last=0)))
+            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(last=0)))
 
     async def _end(self) -> None:
         with contextlib.suppress(*AWAY, StoreUnavailable):
-            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(lives_s=0)))
+            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(lives_s=0)))
             await self._redis.call(("DEL", self._list))
         await self.close()
 
     async def close(self) -> None:
         """Close the connections. Needed only when `say` is used without `async with`."""
-        for client in (self._pops, self._answers, self._redis):
+        for client in (self._pops, self._replies, self._redis):
             await client.close()
 
 

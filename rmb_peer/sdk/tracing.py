@@ -28,7 +28,7 @@ class Span:
     def __init__(self, span: Any, traceparent: str | None) -> None:
         """Wrap an OpenTelemetry span, or `None` if tracing is not installed."""
         self._span = span
-        self.traceparent = traceparent if span is None else _named(span) or traceparent
+        self.traceparent = traceparent if span is None else _traceparent_of_span(span) or traceparent
 
     def failed(self, code: int, text: str) -> None:
         """Set the span's status to error, with the given code and message."""
@@ -96,6 +96,6 @@ def _context(traceparent: str | None) -> Any:
     return trace.set_span_in_context(trace.NonRecordingSpan(parent))
 
 
-def _named(span: Any) -> str | None:
+def _traceparent_of_span(span: Any) -> str | None:
     context = span.get_span_context()
     return f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}" if context.is_valid else None

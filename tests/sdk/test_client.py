@@ -180,7 +180,7 @@ async def test_noise_on_the_list(redis_url: str, redis: Redis) -> None:
 
     async with scripted_gateway(redis, script), Client(redis_url) as client:
         for command in ("mine", "noise"):
-            with pytest.raises(BadAnswer, match="an answer that is none"):
+            with pytest.raises(BadAnswer, match="malformed response"):
                 await client.call(7, command)
         assert (await client.call(7, "stray")).twin == 7
         assert (await client.call(7, "stray")).twin == 7
@@ -202,10 +202,10 @@ async def test_limits(redis_url: str, redis: Redis) -> None:
         impossible: list[tuple[Callable[[], object], str]] = [
             (lambda: Call(range(1, DESTINATIONS_MAX + 2), "x"), "1001 destinations"),
             (lambda: Call([], "x"), "0 destinations"),
-            (lambda: Call(0, "x"), "0 is no twin id"),
-            (lambda: Call(2**32, "x"), "is no twin id"),
+            (lambda: Call(0, "x"), "0 is not a twin id"),
+            (lambda: Call(2**32, "x"), "is not a twin id"),
             (lambda: Call(1, "system.local"), "names a queue"),
-            (lambda: Call(1, "x", {1}), "what JSON can hold"),
+            (lambda: Call(1, "x", {1}), "JSON-serialisable"),
             (lambda: Call(1, "x", b"x" * (16 * 2**20 + 1)), "is too large"),
             (lambda: Call(1, "x", tag="\ud800"), "surrogates"),
         ]

@@ -138,7 +138,7 @@ async def test_a_paused_worker_gives_no_second_answer(tmp_path: Path, redis_url:
         assert serving.done()
         (tmp_path / "go").touch()
         paused.send_signal(signal.SIGCONT)
-        await logged(paused, "answer dropped: the lease was lost")
+        await logged(paused, "response dropped: the lease was lost")
         assert await redis.llen(keys.LOCAL_REPLIES) == 0
         await redis.lpush("msgbus.x", entry(ref="u-2"))  # it works on
         assert (await answered(redis))["ref"] == "u-2"

@@ -262,7 +262,7 @@ async def test_a_session_that_was_taken_is_said_at_once(tmp_path: Path) -> None:
         client(session="s") as first,
         client(session="s") as second,
     ):
-        await until(lambda: first._refusal())
+        await until(lambda: first._rejection())
         with pytest.raises(RelayUnavailable, match="took over"):
             await first.call(1, "x", timeout_s=600)
         with pytest.raises(UnknownTwin):

@@ -54,7 +54,7 @@ def test_integers_stay_exact(number: int) -> None:
 def test_what_json_cannot_hold_is_refused(number: float) -> None:
     """As `json.dumps(allow_nan=False)` does; also within a data class."""
     for value in (number, {"celsius": number}, [None, (1, number)], Reading(number)):
-        with pytest.raises(ValueError, match="a payload is bytes, or what JSON can hold"):
+        with pytest.raises(ValueError, match="must be bytes or JSON-serialisable"):
             encode(value)
 
 

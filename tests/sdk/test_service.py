@@ -339,7 +339,7 @@ def test_wrong_settings_are_explained() -> None:
         (lambda: service.add("b", print, timeout_s=0), "a timeout is"),
         (lambda: service.add("b", print, retries=101), "tried again 0 to 100"),
         (lambda: service.add("system.local", print), "names a queue"),
-        (lambda: service.add("rmb.version", print), "answered by the gateway itself"),
+        (lambda: service.add("rmb.version", print), "handled by the gateway itself"),
         (lambda: Service(lease_s=0.5), "a lease lasts"),
         (lambda: ServiceError(2**32, ""), "an error code is"),
         (lambda: asyncio.run(Service("redis://localhost").serve()), "at least one command"),
