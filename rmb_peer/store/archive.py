@@ -156,21 +156,21 @@ def entries_of(path: Path) -> Iterator[Entry]:
 
 def _read_header(file: BinaryIO, path: Path) -> Header:
     try:
-        told = json.loads(file.readline(_HEADER_BYTES_MAX))
-        version = told.pop(MARK)
+        metadata = json.loads(file.readline(_HEADER_BYTES_MAX))
+        version = metadata.pop(MARK)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-        raise BackupBad(f"{path} is no backup of a gateway or relay") from None
+        raise BackupBad(f"{path} is not a backup of a gateway or relay") from None
     if version != VERSION:
-        release = printable(told["release"][:40]) if isinstance(told.get("release"), str) else "unknown"
-        raise BackupBad(f"{path} was written by release {release}: restore it with that one, or a later")
+        release = printable(metadata["release"][:40]) if isinstance(metadata.get("release"), str) else "unknown"
+        raise BackupBad(f"{path} was written by release {release}: restore it with that release or a later one")
     for field in fields(Header):
-        if field.name not in told:
+        if field.name not in metadata:
             raise BackupBad(f"{path} is damaged: its first line lacks {field.name!r}")
-        value = told[field.name]
+        value = metadata[field.name]
         if type(value) is not field.type or not str(value).isprintable():
             expected = "an integer" if field.type is int else "text without control characters"
             raise BackupBad(f"{path} is damaged: {field.name!r} in its first line must be {expected}")
-    return Header(**{field.name: told[field.name] for field in fields(Header)})
+    return Header(**{field.name: metadata[field.name] for field in fields(Header)})
 
 
 def _entries(file: BinaryIO, path: Path, *, with_values: bool = True) -> Iterator[Entry]:

@@ -110,7 +110,7 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
         BackupFailed, BackupBad, DataUnfit: the data cannot be backed up, or the file failed verification.
         OSError, exceptions.RedisError: a file or Redis operation failed.
     """
-    check_fields(redis.hgetall(kept.format_key), "the store")  # type: ignore[arg-type]
+    check_fields(redis.hgetall(kept.format_key), "Redis")  # type: ignore[arg-type]
     now = datetime.now(UTC).isoformat(timespec="seconds")
     header = Header(kept.of, FORMAT, __version__, now, _server_version(redis))
     with new_archive(path, header) as archive:
@@ -121,8 +121,8 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
             for entry in _read(redis, kept.keys(redis)):
                 if pause_s is not None and time.monotonic() - began_s > pause_s:
                     raise BackupFailed(
-                        f"the store holds more than can be copied in {pause_s:g} s, in which it takes no writes: "
-                        f"allow more with --pause-s, or stop the {kept.of} before"
+                        f"Redis holds more data than can be copied in a write pause of {pause_s:g} s: "
+                        f"allow more with --pause-s, or stop the {kept.of} first"
                     )
                 archive.add(entry)
         finally:
@@ -130,7 +130,7 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
                 redis.client_unpause()
         paused_s = time.monotonic() - began_s
         if not archive.entries:
-            raise BackupFailed(f"there is no data of a {kept.of} in this store: is it the right one?")
+            raise BackupFailed(f"there is no data of a {kept.of} in this Redis database: check the URL")
     return Copied(header, archive.entries, 0.0 if pause_s is None else paused_s)
 
 
@@ -152,7 +152,7 @@ def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = Fa
     header = _check_backup(kept, path)
     interrupted = redis.hexists(kept.format_key, RESTORING)
     if not (replace or interrupted) and (redis.exists(kept.format_key) or next(kept.keys(redis), None) is not None):
-        raise BackupFailed("the store is not empty: restore into another data folder, or another database")
+        raise BackupFailed("the Redis database is not empty: restore into another data directory or database")
     _server_version(redis)
     target = _Target(redis, kept.staging if replace else b"", kept.staging, header)
     skipped = {key.encode() for key in kept.made_anew}
@@ -227,7 +227,7 @@ class _Target:
     def check(self, entries: Iterable[Entry]) -> None:
         """Check that the server can parse one value of each RDB type and version, without storing any."""
         if error := self._try(empty_string(VERSION_OLDEST)):
-            raise BackupFailed(f"the store rejects RESTORE ({error}): nothing was changed")
+            raise BackupFailed(f"Redis rejects RESTORE ({error}): nothing was changed")
         tried = set()
         for entry in entries:
             if (form := form_of(entry.value)) not in tried:
@@ -249,7 +249,7 @@ class _Target:
                 results = pipe.execute(raise_on_error=False)  # a raised error would quote the value, perhaps a secret
             for entry, result in zip(alive, results, strict=True):
                 if isinstance(result, Exception):
-                    raise BackupFailed(f"the store rejected the key {entry.key[:80]!r}: {result}")
+                    raise BackupFailed(f"Redis rejected the key {entry.key[:80]!r}: {result}")
         return expired
 
     def _try(self, payload: bytes) -> Exception | None:
@@ -268,7 +268,7 @@ class _Target:
 
     def _unreadable(self, entry: Entry, error: Exception) -> BackupFailed:
         return BackupFailed(
-            f"this store cannot read the key {entry.key[:80]!r} ({error}): restore into {self._source} or later"
+            f"this Redis server cannot read the key {entry.key[:80]!r} ({error}): restore into {self._source} or later"
         )
 
 
@@ -277,8 +277,7 @@ def _pause(redis: "Redis", pause_s: float) -> None:
         redis.client_pause(round(pause_s * 1000), all=False)
     except exceptions.ResponseError as error:
         raise BackupFailed(
-            f"the store does not let its user pause writes ({error}): allow CLIENT PAUSE, or use the backups that its "
-            "host makes"
+            f"Redis does not let this user pause writes ({error}): allow CLIENT PAUSE, or use your provider's backups"
         ) from None
 
 
@@ -301,24 +300,24 @@ def _dump(redis: "Redis", keys: list[bytes]) -> list[Entry]:
     if not keys:
         return []
     try:
-        now_ms, *answers = redis.eval_ro(_DUMP, len(keys), *keys)
+        now_ms, *replies = redis.eval_ro(_DUMP, len(keys), *keys)
     except exceptions.ResponseError as error:
         if not isinstance(error, exceptions.NoPermissionError) and "unknown command" not in str(error).lower():
             raise
-        now_ms, *answers = _dump_singly(redis, keys)
-    found = zip(keys, answers[::2], answers[1::2], strict=True)
+        now_ms, *replies = _dump_singly(redis, keys)
+    found = zip(keys, replies[::2], replies[1::2], strict=True)
     return [Entry(key, value, now_ms + left if left >= 0 else 0) for key, left, value in found if value is not None]
 
 
 def _dump_singly(redis: "Redis", keys: list[bytes]) -> list[Any]:
     """Fetch the same data as `_DUMP` with a pipeline, for servers that block scripts during a pause (Redis 6.2)."""
-    with redis.pipeline(transaction=False) as questions:
-        questions.time()
+    with redis.pipeline(transaction=False) as pipe:
+        pipe.time()
         for key in keys:
-            questions.pttl(key)
-            questions.dump(key)
-        (seconds, microseconds), *answers = questions.execute()
-    return [seconds * 1000 + microseconds // 1000, *answers]
+            pipe.pttl(key)
+            pipe.dump(key)
+        (seconds, microseconds), *replies = pipe.execute()
+    return [seconds * 1000 + microseconds // 1000, *replies]
 
 
 def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
@@ -340,11 +339,11 @@ def _server_version(redis: "Redis") -> str:
         BackupFailed: the server is part of a cluster, which has no consistent snapshot.
     """
     try:
-        told: dict[str, Any] = redis.info()
+        info: dict[str, Any] = redis.info()
     except exceptions.ResponseError:
         return ""
-    if told.get("cluster_enabled"):
-        raise BackupFailed("the store is a cluster: use the backups that its servers make")
-    if "valkey_version" in told:
-        return f"Valkey {told['valkey_version']}"
-    return f"Redis {told.get('redis_version', '')}".strip()
+    if info.get("cluster_enabled"):
+        raise BackupFailed("Redis is a cluster: use the backups of its nodes instead")
+    if "valkey_version" in info:
+        return f"Valkey {info['valkey_version']}"
+    return f"Redis {info.get('redis_version', '')}".strip()

@@ -32,7 +32,7 @@ class StoreClient:
         self._connection: StoreConnection | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._closed = False
-        self._leaving: set[asyncio.Task[None]] = set()
+        self._draining: set[asyncio.Task[None]] = set()
 
     async def call(self, command: Command, large: bool = False) -> Any:
         """Send a command and return its reply: bytes, an integer, `None` or a list of these.
@@ -88,11 +88,11 @@ class StoreClient:
         Raises:
             exceptions.RedisError: the first error, as in `call`.
         """
-        answers = await self.answers_of([pack(command) for command in commands])
-        for answer in answers:
-            if isinstance(answer, exceptions.RedisError):
-                raise answer
-        return answers
+        replies = await self.answers_of([pack(command) for command in commands])
+        for reply in replies:
+            if isinstance(reply, exceptions.RedisError):
+                raise reply
+        return replies
 
     async def answers_of(self, commands: Sequence[Packed]) -> list[Any]:
         """Send encoded commands as one contiguous pipeline and return all replies, including error replies.
@@ -116,14 +116,14 @@ class StoreClient:
         """Use a new connection for the next command. The current one closes once its pending replies arrive."""
         left, self._connection = self._connection, None
         if left is not None and not left.lost:
-            task = asyncio.create_task(_end(left))
-            self._leaving.add(task)
-            task.add_done_callback(self._leaving.discard)
+            task = asyncio.create_task(_drain_and_close(left))
+            self._draining.add(task)
+            task.add_done_callback(self._draining.discard)
 
     async def close(self) -> None:
         """Close the client permanently. Pending commands and all later calls fail."""
         self._closed = True
-        await end_tasks(self._leaving)
+        await end_tasks(self._draining)
         if self._connecting is not None:
             self._connecting.cancel()
             await asyncio.gather(self._connecting, return_exceptions=True)
@@ -144,7 +144,7 @@ class StoreClient:
             if self._connecting is None:
                 # A shared task, so that cancelling one waiter does not abort the attempt for the others.
                 self._connecting = asyncio.create_task(self._connect())
-                self._connecting.add_done_callback(_hear)
+                self._connecting.add_done_callback(_retrieve_exception)
             await asyncio.shield(self._connecting)
 
     async def _connect(self) -> None:
@@ -171,23 +171,23 @@ class StoreClient:
                     for level, option, value in address.keep_alive:
                         connected.setsockopt(level, option, value)
             if address.hello:
-                answers = await connection.send_many([pack(command) for command in address.hello])
-                for answer in answers:
-                    if isinstance(answer, exceptions.RedisError):
-                        raise answer
+                replies = await connection.send_many([pack(command) for command in address.hello])
+                for reply in replies:
+                    if isinstance(reply, exceptions.RedisError):
+                        raise reply
         except TimeoutError:
             await connection.close()
             raise exceptions.TimeoutError("Timeout connecting to server") from None
         except OSError as error:
             await connection.close()
-            raise exceptions.ConnectionError(_why(address, error)) from None
+            raise exceptions.ConnectionError(_connect_error_message(address, error)) from None
         except (exceptions.RedisError, asyncio.CancelledError):
             await connection.close()
             raise
         return connection
 
 
-async def _end(connection: StoreConnection) -> None:
+async def _drain_and_close(connection: StoreConnection) -> None:
     """Close a connection after all its pending replies have arrived."""
     try:
         await connection.send(pack(("PING",)))
@@ -197,13 +197,13 @@ async def _end(connection: StoreConnection) -> None:
         await connection.close()
 
 
-def _hear(task: asyncio.Task[None]) -> None:
+def _retrieve_exception(task: asyncio.Task[None]) -> None:
     """Retrieve a task's exception, so that asyncio does not log it if all waiters were cancelled."""
     if not task.cancelled():
         task.exception()
 
 
-def _why(address: StoreAddress, error: OSError) -> str:
+def _connect_error_message(address: StoreAddress, error: OSError) -> str:
     """Format a connection error in the same way as redis-py."""
     match error.args:
         case ():

@@ -91,15 +91,15 @@ class StoreConnection(asyncio.Protocol):
         self._demoted: exceptions.RedisError | None = None
         self._transport: asyncio.Transport | None = None
         self._ended = self._loop.create_future()
-        self._room: asyncio.Future[None] | None = None
+        self._capacity_waiter: asyncio.Future[None] | None = None
         # Per pending command: future, send time, and a pipeline's replies so far. Only its last command has the future.
-        self._unanswered: deque[tuple[asyncio.Future[Any] | None, float, list[Any] | None]] = deque()
+        self._pending: deque[tuple[asyncio.Future[Any] | None, float, list[Any] | None]] = deque()
         self._unsent: deque[bytes | memoryview] = deque()
         self._unsent_bytes = 0
-        self._answer_bytes = 0  # size of the incomplete reply
+        self._reply_bytes = 0  # size of the incomplete reply
         self._flush_is_due = False
         self._paused = False
-        self._watch: asyncio.TimerHandle | None = None
+        self._timeout_timer: asyncio.TimerHandle | None = None
 
     def send(self, packed: Packed) -> asyncio.Future[Any]:
         """Send a command and return a future for its reply. An error reply becomes the future's exception.
@@ -109,7 +109,7 @@ class StoreConnection(asyncio.Protocol):
         Raises:
             exceptions.ConnectionError: the connection is closed.
         """
-        alone = not self._unanswered and len(packed) == 1 and len(packed[0]) <= _SLICE_BYTES
+        alone = not self._pending and len(packed) == 1 and len(packed[0]) <= _SLICE_BYTES
         if alone and self._transport is not None and not self._transport.is_closing():
             self._transport.write(packed[0])
             packed = []
@@ -124,22 +124,22 @@ class StoreConnection(asyncio.Protocol):
             exceptions.ConnectionError: the connection is closed.
         """
         future = self._loop.create_future()
-        answers: list[Any] = []
+        replies: list[Any] = []
         now_s = self._loop.time()
-        waiting = [*[(None, now_s, answers)] * (len(commands) - 1), (future, now_s, answers)]
+        waiting = [*[(None, now_s, replies)] * (len(commands) - 1), (future, now_s, replies)]
         self._enqueue([piece for packed in commands for piece in packed], waiting)
         return future
 
     async def room(self) -> None:
         """Wait until the connection can accept commands again, or has closed."""
         while not (self.ready or self.lost):
-            if self._room is None:
-                self._room = self._loop.create_future()
-            await asyncio.shield(self._room)
+            if self._capacity_waiter is None:
+                self._capacity_waiter = self._loop.create_future()
+            await asyncio.shield(self._capacity_waiter)
 
     async def close(self) -> None:
         """Close the connection. Pending commands fail."""
-        self._fail(exceptions.ConnectionError("the connection was closed here"))
+        self._fail(exceptions.ConnectionError("the connection was closed by the client"))
         if self._transport is not None:
             await asyncio.shield(self._ended)
 
@@ -163,36 +163,36 @@ class StoreConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse received bytes and resolve the future of each complete reply."""
-        reader, unanswered = self._reader, self._unanswered
-        self._answer_bytes += len(data)
+        reader, pending = self._reader, self._pending
+        self._reply_bytes += len(data)
         try:
             reader.feed(data)
-            while (answer := reader.gets()) is not _INCOMPLETE:
-                self._answer_bytes = 0
-                if not unanswered:  # "max number of clients reached" is sent unsolicited
-                    text = str(answer) if isinstance(answer, exceptions.RedisError) else "an answer to no question"
+            while (reply := reader.gets()) is not _INCOMPLETE:
+                self._reply_bytes = 0
+                if not pending:  # "max number of clients reached" is sent unsolicited
+                    text = str(reply) if isinstance(reply, exceptions.RedisError) else "unsolicited reply"
                     self._fail(exceptions.ConnectionError(text))
                     return
-                future, _, answers = unanswered.popleft()
-                if answers is not None:
-                    answers.append(answer)
-                    answer = answers
+                future, _, replies = pending.popleft()
+                if replies is not None:
+                    replies.append(reply)
+                    reply = replies
                 if future is None or future.done():
                     continue
-                if isinstance(answer, exceptions.RedisError):
-                    future.set_exception(answer)
+                if isinstance(reply, exceptions.RedisError):
+                    future.set_exception(reply)
                 else:
-                    future.set_result(answer)
+                    future.set_result(reply)
         except (exceptions.InvalidResponse, MemoryError, ValueError) as error:
-            self._fail(exceptions.ConnectionError(f"this is no Redis protocol: {error}"))
+            self._fail(exceptions.ConnectionError(f"the server does not speak the Redis protocol: {error}"))
             return
         if self._demoted:
             self._fail(self._demoted)
             self._on_demoted()
-        elif self._answer_bytes > ANSWER_BYTES_MAX:
-            self._fail(exceptions.ConnectionError("an answer that has no end"))
+        elif self._reply_bytes > ANSWER_BYTES_MAX:
+            self._fail(exceptions.ConnectionError("the reply exceeds the size limit"))
         elif not self.ready:
-            self._look_for_room()
+            self._resume_callers()
 
     # --- internals ---
 
@@ -206,17 +206,17 @@ class StoreConnection(asyncio.Protocol):
         self, pieces: Packed, waiting: Sequence[tuple[asyncio.Future[Any] | None, float, list[Any] | None]]
     ) -> None:
         if self.lost:
-            raise exceptions.ConnectionError("the connection has ended")
-        self._unanswered.extend(waiting)
+            raise exceptions.ConnectionError("the connection is closed")
+        self._pending.extend(waiting)
         for piece in pieces:
             self._unsent.append(piece)
             self._unsent_bytes += len(piece)
         if pieces and not self._flush_is_due:
             self._flush_is_due = True
             self._loop.call_soon(self._flush)
-        if self._watch is None:
-            self._watch = self._loop.call_later(self._answer_s_max, self._look_at_the_oldest)
-        if len(self._unanswered) >= COMMANDS_MAX or self._unsent_bytes >= UNSENT_BYTES_MAX:
+        if self._timeout_timer is None:
+            self._timeout_timer = self._loop.call_later(self._answer_s_max, self._check_timeout)
+        if len(self._pending) >= COMMANDS_MAX or self._unsent_bytes >= UNSENT_BYTES_MAX:
             self.ready = False
 
     def _flush(self) -> None:
@@ -228,11 +228,11 @@ class StoreConnection(asyncio.Protocol):
             self._unsent.clear()
             self._unsent_bytes = 0
         else:
-            self._flush_much(self._transport)
+            self._flush_large(self._transport)
         if not self.ready:
-            self._look_for_room()
+            self._resume_callers()
 
-    def _flush_much(self, transport: asyncio.Transport) -> None:
+    def _flush_large(self, transport: asyncio.Transport) -> None:
         """Write until the transport pauses or `_TURN_BYTES` is reached. Join small chunks and slice large ones."""
         written = 0
         while self._unsent and not self._paused and not self.lost and written < _TURN_BYTES:
@@ -255,41 +255,41 @@ class StoreConnection(asyncio.Protocol):
             self._flush_is_due = True
             self._loop.call_soon(self._flush)
 
-    def _look_for_room(self) -> None:
+    def _resume_callers(self) -> None:
         """Wake blocked callers once both queues are at most half full. The hysteresis wakes them in batches."""
-        if self.lost or len(self._unanswered) > COMMANDS_MAX // 2 or self._unsent_bytes > UNSENT_BYTES_MAX // 2:
+        if self.lost or len(self._pending) > COMMANDS_MAX // 2 or self._unsent_bytes > UNSENT_BYTES_MAX // 2:
             return
         self.ready = self._transport is not None
         self._wake()
 
-    def _look_at_the_oldest(self) -> None:
-        self._watch = None
-        if not self._unanswered:
+    def _check_timeout(self) -> None:
+        self._timeout_timer = None
+        if not self._pending:
             return
-        until_s = self._unanswered[0][1] + self._answer_s_max
+        until_s = self._pending[0][1] + self._answer_s_max
         if until_s <= self._loop.time():
             self._fail(exceptions.TimeoutError("no answer"))
         else:
-            self._watch = self._loop.call_at(until_s, self._look_at_the_oldest)
+            self._timeout_timer = self._loop.call_at(until_s, self._check_timeout)
 
     def _fail(self, error: exceptions.RedisError) -> None:
         if self.lost:
             return
         self.lost, self.ready = True, False
-        if self._watch is not None:
-            self._watch.cancel()
+        if self._timeout_timer is not None:
+            self._timeout_timer.cancel()
         if self._transport is not None:
             self._transport.abort()
-        for future, _, _ in self._unanswered:
+        for future, _, _ in self._pending:
             if future is not None and not future.done():
                 future.set_exception(type(error)(*error.args))  # one each: raising extends its traceback
-        self._unanswered.clear()
+        self._pending.clear()
         self._unsent.clear()
         self._unsent_bytes = 0
         self._wake()
 
     def _wake(self) -> None:
-        room, self._room = self._room, None
+        room, self._capacity_waiter = self._capacity_waiter, None
         if room is not None and not room.done():
             room.set_result(None)
 

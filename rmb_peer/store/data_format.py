@@ -36,7 +36,7 @@ def check_fields(fields: dict[bytes, bytes], where: str) -> None:
         DataUnfit: the format is too new, or a restore was interrupted.
     """
     if RESTORING.encode() in fields:
-        raise DataUnfit(f"{where} holds a part of a backup: run the restore again, to its end")
+        raise DataUnfit(f"{where} holds a partially restored backup: run the restore again")
     version = fields.get(VERSION.encode(), b"1")
     if not version.isdigit() or int(version) > FORMAT:
         since = fields.get(RELEASE.encode(), b"").decode(errors="replace")

@@ -64,7 +64,7 @@ def for_target(payload: bytes, reads: Callable[[int], bool]) -> bytes:
         return _with_footer(_collection(_LIST, list(_list_items(reader))), VERSION_OLDEST)
     if kind in _FROM_LISTPACK:
         return _with_footer(_collection(_FROM_LISTPACK[kind], list(_listpack(reader.string()))), VERSION_OLDEST)
-    raise ValueError("the store reads no RDB version of Redis 6.2 or later")
+    raise ValueError("the server accepts no RDB version of Redis 6.2 or later")
 
 
 class _Reader:

@@ -40,6 +40,6 @@ def reason_of(error: BaseException) -> str:
     text = str(error)
     if isinstance(error, exceptions.AuthenticationError):
         if text.startswith(_NO_LOGIN):
-            return "it wants a password, as in redis://:PASSWORD@HOST:PORT"
-        return f"it refuses the user name or the password of the URL, in which % is written %25 ({text.rstrip('.')})"
+            return "it requires a password, as in redis://:PASSWORD@HOST:PORT"
+        return f"it rejects the user name or password in the URL, where % must be written as %25 ({text.rstrip('.')})"
     return text or "no answer"

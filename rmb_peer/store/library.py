@@ -39,7 +39,7 @@ REPEAT_S_FIRST, REPEAT_S_MAX = 0.01, 1.0
 """Range of the backoff before a command is retried."""
 
 
-class _Attempts(Retry):
+class _RetryPolicy(Retry):
     """A redis-py retry policy with a fixed number of retries, which also handles failover.
 
     If the server has become a replica, this connection and all idle ones are closed; see `demotion`.
@@ -49,8 +49,8 @@ class _Attempts(Retry):
     __hash__ = object.__hash__
 
     def __init__(self, repeats: int) -> None:
-        pauses = ExponentialWithJitterBackoff(base=REPEAT_S_FIRST, cap=REPEAT_S_MAX)
-        super().__init__(pauses, repeats, (exceptions.ConnectionError, exceptions.TimeoutError, *DEMOTED))
+        backoff = ExponentialWithJitterBackoff(base=REPEAT_S_FIRST, cap=REPEAT_S_MAX)
+        super().__init__(backoff, repeats, (exceptions.ConnectionError, exceptions.TimeoutError, *DEMOTED))
         self.pool: Any = None
         self.server = ""
         self._leaving: set[asyncio.Task[None]] = set()
@@ -178,17 +178,17 @@ def open_redis(url: str, *, single_connection_client: bool = False, repeats: int
     Raises:
         ValueError: `url` is not a valid Redis URL; the message does not quote it.
     """
-    attempts = _Attempts(repeats)
+    retry_policy = _RetryPolicy(repeats)
     defaults = {
         "max_connections": CONNECTIONS_MAX,
         "timeout": FREE_S_MAX,
         "socket_connect_timeout": CONNECT_S_MAX,
         "socket_timeout": None,
     }
-    attempts.pool = _Pool.from_url(normal_url(url), retry=attempts, **defaults | options)
-    _check(attempts.pool)
-    redis = _Client(connection_pool=attempts.pool, single_connection_client=single_connection_client)
-    attempts.server = StoreAddress.of(redis).name
+    retry_policy.pool = _Pool.from_url(normal_url(url), retry=retry_policy, **defaults | options)
+    _check(retry_policy.pool)
+    redis = _Client(connection_pool=retry_policy.pool, single_connection_client=single_connection_client)
+    retry_policy.server = StoreAddress.of(redis).name
     return redis
 
 
@@ -213,4 +213,4 @@ def _check(pool: Any) -> None:
     try:
         pool.connection_class(**pool.connection_kwargs)  # does not connect
     except (TypeError, UnboundLocalError, exceptions.RedisError):  # redis-py 6.2 fails on an unknown `protocol`
-        raise ValueError(f"it has a parameter that is not known; expected {FORMS}") from None
+        raise ValueError(f"it has an unknown parameter; expected {FORMS}") from None

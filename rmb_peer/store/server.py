@@ -23,8 +23,8 @@ VERSION_MIN = (6, 2)
 RETRY_S_FIRST, RETRY_S_MAX = 0.1, 2.0
 """Range of the retry delay while the server loads its data, which can take minutes."""
 
-_PASSING = (exceptions.BusyLoadingError, exceptions.MasterDownError)
-_QUESTIONS = [pack(command) for command in (("PING",), ("HELLO", 2), ("INFO",))]
+_TRANSIENT = (exceptions.BusyLoadingError, exceptions.MasterDownError)
+_PROBES = [pack(command) for command in (("PING",), ("HELLO", 2), ("INFO",))]
 _LOG = get_logger("store")
 
 
@@ -66,23 +66,23 @@ async def server_when_ready(client: StoreClient) -> StoreServer:
     Raises:
         exceptions.RedisError: the server does not respond, or authentication fails.
     """
-    pauses = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
+    backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
     waits = False
     while True:
         try:
-            ready, hello, info = await client.answers_of(_QUESTIONS)
+            ready, hello, info = await client.answers_of(_PROBES)
             if not isinstance(ready, exceptions.RedisError) or isinstance(ready, exceptions.NoPermissionError):
                 return _server_of(hello, info)
             raise ready
         except exceptions.RedisError as error:
-            if not isinstance(error, _PASSING) and not str(error).startswith("MISCONF"):
+            if not isinstance(error, _TRANSIENT) and not str(error).startswith("MISCONF"):
                 raise
             if isinstance(error, exceptions.BusyLoadingError):
                 extend_start()
             if not waits:
-                event(_LOG, logging.WARNING, "the store is not ready, waiting for it", reason=str(error))
+                event(_LOG, logging.WARNING, "Redis is not ready, waiting for it", reason=str(error))
                 waits = True
-        await asyncio.sleep(pauses.next_s())
+        await asyncio.sleep(backoff.next_s())
 
 
 def eviction_problem(memory: Mapping[str, Any]) -> str | None:
@@ -90,7 +90,7 @@ def eviction_problem(memory: Mapping[str, Any]) -> str | None:
     policy = memory.get("maxmemory_policy", "noeviction")
     if str(memory.get("maxmemory", 0)) == "0" or policy == "noeviction":
         return None
-    return f"may throw away messages when memory is full: maxmemory-policy is {policy}, set it to noeviction"
+    return f"may evict messages when memory is full: maxmemory-policy is {policy}, set it to noeviction"
 
 
 def info_of(text: bytes) -> dict[str, str]:
@@ -101,11 +101,11 @@ def info_of(text: bytes) -> dict[str, str]:
 
 def _server_of(hello: Any, info: Any) -> StoreServer:
     """Combine the HELLO and INFO replies. Hosted servers often deny INFO, and Redis before 6 has no HELLO."""
-    told = info_of(info) if isinstance(info, bytes) else {}
+    fields = info_of(info) if isinstance(info, bytes) else {}
     greeting = dict(zip(hello[::2], hello[1::2], strict=False)) if isinstance(hello, list) else {}
-    version = greeting.get(b"version") or told.get("redis_version", "").encode()
+    version = greeting.get(b"version") or fields.get("redis_version", "").encode()
     return StoreServer(
         version=version.decode(errors="replace") if isinstance(version, bytes) else "",
-        is_cluster=greeting.get(b"mode") == b"cluster" or told.get("cluster_enabled") == "1",
-        eviction=eviction_problem(told),
+        is_cluster=greeting.get(b"mode") == b"cluster" or fields.get("cluster_enabled") == "1",
+        eviction=eviction_problem(fields),
     )

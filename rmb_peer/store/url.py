@@ -31,17 +31,17 @@ def normal_url(url: str) -> str:
     Raises:
         ValueError: the URL is invalid; the message lists the accepted forms.
     """
-    scheme, login, place = _parts(url)
-    return f"{scheme}://{_encoded(login)}{place}"
+    scheme, login, address = _parts(url)
+    return f"{scheme}://{_encoded(login)}{address}"
 
 
 def public_url(url: str) -> str:
     """Return the URL without user name, password and parameters, for errors and logs."""
     try:
-        scheme, _, place = _parts(url)
+        scheme, _, address = _parts(url)
     except ValueError:
         return "(no valid URL)"
-    return f"{scheme}://{re.split('[?#]', place)[0]}"
+    return f"{scheme}://{re.split('[?#]', address)[0]}"
 
 
 def _parts(url: str) -> tuple[str, str, str]:
@@ -51,14 +51,14 @@ def _parts(url: str) -> tuple[str, str, str]:
     if scheme is None or not separator:
         raise ValueError(f"expected {FORMS}")
     begin = 0
-    while not _is_place(scheme, rest[begin:]):
+    while not _is_address(scheme, rest[begin:]):
         begin = rest.find("@", begin) + 1
         if begin == 0:
             raise ValueError(f"expected {FORMS}")
     return scheme, rest[:begin], rest[begin:]
 
 
-def _is_place(scheme: str, text: str) -> bool:
+def _is_address(scheme: str, text: str) -> bool:
     if scheme == "unix":
         return _SOCKET.fullmatch(text) is not None
     match = _SERVER.fullmatch(text)

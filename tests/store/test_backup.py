@@ -126,7 +126,7 @@ def test_a_store_with_something_in_it_is_left_alone(redis: Redis, tmp_path: Path
 
 def test_an_empty_store_gives_no_backup(redis: Redis, tmp_path: Path) -> None:
     """Most likely it is the wrong one."""
-    with pytest.raises(BackupFailed, match="right one"):
+    with pytest.raises(BackupFailed, match="check the URL"):
         back_up(redis, ALL, tmp_path / "x", pause_s=30)
 
 

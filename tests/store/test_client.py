@@ -280,7 +280,7 @@ async def test_noise_ends_the_connection_and_not_the_client(tmp_path: Path) -> N
         await reader.read()
 
     async with scripted(noise) as port, client_of(f"redis://127.0.0.1:{port}") as client:
-        with pytest.raises(exceptions.ConnectionError, match="no Redis protocol"):
+        with pytest.raises(exceptions.ConnectionError, match="does not speak the Redis protocol"):
             await client.call(("PING",))
         assert await client.call(("PING",)) == b"PONG"
 

@@ -225,7 +225,7 @@ async def test_an_answer_has_a_limit(monkeypatch: pytest.MonkeyPatch, pieces: Ca
     assert not transport.aborted
     connection.data_received(b"x" * 600 if pieces()[:1] == b"$" else b":1\r\n" * 200)
     assert transport.aborted
-    with pytest.raises(exceptions.ConnectionError, match="no end"):
+    with pytest.raises(exceptions.ConnectionError, match="exceeds the size limit"):
         await future
 
 

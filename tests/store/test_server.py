@@ -86,7 +86,7 @@ async def test_it_is_waited_for(reason: bytes, caplog: pytest.LogCaptureFixture)
 
     async with scripted(answer) as port, client_of(f"redis://127.0.0.1:{port}") as client:
         assert await server_when_ready(client) == StoreServer()
-    assert caplog.text.count("the store is not ready, waiting for it") == 1
+    assert caplog.text.count("Redis is not ready, waiting for it") == 1
 
 
 async def test_a_refused_login_is_an_error(admin: tuple[str, Any]) -> None:
