@@ -60,7 +60,7 @@ class ServiceRunner:
 
     def __enter__(self) -> Self:
         """Create the client that calls the services."""
-        self._stack.callback(self._forget)
+        self._stack.callback(self._delete_leftovers)
         self._client = self._stack.enter_context(SyncClient(self._network.a.redis_url))
         return self
 
@@ -107,7 +107,7 @@ class ServiceRunner:
         self._stack.callback(stop)
         return lambda: None if program.poll() is None else f"{words[0]} ended with exit code {program.returncode}"
 
-    def _forget(self) -> None:
+    def _delete_leftovers(self) -> None:
         """Delete unconsumed requests, so that they do not reach another test's service."""
         redis = open_synchronous_redis(self._network.b.redis_url, answer_s_max=ANSWER_S_MAX)
         with redis:
