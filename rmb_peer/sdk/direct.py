@@ -1,10 +1,10 @@
-"""A client that connects to relays itself, without a gateway and without Redis, as the Go and TypeScript SDKs do.
+"""A client that connects directly to relays, without a gateway or Redis, like the Go and TypeScript SDKs.
 
     async with DirectClient(secret, ["wss://relay.example.org"]) as client:
         print((await client.call(7, "calc.add", [1, 2])).json())
 
-It has a session id of its own, so it may use the identity of a gateway that runs elsewhere (spec rmb 1). It can also
-answer commands. What it has in hand is only in memory: a service that must not lose requests stands behind a gateway
+It has its own session id, so it can share the identity of a gateway that runs elsewhere (spec rmb 1). It can also
+serve commands, but keeps requests only in memory. A service that must not lose requests should run behind a gateway
 (`service.py`).
 """
 
@@ -45,22 +45,22 @@ from rmb_peer.store.url import normal_url
 from rmb_peer.transport.tickets import check_ticket
 
 CONNECT_S_MAX = 30.0
-"""Longest wait for the registry and the first relay. Estimate."""
+"""Timeout for reaching the registry and the first relay. An estimate."""
 
 HANDLING_MAX = 1000
-"""Requests that are answered or wait for their turn; further ones are refused with code 429. Estimate."""
+"""Maximum number of running or queued incoming requests; further ones are rejected with code 429. An estimate."""
 
 SESSION_CHARS_MAX = 64
-"""Longer session ids make tokens that the Go SDK's way of signing spoils (spec rmb 4.1)."""
+"""Maximum length of a session id. Longer ones make tokens that the Go SDK signs incorrectly (spec rmb 4.1)."""
 
 DRAIN_S_MAX = 5.0
-"""Longest wait at the end for what was sent to arrive."""
+"""Timeout at shutdown for running handlers and unacknowledged messages."""
 
 TOO_MANY = 429
-"""As in HTTP."""
+"""The error code for overload, as in HTTP."""
 
 SENT_AWAY_S_MIN = 5.0
-"""A relay that wants us back sooner is waited for: it restarts."""
+"""Shortest retry delay from a relay that counts as a rejection. A shorter one means that the relay is restarting."""
 
 _CONNECT_POLL_S = 0.005
 _DRAIN_POLL_S = 0.02
@@ -68,11 +68,11 @@ _LOG = get_logger("direct")
 
 
 class DirectClient(Asker):
-    """Asks and answers as one twin. Use it as an async context manager.
+    """An RPC client and server that connects directly to relays as one twin. Use it as an async context manager.
 
     Attributes:
-        twin: our own record, once connected.
-        session: our session id.
+        twin: the client's own twin record, once connected.
+        session: the client's session id.
     """
 
     def __init__(
@@ -89,24 +89,24 @@ class DirectClient(Asker):
         any_schema: bool = False,
         least_format: int = 1,
     ) -> None:
-        """Describe it.
+        """Configure the client. It connects when the context is entered.
 
         Args:
-            secret: mnemonic or 0x seed, or the keys made from one.
-            relays: `ws://` or `wss://` URLs, the preferred one first; our record must list them.
-            registry: URL of the registry of twins, or an open one; by default the one that the first relay offers.
-            key_type: scheme of the signing key.
-            session: session id; by default a random one. Two connections with the same one evict each other.
-            register: write our record (with these relays) if there is none yet, or if it says something else. Do not
-                set it where a gateway with the same identity uses other relays.
-            ticket: for relays that ask for one; all relays here are shown the same.
-            known_twins: URL of a Redis that remembers who each twin was, such as a gateway's, or a folder for that.
-                Without it a registry is believed anew by each client. An open `registry` is left as it is.
-            any_schema: take requests whose content type is none, see docs/guides/run-a-gateway.md.
-            least_format: 2 neither sends nor takes the old sealed format, see docs/operations/key-management.md.
+            secret: a mnemonic, a 0x seed, or an `Identity`.
+            relays: `ws://` or `wss://` URLs, the preferred one first; the twin's record must list them.
+            registry: a registry URL or an open registry; defaults to the registry of the first relay.
+            key_type: the signature scheme.
+            session: the session id; random by default. Two connections with the same id evict each other.
+            register: create or update the twin's record with these relays. Do not set it if a gateway with the same
+                identity uses other relays.
+            ticket: the admission ticket, sent to all of these relays.
+            known_twins: a Redis URL (such as a gateway's) or a directory in which to pin the keys of other twins.
+                Without it, each new client trusts the registry again. Ignored if `registry` is already open.
+            any_schema: accept requests whose content type is invalid, see docs/guides/run-a-gateway.md.
+            least_format: 2 disables sending and accepting format 1, see docs/operations/key-management.md.
 
         Raises:
-            ValueError: the secret, a URL or the session id cannot be used.
+            ValueError: the secret, a URL or the session id is invalid.
         """
         super().__init__()
         if not 1 <= len(relays) <= RELAYS_MAX:
@@ -131,7 +131,7 @@ class DirectClient(Asker):
         self._register = register
         self._any_schema = any_schema
         self._commands = Commands()
-        self._turns: dict[str, asyncio.Semaphore] = {}
+        self._semaphores: dict[str, asyncio.Semaphore] = {}
         self._handling = 0
         self._stopping = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
@@ -140,11 +140,11 @@ class DirectClient(Asker):
         self.twin: Twin | None = None
 
     async def __aenter__(self) -> Self:
-        """Connect.
+        """Look up the twin in the registry and connect to the relays.
 
         Raises:
-            RelayUnavailable: no relay or registry answers, or it refuses us, or the registry knows no twin with our
-                key.
+            RelayUnavailable: the relays or the registry are unreachable or reject the client, or the registry has no
+                twin with this key.
         """
         connected: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._running = asyncio.create_task(self._run(connected))
@@ -154,9 +154,9 @@ class DirectClient(Asker):
         except asyncio.CancelledError:
             await self.close()
             raise
-        self._connected = connected.done() and self._refusal() is None
+        self._connected = connected.done() and self._rejection() is None
         if not self._connected:
-            reason = self._refusal() or "; ".join([f"no answer within {CONNECT_S_MAX:g} s", *self._troubles()])
+            reason = self._rejection() or "; ".join([f"no answer within {CONNECT_S_MAX:g} s", *self._link_errors()])
             if self._running.done():
                 error = self._running.exception()
                 if not isinstance(error, RmbError):
@@ -167,7 +167,7 @@ class DirectClient(Asker):
         return self
 
     async def close(self) -> None:
-        """Disconnect. Requests in hand are answered first, and answers may arrive, for some seconds at most."""
+        """Disconnect, after waiting a few seconds at most for running handlers and unacknowledged messages."""
         running, self._running = self._running, None
         if running is None:
             return
@@ -180,25 +180,25 @@ class DirectClient(Asker):
             running.result()
 
     def command(self, name: str, *, concurrency: int = 1, timeout_s: float | None = None) -> Callable[[F], F]:
-        """Decorator: let a function answer a command; see `Service.command`.
+        """Return a decorator that registers a function as the handler of a command; see `Service.command`.
 
         Raises:
-            ValueError: the name cannot be a service's or has a handler already, or a number is out of bounds.
+            ValueError: the name is invalid or already registered, or a limit is out of range.
         """
 
         def register(handler: F) -> F:
             self._commands.add(Command(name, handler, concurrency, timeout_s))
-            self._turns[name] = asyncio.Semaphore(concurrency)
+            self._semaphores[name] = asyncio.Semaphore(concurrency)
             return handler
 
         return register
 
     async def wait_closed(self) -> None:
-        """Answer commands until `close` is called by somebody else, or the connection fails for good."""
+        """Wait until another task calls `close` or the client fails permanently. Commands are served meanwhile."""
         if self._running is not None:
             await asyncio.wait({self._running})
 
-    # --- life ---------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def _run(self, connected: "asyncio.Future[None]") -> None:
         async with self._open_registry() as registry:
@@ -216,11 +216,11 @@ class DirectClient(Asker):
             relays = Relays(self._relays, ticket_of=lambda url: self._ticket)
             async with until_stopped() as tasks:
                 self._endpoint = endpoint = Endpoint(who.under(twin), relays, cache, tasks)
-                endpoint.on_request("", self._requested)
-                endpoint.on_answer(self._answered)
+                endpoint.on_request("", self._on_request)
+                endpoint.on_answer(self._on_response)
                 for work in (endpoint.run(), cache.follow()):
                     tasks.create_task(work)
-                while not self._is_settled(endpoint):  # noqa: ASYNC110 - several conditions, none of them an event
+                while not self._is_admitted_or_rejected(endpoint):  # noqa: ASYNC110 - several conditions, none of them an event
                     await asyncio.sleep(_CONNECT_POLL_S)
                 connected.set_result(None)
                 await self._stopping.wait()
@@ -256,70 +256,70 @@ class DirectClient(Asker):
                 while self._handling or endpoint.postponed or not endpoint.pool.idle:  # noqa: ASYNC110 - as above
                     await asyncio.sleep(_DRAIN_POLL_S)
         except TimeoutError:
-            event(_LOG, logging.WARNING, "closed before everything that was sent had arrived")
+            event(_LOG, logging.WARNING, "closed with unfinished requests or unacknowledged messages")
 
-    def _is_settled(self, endpoint: Endpoint) -> bool:
-        return any(link.let_in for link in endpoint.pool.status()) or self._refusal() is not None
+    def _is_admitted_or_rejected(self, endpoint: Endpoint) -> bool:
+        return any(link.let_in for link in endpoint.pool.status()) or self._rejection() is not None
 
-    def _refusal(self) -> str | None:
-        """Why we are connected to no relay, if each has sent us away for longer than a moment."""
+    def _rejection(self) -> str | None:
+        """Return the reason if every relay has rejected the client with a long retry delay, otherwise `None`."""
         links = [] if self._endpoint is None else self._endpoint.pool.status()
         if not links or any(link.sent_away_s < SENT_AWAY_S_MIN for link in links):
             return None
-        return "; ".join(self._troubles())
+        return "; ".join(self._link_errors())
 
-    def _troubles(self) -> list[str]:
-        """How the last connection to each relay ended."""
+    def _link_errors(self) -> list[str]:
+        """Return the most recent connection error of each relay that has had one."""
         links = [] if self._endpoint is None else self._endpoint.pool.status()
         return [link.last_error[1] for link in links if link.last_error is not None]
 
-    # --- asking -------------------------------------------------------------------------------------------------------
+    # --- outgoing calls -----------------------------------------------------------------------------------------------
 
-    async def _ask(self, asked: Mapping[str, PendingCall]) -> None:
+    async def _send(self, requests: Mapping[str, PendingCall]) -> None:
         if self._endpoint is None or self._running is None or self._running.done():
             raise RelayUnavailable("this client is not connected: use it as an async context manager")
         if self._running.get_loop() is not asyncio.get_running_loop():
             raise RelayUnavailable("this client is connected in another event loop or process: make one for each")
-        if refusal := self._refusal():
-            raise RelayUnavailable(refusal)
-        for uid, question in asked.items():
-            twins = question.awaited.call.twins
+        if rejection := self._rejection():
+            raise RelayUnavailable(rejection)
+        for uid, pending in requests.items():
+            twins = pending.awaited.call.twins
             shared = SharedPayload() if len(twins) > 1 else None
             for twin in twins:
-                self._endpoint.send(self._request(uid, question, twin, shared))
+                self._endpoint.send(self._request(uid, pending, twin, shared))
 
-    def _request(self, uid: str, question: PendingCall, twin: int, shared: SharedPayload | None) -> Draft:
-        call = question.awaited.call
+    def _request(self, uid: str, pending: PendingCall, twin: int, shared: SharedPayload | None) -> Draft:
+        call = pending.awaited.call
         envelope = Envelope(
             uid=uid,
             tags=call.tag,
             timestamp=int(time.time()),
-            expiration=int(question.timeout_s) + 1,  # whole seconds, and not less than we wait
+            expiration=int(pending.timeout_s) + 1,  # round up, so that it outlives the timeout
             schema=call.payload.schema,
             plain=call.payload.data,
             once=os.urandom(ONCE_BYTES),
-            traceparent=question.span.traceparent,
+            traceparent=pending.span.traceparent,
         )
         envelope.request.command = call.command
         Address(twin, call.session).write_to(envelope.destination)
 
         def failed(error: RmbError) -> None:
-            question.heard("", b"", None, (error.code, str(error)), twin)
+            pending.heard("", b"", None, (error.code, str(error)), twin)
 
         return Draft(envelope, failed=failed, signed=call.sign, shared=shared)
 
-    async def _take_back(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
-        return frozenset()  # what a relay has read cannot be called back; an answer to it is thrown away
+    async def _withdraw(self, unanswered: Mapping[str, PendingCall]) -> frozenset[str]:
+        return frozenset()  # sent requests cannot be withdrawn; late responses are discarded
 
-    def _answered(self, arrival: Arrival) -> None:
+    def _on_response(self, arrival: Arrival) -> None:
         arrival.settle()
         envelope = arrival.envelope
-        question = self._questions.get(envelope.uid)
-        if question is None:
-            event(_LOG, logging.DEBUG, "an answer that nobody waits for was thrown away", source=str(arrival.source))
+        pending = self._pending.get(envelope.uid)
+        if pending is None:
+            event(_LOG, logging.DEBUG, "discarded a response with no pending call", source=str(arrival.source))
             return
         is_error = arrival.kind == "error"
-        question.heard(
+        pending.heard(
             str(arrival.source),
             b"" if is_error else arrival.payload,
             envelope.schema if envelope.HasField("schema") else None,
@@ -327,17 +327,17 @@ class DirectClient(Asker):
             traceparent=traceparent_of(envelope.traceparent),
         )
 
-    # --- answering ----------------------------------------------------------------------------------------------------
+    # --- incoming requests --------------------------------------------------------------------------------------------
 
-    async def _requested(self, arrival: Arrival) -> Answer:
-        """Answer a request. It is settled at the beginning: a handler may take longer than a relay waits."""
+    async def _on_request(self, arrival: Arrival) -> Answer:
+        """Run the handler for a request. Acknowledge it first, because a handler may outlast the relay's timeout."""
         arrival.settle()
         envelope, name = arrival.envelope, arrival.envelope.request.command
         command = self._commands.get(name)
         if command is None:
             raise UnknownCommand(name)
         if self._handling >= HANDLING_MAX:
-            raise ErrorAnswer(TOO_MANY, f"{HANDLING_MAX} requests wait already: try again later")
+            raise ErrorAnswer(TOO_MANY, f"{HANDLING_MAX} requests are already pending: try again later")
         request = Request(
             source=str(arrival.source),
             command=name,
@@ -352,7 +352,7 @@ class DirectClient(Asker):
         )
         self._handling += 1
         try:
-            async with self._turns[name]:
+            async with self._semaphores[name]:
                 if request.ends_at_s <= time.time():
                     raise MessageExpired(envelope)
                 result = await command.answer(request)
@@ -365,7 +365,7 @@ class DirectClient(Asker):
 
 
 def _proof_of(arrival: Arrival) -> bytes | None:
-    """A signed request as a gateway would push it."""
+    """Return a signed request in the JSON format that a gateway pushes to Redis; `None` if it has no proof."""
     if arrival.proof is None:
         return None
     envelope = arrival.envelope

@@ -1,11 +1,11 @@
-"""Topics: say something to everybody who listens, and listen, through the gateway on this Redis.
+"""Publish/subscribe through a gateway's Redis.
 
     async with Client() as client, client.topic("news") as topic:
         await topic.say("hello")
         async for message in topic:
             print(message.twin, message.text())
 
-The subscription has a list of its own and is renewed while the block runs; if this program dies it ends by itself.
+Each subscription has its own list and is renewed while the block runs. It expires if the program crashes.
 """
 
 import asyncio
@@ -41,13 +41,13 @@ from rmb_peer.store.library import AWAY
 from rmb_peer.store.url import public_url
 
 LIST_PREFIX = "rmb-call.topic."
-"""Where the lists of other clients of this SDK are, too."""
+"""Key prefix of subscription lists, in the same namespace as the SDK's reply lists."""
 
 LIVES_S, RENEW_S = 60, 20
-"""How long a subscription outlives its program, and how often it is renewed."""
+"""The time to live of a subscription, and its renewal interval."""
 
 BEGIN_S = 20.0
-"""Longest wait for a gateway that takes what we push."""
+"""Timeout for the gateway to confirm a subscription or publication."""
 
 POP_S_MAX = 20
 POP_COUNT = 100
@@ -55,27 +55,27 @@ SAY_COUNT = 256
 _RECONNECT_S = 0.2
 _WITHDRAW_S = 1.0
 
-_UNTAKEN = (keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
-"""Where a publication waits before a gateway reads it."""
+_QUEUED_LISTS = (keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
+"""The lists that hold a publication until a gateway reads it."""
 
 _PUSH_ONCE = """
 if redis.call("GET", KEYS[2]) == ARGV[1] then return end
 redis.call("LPUSH", KEYS[1], unpack(ARGV, 3))
 redis.call("SET", KEYS[2], ARGV[1], "EX", ARGV[2])
 """
-"""An LPUSH that can be repeated after a lost connection."""
+"""An idempotent LPUSH, which is safe to retry after a lost connection."""
 
 _LOG = logging.getLogger("rmb_peer.sdk")
 
 
 class Topic:
-    """One topic. Use it as an async context manager, and iterate over it: messages come until you stop.
+    """A pub/sub topic. Enter it as an async context manager to subscribe, and iterate over it to receive messages.
 
-    To `say` something needs no subscription: then `close` it in the end.
+    Publishing with `say` needs no subscription; in that case call `close` when done.
 
     Attributes:
-        name: of the topic.
-        twin: ours, once the subscription has begun.
+        name: the topic name.
+        twin: the local twin id, once subscribed.
         on_gap: called during iteration when a loss is known before the next message; by default it logs a warning.
     """
 
@@ -90,7 +90,6 @@ class Topic:
         via: Iterable[int] = (),
         durable: bool = False,
     ) -> None:
-        """See `Client.topic`."""
         self.name = name
         self.twin = 0
         self.on_gap: Callable[[TopicGap], None] = lambda gap: _LOG.warning("topic %r: %s", name, gap)
@@ -98,7 +97,7 @@ class Topic:
         self._via = tuple(via)
         self._list = LIST_PREFIX + uuid.uuid4().hex
         self._receipts = f"{self._list}.said"
-        self._wants = Subscription(
+        self._subscription = Subscription(
             None,
             name,
             self._list,
@@ -109,30 +108,30 @@ class Topic:
             via=self._via,
         )
         try:
-            read_subscription(write_subscription(self._wants))
+            read_subscription(write_subscription(self._subscription))
         except BadRequest as error:
             raise ValueError(str(error)) from None
         self._redis = StoreClient(address)
         self._pops = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
-        self._answers = StoreClient(address, answer_s_max=BEGIN_S + ANSWER_S_MAX)
+        self._replies = StoreClient(address, answer_s_max=BEGIN_S + ANSWER_S_MAX)
         self._waiting: deque[TopicEntry] = deque()
         self._reader = TopicReader()
         self._renewing: asyncio.Task[None] | None = None
-        self._saying = asyncio.Lock()
+        self._publish_lock = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
-        """Subscribe, and wait until the subscription has begun.
+        """Subscribe, and wait until the gateway confirms the subscription.
 
         Raises:
-            NotTaken: no gateway runs on this Redis, or one that knows no topics.
-            GatewayError: it refuses; the text says why.
-            StoreUnavailable: Redis cannot be used.
+            NotTaken: no gateway that supports topics is running on this Redis.
+            GatewayError: the gateway rejected the subscription.
+            StoreUnavailable: Redis is unavailable.
         """
         try:
-            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(reference=self._list)))
-            while (came := (await self._answers_in(self._list, 1))[0]).reference != self._list:
-                self._waiting.append(came)  # in a busy topic messages overtake the answer
-            self.twin = int(_accepted(came).source)
+            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(reference=self._list)))
+            while (entry := (await self._pop_replies(self._list, 1))[0]).reference != self._list:
+                self._waiting.append(entry)  # in a busy topic, messages can precede the confirmation
+            self.twin = int(_accepted(entry).source)
         except BaseException:
             await self._end()
             raise
@@ -140,49 +139,46 @@ class Topic:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """End the subscription, and leave nothing behind."""
+        """Unsubscribe, delete the subscription's list and close the connections."""
         if self._renewing is not None:
             await end_tasks([self._renewing])
         await self._end()
 
     async def say(self, value: object) -> int:
-        """Say something to everybody who listens, this topic object included.
+        """Publish a message to all subscribers, including this object, and return its sequence number.
 
         Args:
-            value: a `Payload`, bytes, or anything that JSON can hold.
-
-        Returns:
-            its number.
+            value: a `Payload`, bytes, or a JSON-serialisable value.
 
         Raises:
-            ValueError: it is something else.
-            NotTaken: no gateway took it; it was withdrawn and will not be published.
-            NoAnswer: a gateway took it but has not confirmed it; it may still be published.
-            GatewayError: it refuses, for example because this is too large.
-            StoreUnavailable: Redis cannot be used.
+            ValueError: the value cannot be encoded.
+            NotTaken: no gateway dequeued the message; it was withdrawn and will not be published.
+            NoAnswer: a gateway dequeued the message but has not confirmed it; it may still be published.
+            GatewayError: the gateway rejected the message, for example because it is too large.
+            StoreUnavailable: Redis is unavailable.
         """
         return (await self.say_all([value]))[0]
 
     async def say_all(self, values: Iterable[object], *, on_wait: Callable[[str], None] | None = None) -> list[int]:
-        """Say several things in their order, many times as fast as one by one; otherwise as `say`.
+        """Publish several messages in order and return their sequence numbers. Much faster than repeated `say`.
 
-        When one is refused, those before it are said, and some behind it may be.
+        Errors are as in `say`. If one message is rejected, all earlier ones are published, and some later ones may be.
 
         Args:
-            values: see `say`.
-            on_wait: if given, wait without a limit while Redis or the gateway is down, and call this with the reason.
+            values: the messages, as for `say`.
+            on_wait: if given, wait indefinitely while Redis or the gateway is down, and call this with the reason.
         """
-        unsaid, numbers = map(encode, values), list[int]()
-        async with self._saying:
+        unpublished, numbers = map(encode, values), list[int]()
+        async with self._publish_lock:
             while some := [
                 NewPublication(uuid.uuid4().hex, self.name, payload.data, payload.schema, self._receipts, self._via)
-                for payload in islice(unsaid, SAY_COUNT)
+                for payload in islice(unpublished, SAY_COUNT)
             ]:
                 await self._publish({new.reference: write_publication(new) for new in some}, numbers, on_wait)
         return numbers
 
     async def __aiter__(self) -> AsyncIterator[TopicMessage]:
-        """Messages as they come. A store that is away is waited for."""
+        """Yield messages as they arrive, retrying through Redis outages."""
         while True:
             while self._waiting:
                 found = self._reader.read(self._waiting.popleft())
@@ -203,17 +199,17 @@ class Topic:
     async def _publish(
         self, pending: dict[str | None, bytes], numbers: list[int], on_wait: Callable[[str], None] | None
     ) -> None:
-        """Push publications, by reference, and add the numbers of their receipts to `numbers`."""
+        """Push publications (keyed by reference), wait for their receipts and append their numbers to `numbers`."""
         if on_wait is None:
             await self._push(keys.PUBLICATIONS, *pending.values())
         else:
             script = ("EVAL", _PUSH_ONCE, 2, keys.PUBLICATIONS, f"{self._list}.pushed")
-            await self._persist((*script, uuid.uuid4().hex, keys.UNREAD_ERROR_S, *pending.values()), on_wait)
+            await self._call_with_retry((*script, uuid.uuid4().hex, keys.UNREAD_ERROR_S, *pending.values()), on_wait)
         was_queued = True
         while pending:
             try:
-                receipts = await self._answers_in(self._receipts, len(pending))
-                # Others belong to an earlier call that gave up.
+                receipts = await self._pop_replies(self._receipts, len(pending))
+                # Ignore receipts for an earlier call that gave up.
                 numbers += [_accepted(each).number for each in receipts if pending.pop(each.reference, None)]
             except asyncio.CancelledError:
                 with contextlib.suppress(StoreUnavailable, TimeoutError):
@@ -222,7 +218,7 @@ class Topic:
             except StoreUnavailable:
                 if on_wait is None:
                     raise
-                await self._persist(("PING",), on_wait)
+                await self._call_with_retry(("PING",), on_wait)
                 await asyncio.sleep(_RECONNECT_S)
             except NotTaken:
                 if on_wait is None:
@@ -231,25 +227,25 @@ class Topic:
                         raise
                     raise _unconfirmed(len(pending) - withdrawn, len(numbers)) from None
                 is_queued = await self._is_queued([*pending.values()][-1], on_wait)
-                if not is_queued and not was_queued:  # twice, because the gateway may have taken it just now
+                if not is_queued and not was_queued:  # checked twice: the gateway may have just dequeued it
                     raise _unconfirmed(len(pending), len(numbers)) from None
                 was_queued = is_queued
-                on_wait("the gateway does not respond; messages wait for it in its Redis")
+                on_wait("the gateway does not respond; messages are queued in its Redis")
 
     async def _withdraw(self, values: Sequence[bytes]) -> int:
-        """Remove publications that no gateway has taken; returns how many."""
-        commands = [("LREM", name, 1, value) for value in values for name in _UNTAKEN]
+        """Remove the publications that no gateway has dequeued, and return how many were removed."""
+        commands = [("LREM", name, 1, value) for value in values for name in _QUEUED_LISTS]
         try:
             return sum((await self._redis.call_many([("MULTI",), *commands, ("EXEC",)]))[-1])
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
     async def _is_queued(self, value: bytes, on_wait: Callable[[str], None]) -> bool:
-        names = (*_UNTAKEN, f"{keys.TAKING_PUBLICATIONS}:batch")
-        return any([await self._persist(("LPOS", name, value), on_wait) is not None for name in names])
+        names = (*_QUEUED_LISTS, f"{keys.TAKING_PUBLICATIONS}:batch")
+        return any([await self._call_with_retry(("LPOS", name, value), on_wait) is not None for name in names])
 
-    async def _persist(self, command: Command, on_wait: Callable[[str], None]) -> Any:
-        """Repeat a command until Redis responds."""
+    async def _call_with_retry(self, command: Command, on_wait: Callable[[str], None]) -> Any:
+        """Retry a command until Redis responds, and return the reply."""
         reported = False
         while True:
             try:
@@ -267,15 +263,15 @@ class Topic:
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
 
-    async def _answers_in(self, list_name: str, most: int) -> list[TopicEntry]:
-        """What the gateway says to things that we pushed: one answer at least."""
+    async def _pop_replies(self, list_name: str, most: int) -> list[TopicEntry]:
+        """Pop between one and `most` gateway replies from a list. Raise `NotTaken` if none arrives in time."""
         try:
-            popped = await self._answers.call(("BRPOP", list_name, BEGIN_S))
-            more = popped and most > 1 and await self._answers.call(("RPOP", list_name, most - 1))
+            popped = await self._replies.call(("BRPOP", list_name, BEGIN_S))
+            more = popped and most > 1 and await self._replies.call(("RPOP", list_name, most - 1))
         except AWAY as error:
             raise StoreUnavailable(public_url(self._url), reason_of(error)) from None
         if popped is None:
-            raise NotTaken("no gateway that knows topics runs on this Redis")
+            raise NotTaken("no gateway that supports topics is running on this Redis")
         return [read_message(raw) for raw in (popped[1], *(more or ()))]
 
     async def _renew(self) -> None:
@@ -285,17 +281,17 @@ class Topic:
 
     async def _subscribe_again(self) -> None:
         with contextlib.suppress(StoreUnavailable):
-            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(last=0)))
+            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(last=0)))
 
     async def _end(self) -> None:
         with contextlib.suppress(*AWAY, StoreUnavailable):
-            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._wants._replace(lives_s=0)))
+            await self._push(keys.SUBSCRIPTIONS, write_subscription(self._subscription._replace(lives_s=0)))
             await self._redis.call(("DEL", self._list))
         await self.close()
 
     async def close(self) -> None:
-        """Release the connections, for those who only `say` something, without `async with`."""
-        for client in (self._pops, self._answers, self._redis):
+        """Close the connections. Needed only when `say` is used without `async with`."""
+        for client in (self._pops, self._replies, self._redis):
             await client.close()
 
 

@@ -1,7 +1,7 @@
-"""One connection to a relay in rmb.1 (spec rmb 5.7): one envelope in each binary message, and no acknowledgement.
+"""The rmb.1 protocol driver (spec rmb 5.7): one envelope per binary message, without explicit acknowledgements.
 
-What a relay has provably read is known from the answers to WebSocket pings (`protocol/heartbeat.py`), and our own
-answers wait until what came before is safe (`protocol/held_pongs.py`).
+Pongs serve as acknowledgements. The relay's pong confirms that it has read earlier messages (`protocol/heartbeat.py`),
+and the gateway delays its own pongs until earlier messages are stored (`protocol/held_pongs.py`).
 """
 
 import asyncio
@@ -21,59 +21,58 @@ from rmb_peer.transport.keepalive import Pulse
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
 
 WINDOW_PARCELS = 1024
-"""Parcels on one connection that are not yet proven to be read: about what a relay reads in 50 ms."""
+"""Maximum number of unconfirmed envelopes on one connection: about what a relay reads in 50 ms."""
 
 WINDOW_BYTES = 32 * 1024 * 1024
-"""The same in bytes: two of the largest messages."""
+"""Maximum size of the unconfirmed envelopes on one connection: two maximum-size messages."""
 
 _LOG = get_logger("link")
 
 
 class Rmb1(Speaker):
-    """One envelope in each message, over one WebSocket."""
+    """The rmb.1 driver for one WebSocket connection: one envelope per message."""
 
     name = "rmb.1"
     understood = True
 
     def __init__(self, socket: ClientSocket, around: DriverContext) -> None:
-        """Begin with a connection that was just made."""
         self._socket = socket
         self._around = around
         self.pulse: Pulse[OutgoingEnvelope] = Pulse(socket, around.rhythm, around.clock, self._confirmed)
         self._unconfirmed_bytes = 0
         self._pongs = HeldPongs()
         self._wake = asyncio.Event()
-        self._answer_soon = asyncio.Event()
+        self._pong_due = asyncio.Event()
         socket.on_ping = self._pinged
 
     @property
     def in_flight(self) -> int:
-        """Sent, and not yet proven to be read."""
+        """The number of sent envelopes that no pong has confirmed yet."""
         return self.pulse.unconfirmed
 
     def has_room(self, size_bytes: int = 0) -> bool:
-        """The last parcel may exceed the window."""
+        """Return whether the send window is open. `size_bytes` is ignored, so the last envelope may overshoot it."""
         return self.pulse.unconfirmed < WINDOW_PARCELS and self._unconfirmed_bytes < WINDOW_BYTES
 
     def wake(self) -> None:
         self._wake.set()
 
     def probe(self) -> None:
-        """A ping already follows everything that is in flight."""
+        """Trigger a keepalive check. No extra ping is needed, because one follows every in-flight envelope."""
         self.pulse.soon()
 
     def take_unended(self) -> list[OutgoingEnvelope]:
         return self.pulse.take_unconfirmed()
 
     async def run(self) -> None:
-        await until_one_fails(self.pulse.run(), self._read(), self._write(), self._answer())
+        await until_one_fails(self.pulse.run(), self._read(), self._write(), self._send_pongs())
 
     async def _read(self) -> None:
         around = self._around
         for number in count(1):
             frame = await self._socket.recv()
             self.pulse.heard()
-            done = partial(self._dealt_with, number)
+            done = partial(self._processed, number)
             if isinstance(frame, str):
                 error = InvalidPayloadType()
                 event(_LOG, logging.WARNING, str(error), code=error.code, relay=around.url)
@@ -96,24 +95,24 @@ class Rmb1(Speaker):
             self._socket.flush()
             await self._wake.wait()
 
-    async def _answer(self) -> None:
-        """Send the pongs that are due; a task of its own, because the writer may wait for a slow line."""
+    async def _send_pongs(self) -> None:
+        """Send pongs when they are due. Runs as a separate task, because the writer may block on a slow connection."""
         while True:
-            self._answer_soon.clear()
+            self._pong_due.clear()
             for payload in self._pongs.take_answerable():
                 await self._socket.pong(payload)
-            await self._answer_soon.wait()
+            await self._pong_due.wait()
 
     def _pinged(self, messages_before: int, payload: bytes) -> None:
         self.pulse.heard()
         self._pongs.pinged(messages_before, payload)
         if self._pongs.answerable():
-            self._answer_soon.set()
+            self._pong_due.set()
 
-    def _dealt_with(self, number: int) -> None:
+    def _processed(self, number: int) -> None:
         self._pongs.dealt_with(number)
         if self._pongs.answerable():
-            self._answer_soon.set()
+            self._pong_due.set()
 
     def _confirmed(self, parcels: list[OutgoingEnvelope]) -> None:
         for parcel in parcels:
