@@ -1,1 +1,1 @@
-"""px: members that agree on one order of messages."""
+"""px: a replicated log based on Multi-Paxos. Every member outputs the same messages in the same order."""

@@ -1,4 +1,4 @@
-"""`python -m rmb_peer.px`: the command `px`."""
+"""Entry point of `python -m rmb_peer.px`, which runs the `px` command."""
 
 import sys
 

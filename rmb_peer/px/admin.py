@@ -1,4 +1,4 @@
-"""What a running member does for its operator: status, changes of the voters, files that change, and warnings."""
+"""Administration of a running member: status, membership changes, configuration reloads and warnings."""
 
 import logging
 from collections.abc import Callable
@@ -25,7 +25,7 @@ _log = get_logger("px")
 
 
 class Operating:
-    """Looks at the core's state, and changes it by events only."""
+    """Handler of admin requests. It reads the core's state directly, but changes that state only through events."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class Operating:
         replica.applied.append(self._applied)
 
     def answer(self, question: dict[str, Any]) -> dict[str, Any] | None:
-        """None if it is no question of an operator."""
+        """Handle a `status`, `voters` or `found_without` request and return the response; None for other requests."""
         match question:
             case {"status": _}:
                 return self.status()
@@ -62,7 +62,7 @@ class Operating:
         return {"error": wrong} if wrong else {}
 
     def status(self) -> dict[str, Any]:
-        """How this member is doing, and what it knows of the others."""
+        """Return this member's status and its view of the other members, as printed by `px status --json`."""
         replica, state, links = self._replica, self._replica.state, self._links
         voters = state.configuration.voters if state.configuration else ()
         names = [name_of(voter) for voter in voters]
@@ -93,9 +93,9 @@ class Operating:
         }
 
     def tick(self) -> None:
-        """To be called every second."""
+        """Reload changed files, retry a pending membership change and log new warnings. Call this once per second."""
         seen, self._seen = self._seen, self._stamps()
-        if seen == self._seen != self._loaded:  # a second later: certificate and key are copied one after the other
+        if seen == self._seen != self._loaded:  # wait one tick: certificate and key are not copied atomically
             self.reload()
         if self._wish is not None:
             self._tell(self._wish)
@@ -165,8 +165,8 @@ class Operating:
             self._removed_at = (self._replica.acceptor.mark, self._replica.state.number) if voted else None
 
     def may_leave(self) -> bool:
-        """Whether this member was removed, and the new voters know enough to do without it."""
-        self._note_vote()  # a snapshot may have brought it
+        """Return whether this member may exit: it was removed, and a majority of the new voters committed that."""
+        self._note_vote()  # the removal may have arrived in a snapshot
         if self._removed_at is None or self._links.card.reader or self._is_behind():
             return False
         slot, number = self._removed_at
@@ -183,7 +183,7 @@ class Operating:
         return [_stamp(path) for path in paths if path is not None]
 
     def reload(self) -> None:
-        """What cannot be used changes nothing."""
+        """Reload certificates and `servers`. If a file is invalid, log an error and keep the current settings."""
         self._loaded, old = self._stamps(), self._settings
         try:
             new = read_settings(old.file)

@@ -1,4 +1,4 @@
-"""State that a program builds from the agreed messages, inside the process of a member."""
+"""The interface for a replicated state machine that runs inside a member's process."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -9,17 +9,23 @@ class Application(Protocol):
 
     @property
     def name(self) -> str:
-        """Kind and version of its rules, as `registry/1`. All members of a cluster must have the same."""
+        """Type and version of the state machine, such as `registry/1`. It must match on all members of a cluster."""
         ...
 
     def apply(self, number: int, data: bytes) -> None:
-        """Take the next message. Must do the same on every member, and skip what it cannot read instead of raising."""
+        """Apply the next committed message.
+
+        Must be deterministic, and must skip invalid messages instead of raising.
+        """
         ...
 
     def snapshot(self) -> Callable[[], bytes]:
-        """Freeze the state. The function returned encodes it in another thread, while more is applied."""
+        """Capture the state and return a function that serialises it.
+
+        That function runs in another thread, concurrently with `apply`.
+        """
         ...
 
     def load(self, state: bytes) -> None:
-        """Replace the state by a snapshot: at the start, and when this member was too far behind."""
+        """Replace the state with a snapshot. Called at startup, and when this member has fallen too far behind."""
         ...

@@ -1,4 +1,4 @@
-"""Serves members that lag from the journal: old entries, or a snapshot where these are gone."""
+"""Catch-up for lagging members: sends them old entries from the journal, or a snapshot if the log was truncated."""
 
 import asyncio
 import time
@@ -17,40 +17,40 @@ from rmb_peer.px.transport.connection import Connection
 from rmb_peer.px.transport.peers import Links
 
 IDLE_S = 10.0
-"""When nobody has asked for so long, the files are closed."""
+"""Idle time after which the journal files opened for catch-up are closed."""
 
 BESIDE_BYTES_PER_S = 54_000_000
-"""Old entries travel at this rate while new ones are agreed: that takes their sender a sixth of a processor."""
+"""Catch-up rate limit while new entries are being committed. It costs the sender a sixth of a CPU core."""
 
 LEAD = 4
-"""But so many times as fast as new ones come, or nobody would ever catch up."""
+"""Minimum ratio of the catch-up rate to the rate of new entries, so that a lagging member always catches up."""
 
 MAKE_UP_S = 0.1
-"""Of time that was lost, so much is made up for."""
+"""Maximum burst credit of the catch-up rate limiter, in seconds."""
 
 QUIET_S = 0.05
-"""The order counts as idle when it has written nothing for so long. Less may be the fault of the last piece."""
+"""Time without writes after which the log counts as idle. A shorter gap may be caused by catch-up itself."""
 
 
 class Pace:
-    """How long the next piece waits. Pure."""
+    """Rate limiter for catch-up traffic. It does no I/O."""
 
     def __init__(self) -> None:
         self._due_s = self._written_s = -inf
 
     def pause_s(self, piece_bytes: int, new_bytes: int, now_s: float) -> float:
-        """`new_bytes`: what the order has added to the journal since the last piece."""
+        """Return the delay before sending the next chunk. `new_bytes` is the journal's growth since the last chunk."""
         if new_bytes > 0:
             self._written_s = now_s
         if now_s > self._written_s + QUIET_S or new_bytes >= piece_bytes / LEAD:
-            self._due_s = now_s  # at full speed nothing is lost that had to be made up for
+            self._due_s = now_s  # no burst credit accrues at full speed
             return 0.0
         self._due_s = max(self._due_s, now_s - MAKE_UP_S) + piece_bytes / BESIDE_BYTES_PER_S
         return max(0.0, self._due_s - now_s)
 
 
 class Cursor:
-    """Remembers its place in the journal, because a member that catches up asks for one piece after the other."""
+    """A read position in the journal, kept between the sequential catch-up requests of one member."""
 
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
@@ -58,20 +58,20 @@ class Cursor:
         self._next = 0
 
     def answer(self, first: int) -> Chosen | Snapshot | None:
-        """What brings a member on that lacks this slot; None if the journal does not have it yet."""
+        """Return committed entries from slot `first` on, or a snapshot if truncated; None if not yet in the journal."""
         if first == self._next and (chosen := self.take()):
             return chosen
         later = [start for start in self._archive.starts() if start.slot >= first]
         self._entries, self._next = _chosen_from(self._archive, first), first
         if chosen := self.take():
             return chosen
-        for start in later:  # the oldest one, so that the member gets all history that is left
+        for start in later:  # the oldest first, so that the member gets all remaining history
             with suppress(Damaged, FileNotFoundError):
                 return self._archive.checkpoint(start).snapshot
         return None
 
     def take(self) -> Chosen | None:
-        """The piece after the last one, unless a snapshot or the end of the journal comes first."""
+        """Return the next chunk of committed entries, or None at a snapshot boundary or the end of the journal."""
         entries, room = [], CHOSEN_BYTES_MAX
         while room > 0 and (entry := next(self._entries, None)) is not None:
             entries.append(entry)
@@ -92,10 +92,13 @@ def _chosen_from(archive: Archive, first: int) -> Iterator[Entry]:
 
 
 class CatchingUp:
-    """Reads in a thread, one piece at a time and each member in turn: the order keeps its share of everything."""
+    """Server for catch-up requests. It reads chunks in a thread, round-robin, so that consensus is not starved."""
 
     def __init__(self, archive: Archive, links: Links, written_bytes: Callable[[], int]) -> None:
-        """`written_bytes` counts what the order adds to the journal."""
+        """Create the server.
+
+        `written_bytes` returns a counter of the bytes that consensus has appended to the journal.
+        """
         self._written_bytes = written_bytes
         self._written_before = 0
         self._pace = Pace()
@@ -106,12 +109,12 @@ class CatchingUp:
         self._wake = asyncio.Event()
 
     def fetch(self, fetch: Fetch) -> None:
-        """A member's later question replaces its earlier one."""
+        """Queue a member's catch-up request, replacing its previous one."""
         self._wanted[fetch.member] = fetch.first
         self._wake.set()
 
     async def run(self) -> None:
-        """Answer until cancelled."""
+        """Serve catch-up requests until cancelled."""
         cursors: dict[str, Cursor] = {}
         while True:
             try:
@@ -126,7 +129,7 @@ class CatchingUp:
                     del self._wanted[member]
 
     async def _serve(self, member: str, first: int, cursor: Cursor) -> None:
-        """Stay one piece ahead of the questions: it travels while the member applies the one before."""
+        """Send a member the requested chunk, and the next one too, which travels while it applies the first."""
         line = self._links.line_for_old(member)
         if (first, line) != self._sent_ahead.get(member):
             if self._links.is_fetching(member) or (answer := await asyncio.to_thread(cursor.answer, first)) is None:
@@ -137,6 +140,6 @@ class CatchingUp:
             before, self._written_before = self._written_before, self._written_bytes()
             piece_bytes = sum(map(size_bytes, ahead.entries))
             await asyncio.sleep(self._pace.pause_s(piece_bytes, self._written_before - before, time.monotonic()))
-            if self._links.line_for_old(member) is line:  # on another one it could overtake the piece before
+            if self._links.line_for_old(member) is line:  # another connection could reorder the chunks
                 self._sent_ahead[member] = (ahead.first, line)
                 self._links.send(member, ahead)

@@ -1,4 +1,4 @@
-"""Certificates for the members of a cluster, and what they prove."""
+"""X.509 certificates of cluster members: creation, loading and peer authentication."""
 
 import datetime
 import ipaddress
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class Pair(NamedTuple):
-    """A certificate and its key."""
+    """A certificate and its private key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
@@ -44,14 +44,14 @@ _UNUSABLE = (
 
 
 class NotProven(Exception):
-    """Somebody cannot show that it is who it says."""
+    """Authentication of the peer failed."""
 
 
 def check_name(name: str) -> None:
-    """Whether a certificate can carry this name.
+    """Check that `name` is a valid member name for a certificate.
 
     Raises:
-        ValueError: it cannot; the text says what can.
+        ValueError: the name is invalid or reserved.
     """
     if len(name) > 64 or not all(_LABEL.fullmatch(label) for label in name.split(".")):
         raise ValueError(f"{name!r} cannot be a member's name: use letters, digits, - and . (64 at most)")
@@ -60,7 +60,7 @@ def check_name(name: str) -> None:
 
 
 def make_root(name: str) -> Pair:
-    """A root that signs the members' certificates."""
+    """Create a self-signed root CA certificate and its key."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     builder = _builder(subject, subject, key, ROOT_DAYS)
@@ -71,7 +71,7 @@ def make_root(name: str) -> Pair:
 
 
 def make_member(root: Pair, name: str, host: str = "", key: ec.EllipticCurvePrivateKey | None = None) -> Pair:
-    """A certificate that works as server and as client, for a new key or the one that the member has."""
+    """Issue a member certificate for server and client authentication, for `key` or a newly generated key."""
     check_name(name)
     key = key or ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -122,19 +122,19 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
 
 
 def write_pair(pair: Pair, certificate: Path, key: Path, *, force: bool = False) -> None:
-    """Write both as PEM; nobody else can read the key.
+    """Write a certificate and its key as PEM files. Only the owner can read the key.
 
     Raises:
-        ValueError: one of them is there already, and is to stay.
+        ValueError: one of the files exists and `force` is not set.
     """
     write_files(pair_files(pair, certificate, key, force=force), private=[key])
 
 
 def pair_files(pair: Pair, certificate: Path, key: Path, *, force: bool = False) -> dict[Path, bytes]:
-    """Return the contents of both files, after checking that they may be written.
+    """Return the PEM contents of a certificate and its key by path, after checking that both paths may be written.
 
     Raises:
-        ValueError, OSError: one exists without `force`, or is another kind of file.
+        ValueError, OSError: a file exists and `force` is not set, or it is another kind of file.
     """
     for path, kind in ((key, "PRIVATE KEY"), (certificate, "CERTIFICATE")):
         if path.exists() and not force:
@@ -152,14 +152,14 @@ def _has_pem(kind: str, path: Path) -> bool:
 
 
 def read_pair(certificate: Path, key: Path) -> Pair:
-    """What `write_pair` has written.
+    """Load a certificate and its matching private key from PEM files.
 
     Raises:
-        ValueError: one of the files cannot be used; the text names it.
+        ValueError: a file is unreadable or invalid, or the key does not match.
     """
     loaded = _read(key, lambda data: serialization.load_pem_private_key(data, None))
     if not isinstance(loaded, ec.EllipticCurvePrivateKey):
-        raise ValueError(f"{key} was not made by this program")  # noqa: TRY004 - what is wrong is the file
+        raise ValueError(f"{key} was not made by this program")  # noqa: TRY004  # the file is wrong, not an argument's type
     for one in read_certificates(certificate):  # a file of roots may hold several
         if one.public_key() == loaded.public_key():
             return Pair(one, loaded)
@@ -167,21 +167,21 @@ def read_pair(certificate: Path, key: Path) -> Pair:
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
-    """Those of a PEM file.
+    """Load all certificates from a PEM file.
 
     Raises:
-        ValueError: it cannot be used; the text names it.
+        ValueError: the file is unreadable or invalid.
     """
     return _read(path, x509.load_pem_x509_certificates)
 
 
 def days_left(certificate: x509.Certificate) -> int:
-    """How long it is still valid; negative when it has ended."""
+    """Return the number of days until the certificate expires; negative if it has expired."""
     return (certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)).days
 
 
 def invalid_now(certificate: x509.Certificate, now: datetime.datetime | None = None) -> str:
-    """Return why it is not valid by this machine's clock, with both dates; empty if it is valid."""
+    """Return why the certificate is expired or not yet valid by the local clock, or an empty string if it is valid."""
     now = now or datetime.datetime.now(datetime.UTC)
     clock = f"the clock of the checking machine says {now:%Y-%m-%d %H:%M} UTC"
     if now < certificate.not_valid_before_utc:
@@ -192,7 +192,7 @@ def invalid_now(certificate: x509.Certificate, now: datetime.datetime | None = N
 
 
 def is_issuer(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
-    """Return whether the first one has signed the second."""
+    """Return whether `issuer` directly signed `certificate`."""
     with suppress(*_UNUSABLE, TypeError, InvalidSignature):
         certificate.verify_directly_issued_by(issuer)
         return True
@@ -200,24 +200,24 @@ def is_issuer(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
 
 
 def names_of(certificate: x509.Certificate) -> list[str]:
-    """The names and addresses that it is good for."""
+    """Return the certificate's subject alternative names: DNS names and IP addresses."""
     lists = (one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName))
     return [str(name.value) for names in lists for name in names]
 
 
 class Credentials:
-    """What a member shows to others, and how it judges what they show."""
+    """A member's certificate chain and private key, and the root certificates with which it verifies peers."""
 
     def __init__(self, certificate: Path, key: Path, roots: Path, own_roots: Mapping[str, Path] = {}) -> None:
-        """Read the files. For a name in `own_roots` only these vouch: one owner cannot pass for another.
+        """Load the PEM files. A member in `own_roots` is verified only against its own roots, to prevent impersonation.
 
         Raises:
-            ValueError, OSError: one of them cannot be used; the text names it.
+            ValueError, OSError: a file is unreadable or invalid.
         """
         self.chain = read_certificates(certificate)
         loaded = _read(key, lambda data: serialization.load_pem_private_key(data, None))
         if not isinstance(loaded, Key):
-            raise ValueError(  # noqa: TRY004 - what is wrong is the file
+            raise ValueError(  # noqa: TRY004  # the file is wrong, not an argument's type
                 f"{key}: a key of a kind that cannot be used here; take ECDSA P-256"
             )
         self._key: Key = loaded
@@ -227,11 +227,11 @@ class Credentials:
             raise ValueError(f"{key} is not the key of {certificate}")
 
     def same_as(self, other: "Credentials") -> bool:
-        """Whether both show the same and trust the same."""
+        """Return whether both credentials have the same certificate chain and the same trusted roots."""
         return (self.chain, self._roots, self._own_roots) == (other.chain, other._roots, other._own_roots)
 
     def roots_for(self, name: str) -> list[x509.Certificate]:
-        """Return the roots that may vouch for a member."""
+        """Return the root certificates that are trusted for the member `name`."""
         return self._own_roots.get(name, self._roots)
 
     def has_trusted_issuer(self) -> bool:
@@ -239,7 +239,7 @@ class Credentials:
         return any(root == one or is_issuer(root, one) for root in self._roots for one in self.chain)
 
     def sign(self, data: bytes) -> bytes:
-        """A signature that `verify` accepts."""
+        """Sign `data` with this member's private key."""
         match self._key:
             case ec.EllipticCurvePrivateKey():
                 return self._key.sign(data, ec.ECDSA(hashes.SHA256()))
@@ -249,10 +249,10 @@ class Credentials:
                 return self._key.sign(data)
 
     def verify(self, name: str, chain: list[bytes], signature: bytes, data: bytes) -> None:
-        """Check that a member with this name has signed.
+        """Verify that `chain` is a trusted certificate chain for the member `name`, and that its key signed `data`.
 
         Raises:
-            NotProven: it has not, or its certificate is not good for that.
+            NotProven: the certificate or the signature is invalid.
         """
         try:
             leaf, *others = [x509.load_der_x509_certificate(certificate) for certificate in chain]

@@ -1,4 +1,4 @@
-"""The command `px`: one member of a cluster that agrees on one order of messages."""
+"""The `px` command line: runs a cluster member, or dispatches to a subcommand."""
 
 import argparse
 import os
@@ -79,7 +79,7 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _guarded(arguments: list[str]) -> int:
-    """What a user can mend is told in a sentence."""
+    """Run a command, and turn expected errors into a one-line message and an exit code."""
     from rmb_peer.px.commands.control import NoAnswer
     from rmb_peer.px.node import NodeError
     from rmb_peer.px.storage.writer import JournalError
@@ -105,7 +105,7 @@ def _complain(text: str, code: int) -> int:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The subcommands and their flags."""
+    """Build the argument parser for the px subcommands."""
     parser = DiscreetParser(prog="px", usage="px CONFIG.json | px COMMAND …", epilog=_HELP, allow_abbrev=False)
     commands = parser.add_subparsers(metavar="COMMAND", required=True)
 
@@ -173,7 +173,7 @@ def _run(arguments: list[str]) -> int:
     if parsed.until_eof and settings.inputs != ("-",):
         raise ValueError('--until-eof needs standard input as the only input: set log.in to ["-"]')
     for stream in (sys.stdin, sys.stdout, sys.stderr):
-        if stream is None:  # closed by the parent: no file of ours may get its number
+        if stream is None:  # closed by the parent: keep other files from reusing its descriptor
             os.open(os.devnull, os.O_RDWR)
     setup_logging(parsed.debug)
     try:
@@ -181,7 +181,7 @@ def _run(arguments: list[str]) -> int:
     except FolderDeleted as deleted:
         _complain(f"{settings.data} was deleted; begins again with what the others have", OK)
         again = [sys.executable, "-P", "-m", "rmb_peer.px", *arguments, "--from", str(deleted.printed + 1)]
-        os.execv(sys.executable, again)  # noqa: S606 - this program, which keeps its process id and its pipes
+        os.execv(sys.executable, again)  # noqa: S606  # re-executes px, keeping the process id and pipes
     return OK
 
 

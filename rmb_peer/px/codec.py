@@ -1,4 +1,4 @@
-"""Messages and records as bytes, and back: `schemas/paxos.proto`."""
+"""Protobuf encoding and decoding of protocol messages and journal records (`schemas/paxos.proto`)."""
 
 from collections.abc import Iterable
 from functools import partial
@@ -38,14 +38,14 @@ _KINDS: dict[str, Any] = {
     "snapshot": Snapshot,
 }
 SUBMISSIONS_MAX, SUBMITTED_MESSAGES_MAX = 1 << 16, 1 << 19
-"""More than fit into `WAITING_BYTES_MAX`."""
+"""Limits on the items in one `Submit` message. Both exceed what fits into `WAITING_BYTES_MAX`."""
 
 _NAMES = {kind: name for name, kind in _KINDS.items()}
 _RECORDS, _STORED, _ENTRY = pb.Block.RECORDS_FIELD_NUMBER, pb.Record.STORED_FIELD_NUMBER, pb.Report.ENTRY_FIELD_NUMBER
 
 
 class Malformed(ValueError):
-    """These bytes are no message, or no record."""
+    """The bytes are not a valid protocol message or journal record."""
 
 
 class VotersOnly(Exception):
@@ -53,10 +53,10 @@ class VotersOnly(Exception):
 
 
 def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
-    """The bytes of one message; a number says how many bytes of the connection were read."""
+    """Encode a protocol message. An integer is a flow-control acknowledgement: the bytes read from the connection."""
     out = pb.Message()
     out.cluster = cluster
-    if type(message) is msg.Accept:  # these two are on the way of every entry
+    if type(message) is msg.Accept:  # fast paths: every entry needs Accept and Accepted
         accept = out.accept
         (accept.ballot.number, accept.ballot.member), accept.first, entries, accept.mark = message
         for entry in entries:
@@ -78,11 +78,11 @@ def encode_message(message: msg.Message | int, cluster: str = "") -> bytes:
 
 
 def decode_message(data: bytes | memoryview, *, trusted: bool = True) -> tuple[str, msg.Message | int]:
-    """The sender's cluster, and one message.
+    """Decode a protocol message, and return the sender's cluster id and the message.
 
     Raises:
-        Malformed: it is none.
-        VotersOnly: the sender is not `trusted` to send it, so its entries were not decoded.
+        Malformed: the bytes are not a valid message.
+        VotersOnly: the sender is not `trusted` to send this message, so its entries were not decoded.
     """
     try:
         out = pb.Message.FromString(cast(bytes, data))
@@ -114,14 +114,14 @@ def _check_counts(submit: pb.Submit) -> None:
 
 
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
-    """The bytes of a snapshot file's second block."""
+    """Encode a checkpoint, for the second block of a snapshot file."""
     out = pb.Checkpoint()
     _put_fields(checkpoint, out)
     return out.SerializeToString()
 
 
 def decode_checkpoint(data: bytes) -> Checkpoint:
-    """What `encode_checkpoint` has written.
+    """Decode a checkpoint that `encode_checkpoint` has encoded.
 
     Raises:
         Malformed: the bytes are not a checkpoint.
@@ -131,7 +131,7 @@ def decode_checkpoint(data: bytes) -> Checkpoint:
 
 
 def encode_records(records: Iterable[Record]) -> bytes:
-    """The bytes of what is written together. The library would copy each entry four times."""
+    """Encode records as the body of one journal block. Framed by hand: protobuf would copy each entry four times."""
     pieces: list[bytes] = []
     for record in records:
         if type(record) is Stored:
@@ -151,7 +151,7 @@ def encode_records(records: Iterable[Record]) -> bytes:
 
 
 def decode_records(data: bytes, *, unread: bool = False) -> list[Record]:
-    """What was written together. With `unread` its entries look empty, and are good for nothing but to be encoded.
+    """Decode the records of one journal block. With `unread`, entries stay undecoded and can only be re-encoded.
 
     Raises:
         Malformed: the bytes are not records, or a later version wrote them.
@@ -179,7 +179,7 @@ def _parsed(kind: Any, data: bytes) -> Any:
 
 
 def _put_fields(source: Any, out: Any) -> None:
-    """A named tuple of the core has the fields of its message in the schema."""
+    """Copy the fields of a named tuple into the protobuf message `out`, which has the same field names."""
     out.SetInParent()
     for name, value in zip(source._fields, source, strict=True):
         kind = type(value)
@@ -230,7 +230,7 @@ def _fields(kind: Any, part: Any) -> Any:
 
 
 def _value(value: Any) -> Any:
-    """A message or a repeated field as the core has it."""
+    """Convert a protobuf message or repeated field to the corresponding type of the core."""
     read = _READ.get(type(value))
     return read(value) if read is not None else tuple([_READ[type(item)](item) for item in value])
 

@@ -1,4 +1,4 @@
-"""One member as a process, or inside another program: carries out what the core wants."""
+"""The driver of one member, standalone or embedded: feeds events to the core and executes its actions."""
 
 import asyncio
 import logging
@@ -36,20 +36,20 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 TICK_S = 1.0
 DRAIN_S = 2.0
-"""So long a member that stops waits for the numbers of what it has taken."""
+"""How long a member that is shutting down waits for its pending input lines to be committed and printed."""
 
 GOODBYE_S = 0.05
-"""So that it still votes for its successor."""
+"""Delay after a leadership transfer on shutdown, so that this member can still vote for its successor."""
 
 _log = get_logger("px")
 
 
 class NodeError(Exception):
-    """The member cannot go on; the text says why and what to do."""
+    """A fatal error of a running member. The message gives the cause and the remedy."""
 
 
 class FolderDeleted(NodeError):
-    """The member can begin again with an empty one; its output had come to the number `printed`."""
+    """The data directory was deleted. The member can restart empty; `printed` is the last message that it printed."""
 
     def __init__(self, folder: Path, printed: int) -> None:
         super().__init__(f"{folder} was deleted; started again, the member fetches everything from the others")
@@ -57,13 +57,13 @@ class FolderDeleted(NodeError):
 
 
 class Node:
-    """Journal, links, pipes and socket around one member."""
+    """A runnable member: connects the consensus core to the journal, peer connections, pipes and Unix socket."""
 
     def __init__(self, settings: Settings, application: Application | None = None) -> None:
-        """Read the journal. With an application, standard input and output are left to its program.
+        """Open and replay the journal. With an application, standard input and output are left to the host program.
 
         Raises:
-            ValueError, OSError, JournalError: something that it needs cannot be used.
+            ValueError, OSError, JournalError: a certificate, pipe or the journal cannot be used.
         """
         self._settings = settings
         self._application = application
@@ -122,13 +122,13 @@ class Node:
         self._history = History(self._journal, self._member.replica.state)
         self._act(self._member.restore(self._journal.read()))
 
-    # --- for the program around it ------------------------------------------------------------------------------------
+    # --- public interface ---------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Take part until stopped, or removed from the voters.
+        """Run the member until it is stopped or removed from the cluster.
 
         Raises:
-            NodeError, JournalError: the member cannot go on.
+            NodeError, JournalError: a fatal error occurred.
         """
         if not self._settings.reader:
             self._handle(ev.Verify(self._safeguards.suspect))
@@ -170,26 +170,26 @@ class Node:
                 await self._pipes.drain()
 
     def stop(self) -> None:
-        """Hand the lead over and end."""
+        """Request a graceful shutdown, which transfers leadership first."""
         self._stop.set()
 
     def reload(self) -> None:
-        """Read certificates and `servers` again; it also happens by itself when one of the files changes."""
+        """Reload certificates and `servers`. This also happens automatically when one of the files changes."""
         self._operating.reload()
 
     async def submit(self, data: bytes) -> int:
-        """Put a message into the order, once. Returns its number when it is applied here.
+        """Append a message to the log exactly once. Return its number when this member has applied it.
 
         Raises:
-            ValueError: it is too long.
+            ValueError: the message is too large.
         """
         if len(data) > self._settings.message_bytes_max:
             raise ValueError(f"a message may have {self._settings.message_bytes_max} bytes")
         return await self._own.number_of(data)
 
     def read(self) -> asyncio.Future[int]:
-        """The number up to which everything is known here that was confirmed anywhere before this call."""
-        if len(self._reads) < 2:  # one question is under way; all who come meanwhile share the next
+        """Start a linearizable read. The future yields the last applied number once all earlier commits are applied."""
+        if len(self._reads) < 2:  # one read is in flight; all later callers share the next one
             self._reads.append(asyncio.get_running_loop().create_future())
             if len(self._reads) == 1:
                 self._ask_soon()
@@ -199,15 +199,15 @@ class Node:
         asyncio.get_running_loop().call_soon(self._handle, ev.Read(0))
 
     def status(self) -> dict[str, Any]:
-        """How this member is doing, and what it knows of the others."""
+        """Return this member's status and its view of the other members, as printed by `px status --json`."""
         status = self._operating.status()
         return status | {"warnings": [*status["warnings"], *self._safeguards.warnings()]}
 
     def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
-        """The answer to an operator's question; None if it is none."""
+        """Handle an admin request and return the response, or None if the request is not an admin request."""
         return self.status() if "status" in question else self._operating.answer(question)
 
-    # --- time ---------------------------------------------------------------------------------------------------------
+    # --- timers -------------------------------------------------------------------------------------------------------
 
     async def _beat(self) -> None:
         while True:
@@ -229,7 +229,7 @@ class Node:
             self._operating.tick()
             self._safeguards.tick()
             await asyncio.sleep(TICK_S)
-        await asyncio.sleep(TICK_S)  # until the new voters have it on their disks, too
+        await asyncio.sleep(TICK_S)  # let the new voters persist the change
 
     # --- the core -----------------------------------------------------------------------------------------------------
 
@@ -246,7 +246,7 @@ class Node:
         except NodeError as error:
             source = f" after a message from {name_of(what.member)}" if type(what) is ev.Received else ""
             self._fail(f"stops{source}: {error}")
-        except Exception:  # noqa: BLE001 - in a connection's task it would pass for a broken line
+        except Exception:  # noqa: BLE001  # a connection's task would mistake it for a network error
             _log.exception("an event could not be handled")
             self._fail("stops, because its state may be incomplete; the log has the reason")
 
@@ -287,7 +287,7 @@ class Node:
             else:
                 self._answer(action)
         if write is not None:
-            self._disk.begin()  # the proposal leaves first: all write at the same time
+            self._disk.begin()  # after the sends, so that all members write in parallel
 
     def _answer(self, action: ev.Action) -> None:
         match action:
@@ -346,7 +346,7 @@ class Node:
         self._links.card.cluster = cluster
 
     def _diverged(self, member: str, number: int) -> None:
-        """Better silent than wrong: who cannot be with the majority stops."""
+        """Log that a member's digest differs, and stop this member if a majority can no longer match its digest."""
         if member not in self._differ:
             self._differ.add(member)
             event(

@@ -1,4 +1,4 @@
-"""Going on with what is left: of a damaged journal, and of a cluster that has lost its majority."""
+"""Recovery from a damaged journal, and disaster recovery of a cluster that has lost its quorum."""
 
 from collections import deque
 from collections.abc import Iterable
@@ -14,36 +14,36 @@ from rmb_peer.px.storage.history import onlooker
 from rmb_peer.px.storage.writer import Damaged, Journal, JournalError, new_storage_id
 
 OPEN_SLOTS_MAX = 1 << 16
-"""Far more than a member accepts above its commit index."""
+"""Sanity limit on uncommitted slots in a journal; far more than a member accepts above its commit index."""
 
 
 def keep_what_is_whole(journal: Journal, member: Member, application: Application | None) -> None:
-    """Votes may be gone, so the member is another one from now on (R9). What it has read as chosen stays."""
+    """Keep the readable committed state of a damaged journal, under a new member id because votes may be lost (R9)."""
     journal.identify(journal.identity._replace(storage=new_storage_id()))
     journal.go_on_from(chosen_part(member, application.snapshot()() if application is not None else b""))
 
 
 def chosen_part(member: Member, application_state: bytes) -> Checkpoint:
-    """What a member knows, without its promise and its votes."""
+    """Return a checkpoint of a member's committed state, without its promise and uncommitted entries."""
     snapshot = member.replica.state.snapshot(member.replica.acceptor.mark)
     return Checkpoint(snapshot._replace(application=application_state), NO_BALLOT, (), installed=True)
 
 
 class Recovery:
-    """A new cluster on the journal of one member. Nothing changes before `carry_out`.
+    """A plan to create a new cluster from one member's journal. Nothing is changed until `carry_out` is called.
 
     Attributes:
-        agreed: the last number that the member knew to be agreed.
-        open: what it had accepted beyond that, with the numbers that it gets. It may have been confirmed, so it stays.
-        last: the last number with these.
+        agreed: the last message number that the member knew to be committed.
+        open: later accepted messages, with their new numbers. They may have been acknowledged, so they are kept.
+        last: the last message number, including `open`.
         others: the names of the other voters.
     """
 
     def __init__(self, journal: Journal) -> None:
-        """Read the journal.
+        """Read the journal without modifying it.
 
         Raises:
-            JournalError: it cannot be used for that.
+            JournalError: the journal is damaged, or was never part of a cluster.
         """
         self._journal = journal
         member = onlooker()
@@ -72,9 +72,9 @@ class Recovery:
         self.last = state.number
 
     def carry_out(self, name: str, invited: Iterable[str]) -> str:
-        """Make the member of this name the only voter, until the invited have caught up. Returns the cluster's id.
+        """Make `name` the only voter of a new cluster until the invited members have caught up. Return the cluster id.
 
-        When it is interrupted the member has no vote in either cluster, and it can be done again.
+        If this is interrupted, the member votes in neither cluster, and the recovery can be repeated.
         """
         journal, storage = self._journal, new_storage_id()
         founding = Configuration((member_id(name, storage),), tuple(sorted(invited)), recovers=True)

@@ -1,4 +1,4 @@
-"""What a member records and reports about a journal that went back, and about wrong clocks."""
+"""Tracking and reporting of journal rollbacks and clock skew."""
 
 import logging
 from pathlib import Path
@@ -12,7 +12,7 @@ _log = get_logger("px")
 
 
 class Safeguards:
-    """Keeps a suspicion across restarts until the core has verified the journal (R11).
+    """Reporter of rollbacks and clock skew. It persists a suspected rollback until the journal is verified (R11).
 
     Attributes:
         suspect: the journal may lack votes that this member has cast.
@@ -38,12 +38,12 @@ class Safeguards:
         self._mark(suspect=True)
 
     def verified(self, written: int, synced: int) -> None:
-        """End the suspicion once the write with the token `written` is durable."""
+        """Clear the rollback suspicion once the write with the token `written` is durable."""
         self._verified_with = written
         self.synced(synced)
 
     def synced(self, token: int) -> None:
-        """Note that the writes up to this token are durable."""
+        """Clear the rollback suspicion if the sync of the writes up to `token` made the verified journal durable."""
         if self._verified_with is not None and token >= self._verified_with:
             self._verified_with = None
             self._mark(suspect=False)

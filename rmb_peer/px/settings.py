@@ -1,4 +1,4 @@
-"""The configuration file of px: its own keys, which every px knows, and ours under `log`."""
+"""The px configuration file: the keys of the original px, and this implementation's extensions under `log`."""
 
 import os
 from collections.abc import Callable, Iterable
@@ -29,15 +29,15 @@ FORMATS = ("lines", "json")
 
 
 class SettingsError(ValueError):
-    """The file cannot be used; the text names it, the key, and what to write instead."""
+    """The configuration file is unreadable or invalid. The message names the file, the key and the expected value."""
 
 
 @dataclass(frozen=True)
 class Peer:
-    """Another member: its name, which its certificate must have, where it listens, and roots of its own.
+    """Another member from `servers`: its certificate name, its address and, optionally, its own root certificates.
 
     Attributes:
-        reader: it never influences consensus, whatever it claims about itself.
+        reader: the member never influences consensus, whatever it claims about itself.
     """
 
     name: str
@@ -49,16 +49,16 @@ class Peer:
 
 @dataclass(frozen=True)
 class Settings:
-    """What one member needs to know.
+    """The configuration of one member.
 
     Attributes:
-        socket: for programs on this machine.
+        socket: the Unix socket for local programs.
         inputs: `-` for standard input, and paths of FIFOs.
         output: `-` for standard output, empty for none, or the path of a file.
-        first: the number at which the output begins; 0: where it ended.
-        until_eof: the member stops when all lines of its inputs are out.
-        guests: whether nodes of the original px, which show no certificate, may connect.
-        warnings: what is probably a mistake in the file, but does not keep the member from starting.
+        first: the message number at which the output starts; 0 resumes after the last printed message.
+        until_eof: the member stops when all input lines have been printed.
+        guests: whether nodes of the original px, which present no certificate, may connect.
+        warnings: probable mistakes in the file that do not prevent startup.
     """
 
     file: Path
@@ -92,12 +92,12 @@ class Settings:
         return frozenset(peer.name for peer in self.peers if peer.reader)
 
     def founders(self) -> frozenset[str]:
-        """Who founds the cluster, as far as this file tells."""
+        """Return the names of the initial voters: all members in this file that are not readers."""
         return frozenset(peer.name for peer in self.peers if not peer.reader).union(() if self.reader else [self.name])
 
 
 class _Section:
-    """One object of the file; its errors name the key."""
+    """Validating reader for one JSON object of the configuration file. Its errors name the key."""
 
     def __init__(self, path: Path, name: str, value: Any) -> None:
         self.path, self.name = path, name
@@ -150,17 +150,17 @@ class _Section:
         return Path(text)
 
     def file(self, key: str, is_there: Callable[[Path], bool] = Path.exists) -> Path:
-        """A relative path counts from the working directory if the file is there, else see `_beside`."""
+        """Return the path under `key`, relative to the working directory if found there, else to the config file."""
         path = self.written_path(key)
         return path if path.is_absolute() or is_there(path) else self._beside(path)
 
     def _beside(self, path: Path | str) -> Path:
-        """Count from the directory of the file. `~` is the home directory, unless the literal path exists."""
+        """Resolve a path against the configuration file's directory. Expand `~` unless the literal path exists."""
         literal = self.path.parent / path
         return literal if os.path.lexists(literal) else self.path.parent / os.path.expanduser(path)  # noqa: PTH111
 
     def way(self, key: str, value: Any, scheme: str) -> str:
-        """`-`, or the path behind the scheme; a relative one counts from the folder of the file."""
+        """Parse an input or output setting: return `-`, or the path after `scheme`, relative to the config file."""
         if value == "-":
             return "-"
         if not isinstance(value, str) or not value.removeprefix(scheme) or not value.startswith(scheme):
@@ -201,10 +201,10 @@ def _member_warnings(name: str, peers: list[Peer]) -> Iterable[str]:
 
 
 def read_json(path: Path) -> Any:
-    """What a configuration file holds.
+    """Read and parse a JSON configuration file, without validating its keys.
 
     Raises:
-        SettingsError: it cannot be read or used.
+        SettingsError: the file is unreadable, too large or not JSON.
     """
     try:
         return orjson.loads(read_text_file(path, FILE_BYTES_MAX))
@@ -217,10 +217,10 @@ def read_json(path: Path) -> Any:
 
 
 def read_settings(path: Path) -> Settings:
-    """Read a configuration file.
+    """Read and validate a configuration file.
 
     Raises:
-        SettingsError: it cannot be read or used.
+        SettingsError: the file is unreadable or invalid.
     """
     top = _Section(path, "", read_json(path))
     me = _Section(path, "me", top.get("me", dict, '{"id": "alpha", …}'))

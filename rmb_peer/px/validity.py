@@ -1,4 +1,4 @@
-"""Certificates that expire soon, or that are not valid by this machine's clock."""
+"""Warnings about certificates that expire soon, or that are not valid by this machine's clock."""
 
 from collections.abc import Mapping
 from datetime import UTC, datetime

@@ -1,4 +1,4 @@
-"""Programs that hand in messages: each is a client with an id and a count, and hears the number of each message."""
+"""Message submission by local clients. Each client has an id and sequence numbers, and is sent its log positions."""
 
 import asyncio
 import secrets
@@ -9,7 +9,7 @@ from rmb_peer.px.core.events import Agreed, Busy, Gap
 from rmb_peer.px.core.submissions import BATCH_MAX
 
 AGAIN_S = 0.1
-"""After so long what was refused is handed in again."""
+"""Delay before rejected submissions are retried."""
 
 Outcome = Agreed | Busy | Gap
 Submit = Callable[[tuple[Submission, ...]], None]
@@ -17,7 +17,7 @@ Numbered = Callable[[tuple[int, ...]], None]
 
 
 class Clients:
-    """Who waits for which messages."""
+    """Registry of pending submissions and their callbacks. It batches the submissions of one event loop iteration."""
 
     def __init__(self, me: str, submit: Submit) -> None:
         self._me = me
@@ -26,32 +26,35 @@ class Clients:
         self._new: list[Submission] = []
 
     def submit(self, client: bytes, seq: int, data: Sequence[bytes], tell: Callable[[Outcome], None]) -> None:
-        """Hand in consecutive messages, `BATCH_MAX` at most, or ask for their numbers again; `tell` is called once."""
+        """Submit up to `BATCH_MAX` consecutive messages, and call `tell` once with the outcome.
+
+        Resubmitting the same messages is safe and returns their original numbers.
+        """
         self._waiting.setdefault((client, seq, len(data)), []).append(tell)
         if not self._new:
             asyncio.get_running_loop().call_soon(self._hand_over)
         self._new.append(Submission(client, seq, tuple(data), self._me))
 
     def hurry(self) -> None:
-        """A client has said all for now. If nobody else waits, its messages need not wait for company."""
+        """Flush the batch immediately if only one submission is pending. Call this when a client has no more input."""
         if len(self._waiting) == 1:
             self._hand_over()
 
     def _hand_over(self) -> None:
-        """Everything that has come in this turn of the event loop."""
+        """Pass the submissions collected in this event loop iteration to the core."""
         new, self._new = self._new, []
         if new:
             self._submit(tuple(new))
 
     def answer(self, outcome: Outcome) -> None:
-        """The core has an answer."""
+        """Call the callbacks that wait for the outcome of a submission."""
         submission = outcome.submission
         for tell in self._waiting.pop((submission.client, submission.seq, len(submission.data)), ()):
             tell(outcome)
 
 
 class Window:
-    """Counts what one source has handed in and not heard of, so that it is not read faster than the cluster agrees."""
+    """Flow-control window: counts one source's unacknowledged messages and bytes, to apply backpressure."""
 
     MESSAGES = 4096
     BYTES = 4 << 20
@@ -61,7 +64,7 @@ class Window:
         self._moved = asyncio.Event()
 
     def open(self, data: Sequence[bytes]) -> Callable[[], None]:
-        """Returns what to call when these messages are answered."""
+        """Count the messages as in flight. Return a function to call when they are acknowledged."""
         count, size = len(data), sum(map(len, data))
         self._messages += count
         self._bytes += size
@@ -74,14 +77,14 @@ class Window:
         return close
 
     async def wait_below(self, messages: int = MESSAGES) -> None:
-        """Until there is room; with 1, until everything is answered."""
+        """Wait until fewer than `messages` messages and `BYTES` bytes are in flight. With 1, wait for all to finish."""
         while self._messages >= messages or self._bytes >= self.BYTES:
             self._moved.clear()
             await self._moved.wait()
 
 
 class Lines:
-    """A client that only has lines, as a pipe: it counts them, and hands in again what was not taken."""
+    """Client for sources of plain lines, such as pipes. It assigns sequence numbers and retries rejected lines."""
 
     def __init__(self, clients: Clients) -> None:
         self.window = Window()
@@ -92,7 +95,7 @@ class Lines:
         self._refused: list[int] = []
 
     def add(self, lines: Sequence[bytes], numbered: Numbered = lambda _: None) -> None:
-        """The next lines; `numbered` hears their numbers, in one or more pieces."""
+        """Submit lines. `numbered` is called with their message numbers, once per batch, when they are committed."""
         for begin in range(0, len(lines), BATCH_MAX):
             data = lines[begin : begin + BATCH_MAX]
             self._open[self._next] = (data, numbered, self.window.open(data))
@@ -100,7 +103,7 @@ class Lines:
             self._next += len(data)
 
     async def number_of(self, data: bytes) -> int:
-        """Add a line and wait for its number."""
+        """Submit one line, wait until it is committed, and return its message number."""
         await self.window.wait_below()
         numbers: asyncio.Future[tuple[int, ...]] = asyncio.get_running_loop().create_future()
         self.add([data], numbers.set_result)
@@ -121,7 +124,7 @@ class Lines:
             self._refused.append(outcome.submission.seq)
 
     def _begin_anew(self) -> None:
-        """The cluster has forgotten this client, which was silent while so many others wrote."""
+        """Resubmit all pending lines under a new client id, after the cluster has evicted this idle client."""
         waiting, self._open, self._refused = self._open, {}, []
         self._id, self._next = secrets.token_bytes(16), 1
         for data, numbered, close in waiting.values():
@@ -129,7 +132,7 @@ class Lines:
             self.add(data, numbered)
 
     def _again(self) -> None:
-        """Hand in what was refused, in its order."""
+        """Resubmit the rejected batches in sequence order."""
         refused, self._refused = sorted(self._refused), []
         for seq in refused:
             self._clients.submit(self._id, seq, self._open[seq][0], self._told)

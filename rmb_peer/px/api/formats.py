@@ -1,4 +1,4 @@
-"""How messages are cut from an input, and how they are printed."""
+"""Input and output formats: splitting input into lines, and printing committed messages as lines or JSON."""
 
 import base64
 import logging
@@ -18,18 +18,18 @@ _log = get_logger("px")
 
 
 class LineSplitter:
-    """Cuts a stream into lines. Of a line that is too long it keeps only so much that it still is."""
+    """Splitter of a byte stream into lines. An oversized line is truncated, but remains longer than `bytes_max`."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._rest = bytearray()
 
     def is_within_line(self) -> bool:
-        """Whether the end of a line is still to come."""
+        """Return whether an incomplete line is buffered."""
         return bool(self._rest)
 
     def feed(self, chunk: bytes) -> list[bytes]:
-        """The lines that are complete now. An empty chunk is the end: the last line counts without its line feed."""
+        """Return the lines that `chunk` completes. An empty chunk means EOF and flushes an unterminated last line."""
         *lines, rest = (chunk or b"\n" * bool(self._rest)).split(b"\n")
         if lines and self._rest:
             lines[0] = bytes(self._rest) + lines[0]
@@ -40,12 +40,12 @@ class LineSplitter:
 
 
 def json_line(content: object) -> bytes:
-    """With its line feed."""
+    """Encode `content` as JSON, followed by a line feed."""
     return orjson.dumps(content, option=orjson.OPT_APPEND_NEWLINE)
 
 
 def as_json(portion: Iterable[News]) -> bytes:
-    """One object for each message, gap and recovery."""
+    """Encode each message, gap and cluster recovery as one line of JSON."""
     out: list[bytes] = []
     for news in portion:
         if isinstance(news, Deliver):
@@ -71,7 +71,7 @@ def _objects(deliver: Deliver) -> Iterable[bytes]:
 
 
 def as_lines(portion: Iterable[News]) -> bytes:
-    """The bytes themselves; JSON text where they hold a line feed. Gaps and recoveries go to the log."""
+    """Encode messages as raw lines, or as JSON strings if they contain a line feed. Log gaps and recoveries."""
     lines: list[bytes] = []
     for news in portion:
         if isinstance(news, Deliver):

@@ -22,10 +22,10 @@ _log = get_logger("px")
 
 
 class _End:
-    """An input or the output.
+    """Base class for an input or output file of a member.
 
     Attributes:
-        problem: why it does not work, for the status; empty while it works.
+        problem: the current error, for the status; empty while the file works.
     """
 
     def __init__(self, way: str) -> None:
@@ -61,16 +61,16 @@ class Input(_End):
     """Standard input or a named pipe. A pipe is also opened for writing, so it outlives its writers."""
 
     def __init__(self, way: str) -> None:
-        """Open it.
+        """Open standard input (`-`) or a named pipe, which is created if missing.
 
         Raises:
-            ValueError, OSError: it cannot be used.
+            ValueError, OSError: the path is not a named pipe, or cannot be opened.
         """
         super().__init__(way)
         self._file = sys.stdin.fileno() if self.path is None else _open_fifo(self.path)
 
     def wait(self, timeout_s: float) -> bool:
-        """Return whether `read` has something to return."""
+        """Wait up to `timeout_s` for input, and return whether `read` can be called without blocking."""
         if self.path is None:  # poll does not support terminals on macOS
             try:
                 return bool(select.select([self._file], [], [], timeout_s)[0])
@@ -79,7 +79,7 @@ class Input(_End):
         return bool(self._poll(select.POLLIN, timeout_s))
 
     def read(self, size: int) -> bytes:
-        """Return the next bytes; none at the end or after an error."""
+        """Read up to `size` bytes. Return empty bytes at EOF or after an error."""
         try:
             return os.read(self._file, size)
         except OSError as error:
@@ -87,7 +87,7 @@ class Input(_End):
             return b""
 
     def reopen(self) -> bool:
-        """Switch to the pipe that the path names now, once the old one is empty. Returns whether it did."""
+        """Reopen the named pipe if it was replaced and the old one is drained. Return whether it was reopened."""
         try:
             if self.path is None or self._is_current(self.path):
                 return False
@@ -108,10 +108,10 @@ class Output(_End):
     """Standard output, or a file or named pipe. After an error, writing resumes with the first undelivered line."""
 
     def __init__(self, way: str) -> None:
-        """Open it. A named pipe need not have a reader yet.
+        """Open standard output (`-`), a file or a named pipe. A named pipe need not have a reader yet.
 
         Raises:
-            OSError: it cannot be used.
+            OSError: the path cannot be opened.
         """
         super().__init__(way)
         self._data, self._written = b"", 0
@@ -128,16 +128,19 @@ class Output(_End):
             self._fail(error)
 
     def write_at_once(self, data: bytes) -> bool:
-        """Start `write` without blocking, where the system can. Returns whether everything is delivered."""
+        """Try a non-blocking write to standard output.
+
+        Return whether all was written; if not, continue with `write`.
+        """
         if self.path is None and not self._is_linked_file and hasattr(os, "RWF_NOWAIT"):
-            with suppress(OSError):  # it would block, or the system cannot tell; other errors come again
+            with suppress(OSError):  # would block, or unsupported; `write` reports other errors
                 written = os.pwritev(self._file, [data], -1, os.RWF_NOWAIT)
                 self._written = written if written < len(data) else 0
                 return written == len(data)
         return False
 
     def write(self, data: bytes) -> int:
-        """Return how many bytes are delivered so far. Call it with the same data until all are.
+        """Write `data` and return the number of bytes delivered so far. Call again with the same data until all are.
 
         Bytes in a named pipe count as delivered when its reader has read them.
         """
@@ -175,7 +178,7 @@ class Output(_End):
                 self._poll(select.POLLOUT, left_s)
         pause_s = 0.0005
         while self.path is not None and self._unread() and time.monotonic() < deadline_s and not self._poll(0, 0):
-            time.sleep(pause_s := min(2 * pause_s, STEP_S / 4))  # no event says that a pipe is empty
+            time.sleep(pause_s := min(2 * pause_s, STEP_S / 4))  # there is no poll event for an empty pipe
         if self._is_deleted():
             self._written = 0
         self._verify()
@@ -196,7 +199,10 @@ class Output(_End):
         return int.from_bytes(fcntl.ioctl(self._file, termios.FIONREAD, bytes(4)), sys.byteorder)
 
     def _has_reader_left_within_line(self) -> bool:
-        """The next reader may be reading already, so the position must be the same before and after the poll."""
+        """Return whether the pipe's reader disconnected in the middle of a line.
+
+        The next reader may be reading already, so the position must be the same before and after the poll.
+        """
         unread = self._unread()
         position = self._written - unread
         is_within_line = position > 0 and not self._data.endswith(b"\n", 0, position)
@@ -226,10 +232,10 @@ class Output(_End):
 
 
 def check_fifo(path: Path) -> None:
-    """Check that the path is free or a named pipe.
+    """Check that the path does not exist or is a named pipe.
 
     Raises:
-        ValueError: it is another kind of file.
+        ValueError: the path is another kind of file.
     """
     if path.exists() and not path.is_fifo():
         raise ValueError(f"{path} is no FIFO; remove it, or choose another path")

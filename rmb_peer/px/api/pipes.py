@@ -1,4 +1,4 @@
-"""Standard input and output of a member, FIFOs and files: lines in, agreed lines out."""
+"""The pipe interface of a member: submits lines from stdin or FIFOs, and writes committed messages to the output."""
 
 import asyncio
 import logging
@@ -27,25 +27,25 @@ READ_BYTES = 1 << 16
 AGAIN_S = 1.0
 RETRY_WRITE_S = 0.05
 GATHER_S = 0.01
-"""Pause of an output that has caught up: the way to its thread costs as much as a round of the agreement."""
+"""Batching delay of an output that has caught up: a switch to its thread costs as much as a consensus round."""
 
 PORTION_BYTES = 4 << 20
 PRINTED = "printed"
 _NOTE = Struct(f"<Q{CLUSTER_ID_BYTES}s")
-"""The last number that was printed, and the last recovery that was told."""
+"""Layout of the output position file: the last message number printed, and the last recovered cluster id reported."""
 
 Call = Callable[[Callable[[], Any]], "asyncio.Future[Any]"]
 _log = get_logger("px")
 
 
 class Pipes:
-    """All inputs of a member and its output. A restart goes on behind what was printed."""
+    """All inputs of a member, and its output. After a restart, the output resumes after the last printed message."""
 
     def __init__(self, settings: Settings, clients: Clients, history: History) -> None:
-        """Open them.
+        """Open the configured inputs and output.
 
         Raises:
-            ValueError, OSError: one cannot be used.
+            ValueError, OSError: an input or the output cannot be opened.
         """
         self._settings = settings
         self._history = history
@@ -60,16 +60,16 @@ class Pipes:
         self._moved = asyncio.Event()
 
     def printed(self) -> int:
-        """The output needs nothing up to this number any more."""
+        """Return the number of the last printed message, or of the last committed one if there is no output."""
         return self._printed if self._output is not None else self._history.last
 
     def problems(self) -> list[str]:
-        """Return why inputs or the output do not work."""
+        """Return the current errors of the inputs and the output."""
         ends = (*(source for source, _ in self._inputs), self._output)
         return list(filter(None, (self._journal_problem, *(end.problem for end in ends if end is not None))))
 
     async def run(self) -> None:
-        """Until cancelled; with `until_eof`, until all lines of the inputs are out."""
+        """Read inputs and write output until cancelled or, with `until_eof`, until all input lines are printed."""
         async with asyncio.TaskGroup() as tasks:
             printing = tasks.create_task(self._print())
             await asyncio.gather(*(self._read(source, lines) for source, lines in self._inputs))
@@ -77,7 +77,7 @@ class Pipes:
             printing.cancel()
 
     async def drain(self) -> None:
-        """Read no more, and wait until what was read is agreed and printed."""
+        """Stop reading input, and wait until the lines already read are committed and printed."""
         self._draining = True
         await self._until(lambda: not self._within_line)
         for _, lines in self._inputs:
@@ -86,7 +86,7 @@ class Pipes:
         await self._until(lambda: self.printed() >= last or self._is_output_lost())
 
     def _is_output_lost(self) -> bool:
-        """Standard output cannot be reopened, so waiting for it is pointless."""
+        """Return whether standard output has failed. It cannot be reopened, so waiting for it is pointless."""
         return self._output is not None and self._output.path is None and bool(self._output.problem)
 
     async def _until(self, condition: Callable[[], bool]) -> None:
@@ -118,9 +118,9 @@ class Pipes:
                 await lines.window.wait_below()
 
     def _read_some(self, source: Input, splitter: LineSplitter) -> bytes | None:
-        """Return the next bytes, or None if there are none yet.
+        """Return the next bytes of an input, or None if there are none yet.
 
-        Draining ends behind a line feed: the next reader of this input must not take half a line for one.
+        While draining, stop after a line feed, so that the next reader of this input does not get a partial line.
         """
         if not source.wait(AGAIN_S):
             return b"\n" if source.reopen() and splitter.is_within_line() else None
@@ -185,7 +185,10 @@ async def _watch(call: Call, output: Output) -> None:
 
 
 def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]:
-    """How far the output is. The note is made if it is not there, and set back to `printed_max`."""
+    """Return the stored output position: the last printed message number and the last reported cluster id.
+
+    Create the position file if it is missing, and lower the stored number to `printed_max`.
+    """
     file = os.open(folder / PRINTED, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         printed, told = _NOTE.unpack(os.read(file, _NOTE.size).ljust(_NOTE.size, b"\0"))
@@ -197,7 +200,7 @@ def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]
 
 @contextmanager
 def _thread(name: str, at_end: Callable[[], None]) -> Iterator[Call]:
-    """For calls that may block for ever: unlike an executor's, this thread does not keep the process from ending."""
+    """Yield a function that runs blocking calls in a daemon thread, which, unlike an executor, cannot block exit."""
     jobs: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = queue.SimpleQueue()
 
     def work() -> None:

@@ -1,4 +1,4 @@
-"""The program's end of a member's socket (docs/guides/px.md), for gateways and relays."""
+"""Async client for a member's Unix socket (docs/guides/px.md), used by gateways and relays."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -12,20 +12,20 @@ import pybase64
 from rmb_peer.runtime.unix_socket import socket_address
 
 AGAIN_S = 0.1
-"""Pause before what a busy member did not take is handed in again."""
+"""Delay before resubmitting messages that a busy member rejected."""
 
 _READ_BYTES = 1 << 18
 
 
 class MemberUnavailable(Exception):
-    """The member does not run, or refuses. What was handed in may be in the order or not."""
+    """The member is not running or rejected the request. Submitted messages may or may not have been committed."""
 
 
 class Forgotten(Exception):
-    """The cluster lacks earlier messages of this client, so it takes no later ones.
+    """The cluster rejected a submission because it has no record of the client's earlier sequence numbers.
 
     Attributes:
-        expected: the message that it would take.
+        expected: the sequence number that the cluster expects next.
     """
 
     def __init__(self, expected: int) -> None:
@@ -34,7 +34,7 @@ class Forgotten(Exception):
 
 
 class Agreed(NamedTuple):
-    """A message of the log, with the leader's clock and the name of the member that submitted it."""
+    """A committed message, with the leader's timestamp and the name of the member that submitted it."""
 
     number: int
     time_ms: int
@@ -43,14 +43,14 @@ class Agreed(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """Numbers that the member no longer keeps."""
+    """A range of message numbers that the member no longer retains."""
 
     first: int
     last: int
 
 
 class MemberSocket:
-    """One connection, for one caller at a time. Every call may raise `MemberUnavailable`."""
+    """A connection to a member's socket, for one caller at a time. Every call may raise `MemberUnavailable`."""
 
     def __init__(self, path: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._path = path
@@ -59,23 +59,26 @@ class MemberSocket:
         self._unread = bytearray()
 
     async def status(self) -> dict[str, Any]:
-        """What `px status --json` prints."""
+        """Return the member's status, as printed by `px status --json`."""
         self._send({"status": True})
         return (await self._answers())[0]
 
     async def read(self) -> int:
-        """A number that no message exceeds which was confirmed anywhere before this call. Waits for a majority."""
+        """Perform a linearizable read: return a message number that covers all messages committed before this call.
+
+        Waits for a quorum.
+        """
         self._send({"read": True})
         return int((await self._answers())[0]["number"])
 
     async def submit(self, client: str, first_seq: int, messages: Sequence[bytes]) -> list[int | None]:
-        """Hand in the next messages of a client, or the same ones again, and wait until all are agreed.
+        """Submit or resubmit a client's messages, and wait until all are committed.
 
         Returns:
-            their numbers; `None` for one that was agreed so long ago that its number is forgotten.
+            their message numbers; `None` for a duplicate that is so old that its number is no longer stored.
 
         Raises:
-            Forgotten: none of them is taken.
+            Forgotten: the cluster expects an earlier sequence number and accepted none of the messages.
         """
         numbers: dict[int, int | None] = {}
         while len(numbers) < len(messages):
@@ -101,11 +104,11 @@ class MemberSocket:
         return [numbers[seq] for seq in sorted(numbers)]
 
     def follow(self, first: int) -> None:
-        """Ask for the messages from a number on. After this the connection serves `followed` alone."""
+        """Subscribe to committed messages from number `first` on. Afterwards, only `followed` may be called."""
         self._send({"follow": first})
 
     async def followed(self) -> list[Agreed | Gap]:
-        """What has come since the last call, waiting for it. Cancelling loses nothing."""
+        """Wait for and return the next messages and gaps of the subscription. Safe to cancel."""
         found: list[Agreed | Gap] = []
         for line in await self._answers():
             if "gap" in line:
@@ -116,13 +119,13 @@ class MemberSocket:
         return found
 
     def _send(self, *questions: dict[str, Any]) -> None:
-        """Does not wait for room: the member may read on only when its answers have been read."""
+        """Write requests without draining, because the member may stop reading until its responses have been read."""
         if self._writer.is_closing():
             raise self._gone()
         self._writer.write(b"\n".join(map(orjson.dumps, questions)) + b"\n")
 
     async def _answers(self) -> list[dict[str, Any]]:
-        """All whole lines that have come, one at least."""
+        """Wait for at least one response line, and return all complete responses received."""
         piece = b""
         while b"\n" not in piece:
             try:
@@ -148,10 +151,10 @@ class MemberSocket:
 
 @asynccontextmanager
 async def connected(path: Path) -> AsyncIterator[MemberSocket]:
-    """A connection to the member that listens there.
+    """Connect to the member's Unix socket at `path`, and yield the connection.
 
     Raises:
-        MemberUnavailable: none does.
+        MemberUnavailable: no member listens on the socket.
     """
     try:
         with socket_address(path) as address:

@@ -1,4 +1,4 @@
-"""The socket for programs on this machine: one JSON object, or one plain line, for each question."""
+"""A member's Unix socket server for local programs. Each request is one JSON object or one plain line."""
 
 import asyncio
 import base64
@@ -21,7 +21,7 @@ READ_BYTES = 256 << 10
 ID_CHARACTERS_MAX = 128
 SEQ_MAX = 1 << 62
 LAST_ANSWERS_S = 60.0
-"""So long a program that has closed its side is still answered."""
+"""How long pending responses are still sent to a client that has half-closed its connection."""
 
 _ESCAPED = len(r"\u0000")
 _USAGE = (
@@ -31,33 +31,33 @@ _USAGE = (
 
 
 class Operated(Protocol):
-    """What programs and operators ask of a member."""
+    """The member operations that the socket server needs: linearizable reads and admin requests."""
 
     def read(self) -> Awaitable[int]:
-        """The number up to which everything is known that was confirmed before."""
+        """Perform a linearizable read: return a message number that covers all messages committed before this call."""
         ...
 
     def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
-        """The answer to an operator's question; None if it is none."""
+        """Handle an admin request and return the response, or None if the request is not an admin request."""
         ...
 
 
 async def serve_socket(settings: Settings, clients: Clients, history: History, member: Operated) -> None:
-    """Serve until cancelled.
+    """Serve local clients on the member's Unix socket until cancelled.
 
     Raises:
-        OSError: the socket cannot be made.
+        OSError: the socket cannot be created.
     """
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            with suppress(OSError):  # the program has gone
+            with suppress(OSError):  # the client disconnected
                 await _Program(writer, clients, history, member, settings.message_bytes_max).serve(reader)
         finally:
             writer.close()
 
     with a_task_each(serve) as begin, socket_address(settings.socket) as address:
-        server = await asyncio.start_unix_server(begin, address, limit=READ_BYTES)  # replaces a killed process's
+        server = await asyncio.start_unix_server(begin, address, limit=READ_BYTES)  # replaces a stale socket
         try:
             settings.socket.chmod(0o600)
             await asyncio.Event().wait()
@@ -67,7 +67,7 @@ async def serve_socket(settings: Settings, clients: Clients, history: History, m
 
 
 class _Program:
-    """One connection. Consecutive messages that arrive together are handed in together."""
+    """One client connection. Consecutive messages that arrive together are submitted as one batch."""
 
     def __init__(
         self, writer: asyncio.StreamWriter, clients: Clients, history: History, member: Operated, bytes_max: int
@@ -79,14 +79,14 @@ class _Program:
         self._bytes_max = bytes_max
         self._too_long = f"a message may have {bytes_max} bytes"
         self._lines = Lines(clients)
-        self._client, self._seq = "", 0  # of the first of `_collected`; no client: plain lines
+        self._client, self._seq = "", 0  # of the first message in `_collected`; "" for plain lines
         self._collected: list[bytes] = []
 
     async def serve(self, reader: asyncio.StreamReader) -> None:
         splitter, chunk = LineSplitter(_ESCAPED * (self._bytes_max + 1024)), b"begin"
         while chunk:
             chunk = await reader.read(READ_BYTES)
-            read = b""  # one answer is good for all reads that had come before it was asked for
+            read = b""  # all read requests in this chunk share one result
             for line in splitter.feed(chunk):
                 question = _object(line)
                 if question is None:
@@ -115,7 +115,7 @@ class _Program:
             self._writer.write(data)
 
     async def _follow(self, first: object, cluster: object, reader: asyncio.StreamReader) -> None:
-        """Until the program closes its side."""
+        """Stream committed messages from number `first` on, until the client closes its side of the connection."""
         if type(first) is not int or type(cluster) is not str:
             self._write(json_line({"error": 'expected {"follow": 1}, with the number of the first message'}))
             return
@@ -186,7 +186,7 @@ def _answers(outcome: Outcome) -> bytes:
 
 
 def _object(line: bytes) -> dict[str, Any] | None:
-    """The question in a line; None if it is a message as it stands."""
+    """Parse a line as a JSON request. Return None if the line is a plain message."""
     if not line.startswith(b"{"):
         return None
     try:

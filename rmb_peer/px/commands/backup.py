@@ -1,4 +1,4 @@
-"""A backup is one ZIP file with the files of a journal, as a crash at that moment would have left them."""
+"""Backup and restore. A backup is a ZIP file with a crash-consistent copy of a journal."""
 
 import os
 import tempfile
@@ -24,19 +24,19 @@ COPY_BYTES = 1 << 20
 ATTEMPTS, AGAIN_S = 20, 0.5
 
 EXPANSION_MAX, EXPANSION_FREE_BYTES = 20, 16 << 20
-"""`px backup` does not compress. A file that was repacked may unpack to this multiple of its size, or to this size."""
+"""Decompression limit for a repacked backup: the larger of this multiple of the file's size and this fixed size."""
 
 
 def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
-    """Copy a journal, also while it is written, and check the copy. The file is there whole, or not at all.
+    """Copy a journal, which may be in use, into a backup file, and verify the copy. The file is written atomically.
 
     Args:
-        folder: of the journal.
-        target: a backup that is there is replaced, but only by one that is known to be current.
-        number_min: the last message that was confirmed, which the disk has soon; None if nobody knows.
+        folder: the data directory.
+        target: the backup file. An existing backup is replaced only by one that is known to be current.
+        number_min: the last committed message, which the backup must contain; None if unknown.
 
     Raises:
-        JournalError, OSError, ValueError: there is no new backup.
+        JournalError, OSError, ValueError: no backup was written.
     """
     if not Archive(folder).identity().cluster:
         raise JournalError(f"{folder} is not part of a cluster yet: there is nothing to back up")
@@ -54,7 +54,7 @@ def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
             try:
                 _pack(folder, new)
             except FileNotFoundError:
-                continue  # history was dropped between listing and opening
+                continue  # the log was truncated between listing and opening
             if (content := check_backup(new)).last >= (number_min or 0):
                 return content
             time.sleep(AGAIN_S)
@@ -69,7 +69,7 @@ def _names_identity(path: Path) -> bool:
 
 
 def _pack(folder: Path, target: Path) -> None:
-    # Snapshots are listed first: each is younger than its segment.
+    # List snapshots first: each is written after its segment was created.
     names = [IDENTITY, *(file_name(n, kind) for kind in (SNAPSHOT, SEGMENT) for n in Archive(folder).numbered(kind))]
     with ExitStack() as stack:
         files = {name: stack.enter_context((folder / name).open("rb")) for name in names}
@@ -83,20 +83,20 @@ def _pack(folder: Path, target: Path) -> None:
 
 
 def _written_bytes(segment: IO[bytes], size: int) -> int:
-    """Without the room at its end: blocks that come during the copy could stand behind zeros in it."""
+    """Return a segment's size without its preallocated zeros, which concurrent writes may fill during the copy."""
     begin = max(0, size - ROOM_BYTES)
     written = os.pread(segment.fileno(), size - begin, begin).rstrip(b"\0")
     return min(size, begin + len(written) + HASH_BYTES)  # a hash may end with zeros
 
 
 def check_backup(path: Path) -> Content:
-    """See `check`."""
+    """Verify the integrity of a backup file, and return a summary of its content."""
     with _opened(path) as backup, progress("checking", path.stat().st_size, True) as advance:
         return check(zipfile.Path(backup), advance)
 
 
 def check_folder(folder: Path) -> Content:
-    """See `check`. The member must be stopped."""
+    """Verify the integrity of a stopped member's data directory, and return a summary of its content."""
     with for_directory_owner(folder), closing(Journal(folder)):
         size = sum(path.stat().st_size for path in folder.glob(f"*.{SEGMENT}"))
         with progress("checking", size, True) as advance:
@@ -104,10 +104,13 @@ def check_folder(folder: Path) -> Content:
 
 
 def restore(settings: Settings, source: Path) -> tuple[str, int]:
-    """Found a new cluster with this member on a backup of any member. Returns its id and its last number.
+    """Create a new cluster from any member's backup, with this member as its only voter.
+
+    Returns:
+        the new cluster id and the last message number.
 
     Raises:
-        JournalError, OSError, ValueError: it was not done.
+        JournalError, OSError, ValueError: nothing was restored.
     """
     folder = settings.data
     if any(folder.glob(f"*.{SEGMENT}")) or (folder / IDENTITY).exists():
@@ -116,7 +119,7 @@ def restore(settings: Settings, source: Path) -> tuple[str, int]:
     with (
         for_directory_owner(folder),
         new_directory(folder, 0o700),
-        tempfile.TemporaryDirectory(dir=folder, prefix=".restoring.") as scratch,  # the folder may be a mount point
+        tempfile.TemporaryDirectory(dir=folder, prefix=".restoring.") as scratch,  # the directory may be a mount point
     ):
         _unpack(source, Path(scratch))
         with closing(Journal(Path(scratch))) as journal:
@@ -128,7 +131,7 @@ def restore(settings: Settings, source: Path) -> tuple[str, int]:
 
 
 def _move_files(source: Path, folder: Path) -> None:
-    """Move all or none, the identity last."""
+    """Move all files from `source` to `folder`, the identity file last. On failure, remove those already moved."""
     with ExitStack() as undo:
         for path in sorted(source.iterdir(), key=lambda path: path.name == IDENTITY):
             sync_path(path)

@@ -1,4 +1,4 @@
-"""Everything that a new cluster needs: a root, and for each member a certificate, a key and a configuration file."""
+"""Cluster bootstrap: creates a root CA, and a certificate, key and configuration file for each member."""
 
 from pathlib import Path
 from typing import Any
@@ -26,7 +26,7 @@ from rmb_peer.runtime.address import address_text, parse_address
 
 RETRY_MS = 500
 _OWN_PLACES = ("data", "in", "out", "socket", "reader")
-"""Settings that a new member does not take from the others."""
+"""Per-member `log` settings, which a new member does not inherit from the existing members."""
 
 Places = dict[str, tuple[str, int]]
 
@@ -34,19 +34,19 @@ Places = dict[str, tuple[str, int]]
 def make_cluster(
     folder: Path, members: list[str], log: dict[str, object] | None = None, root_key: Path | None = None
 ) -> list[Path]:
-    """Write the files of a cluster.
+    """Write the root CA and each member's certificate, key and configuration file for a new cluster.
 
     Args:
-        folder: where they go; must not exist.
-        members: `name=host:port` of each.
-        log: further settings for each configuration file.
-        root_key: where the root's key goes instead of the folder.
+        folder: the output directory, which must not exist.
+        members: `name=host:port` of each member.
+        log: additional `log` settings for each configuration file.
+        root_key: the path of the root's private key, instead of `folder/root.key`.
 
     Returns:
         the configuration files.
 
     Raises:
-        ValueError: a name or an address cannot be used, or the folder exists.
+        ValueError: a name or an address is invalid, or the directory exists.
     """
     places: Places = {}
     for member in members:
@@ -65,7 +65,7 @@ def make_cluster(
 
 
 def write_root(folder: Path, root_key: Path | None = None, *, force: bool = False) -> None:
-    """Make `root.pem` and its key."""
+    """Create a root CA, and write `root.pem` and its private key."""
     certificate, key = folder / "root.pem", root_key or folder / "root.key"
     if key.resolve() == certificate.resolve() or _is_member_key(key):
         raise ValueError(f"{key} is another file of the cluster; choose another --root-key")
@@ -76,7 +76,7 @@ def write_root(folder: Path, root_key: Path | None = None, *, force: bool = Fals
 def write_member(
     folder: Path, name: str, host: str = "", root_key: Path | None = None, *, force: bool = False
 ) -> tuple[Path, Path]:
-    """Make a member's certificate and key. Returns both files."""
+    """Issue and write a member's certificate and key. Return the paths of both files."""
     files = folder / f"{name}.pem", folder / f"{name}.key"
     if root_key is not None and root_key.resolve() == files[1].resolve():
         raise ValueError(f"{root_key} is the root's key; choose another name for the member")
@@ -85,22 +85,22 @@ def write_member(
 
 
 def add_member(folder: Path, member: str, root_key: Path | None = None) -> list[Path]:
-    """Add one member; see `add_members`."""
+    """Create the files of one new member, add it to the others' `servers`, and return all configuration files."""
     return add_members(folder, [member], root_key)
 
 
 def add_members(folder: Path, members: list[str], root_key: Path | None = None) -> list[Path]:
-    """Make the files of more members, and add them to `servers` of the others, whose other settings stay.
+    """Create the files of new members, and add those members to `servers` in the existing configuration files.
 
     Returns:
         all configuration files.
 
     Raises:
-        ValueError: it cannot be done; nothing has changed.
+        ValueError: an argument or a file is invalid; nothing was changed.
     """
     others = [read_settings(path) for path in sorted(folder.glob("*.json"))]
     places = {one.name: (one.host, one.port) for one in others}
-    places |= {peer.name: (peer.host, peer.port) for one in others for peer in one.peers}  # as the others reach it
+    places |= {peer.name: (peer.host, peer.port) for one in others for peer in one.peers}  # prefer the public address
     names = [_place(member, places) for member in members]
     root, files = _read_root(folder, root_key), {}
     log: dict[str, object] = {}
@@ -116,10 +116,10 @@ def add_members(folder: Path, members: list[str], root_key: Path | None = None) 
 
 
 def renew(folder: Path, root_key: Path | None = None) -> list[Path]:
-    """Give every member whose key is in the folder a new certificate for it. Returns the new files.
+    """Reissue the certificate of every member whose key is in `folder`, keeping the keys. Return the new files.
 
     Raises:
-        ValueError: it cannot be done; nothing has changed.
+        ValueError: a file is missing or invalid; nothing was changed.
     """
     root = _read_root(folder, root_key)
     files = [file for file in sorted(folder.glob("*.pem")) if file.with_suffix(".key").exists()]

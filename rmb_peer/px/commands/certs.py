@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def add_actions(parser: argparse.ArgumentParser) -> None:
-    """Its subcommands and their flags."""
+    """Add the actions of `px certs` and their flags to `parser`."""
     actions = parser.add_subparsers(metavar="ACTION", required=True)
 
     def add(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:

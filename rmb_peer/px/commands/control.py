@@ -1,4 +1,4 @@
-"""Commands that speak to a running member through its socket."""
+"""Subcommands that control a running member through its Unix socket: `send`, `tail`, `status` and `members`."""
 
 import os
 import socket
@@ -21,21 +21,21 @@ READ_BYTES = 1 << 16
 OPEN_MAX = 1000
 ASK_S = 0.1
 PATIENCE_S = 30.0
-"""So long a command waits for an answer, or for a change."""
+"""How long a command waits for a response, or for a membership change to take effect."""
 
 
 class NoAnswer(Exception):
-    """The member does not run, has stopped or says nothing."""
+    """The member is not running, has stopped, or does not respond."""
 
 
 class Talk:
-    """A connection to the member's socket."""
+    """A blocking connection to a member's Unix socket."""
 
     def __init__(self, settings: Settings, timeout_s: float | None = PATIENCE_S) -> None:
-        """Connect.
+        """Connect to the member's socket.
 
         Raises:
-            NoAnswer: the member does not run.
+            NoAnswer: the member is not running.
         """
         self._name = settings.name
         self.socket = socket.socket(socket.AF_UNIX)
@@ -59,11 +59,11 @@ class Talk:
         self.socket.close()
 
     def ask_all(self, questions: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """One answer for each; so few that they fit into the socket.
+        """Send pipelined requests and return one response for each. The batch must fit into the socket buffer.
 
         Raises:
-            NoAnswer: not all have come.
-            ValueError: the member says that one is wrong.
+            NoAnswer: the member stopped or timed out.
+            ValueError: the member rejected a request.
         """
         try:
             self.socket.sendall(b"".join(map(json_line, questions)))
@@ -78,12 +78,12 @@ class Talk:
         return answers
 
     def ask(self, **question: Any) -> dict[str, Any]:
-        """See `ask_all`."""
+        """Send one request, given as keyword arguments, and return the response."""
         return self.ask_all([question])[0]
 
 
 def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
-    """The lines of standard input, as many at a time as are there."""
+    """Yield the lines of standard input in batches, as they become available."""
     splitter, chunk = LineSplitter(bytes_max), b"begin"
     while chunk and sys.stdin is not None:
         chunk = os.read(sys.stdin.fileno(), READ_BYTES)
@@ -91,7 +91,7 @@ def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
 
 
 def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
-    """Hand in lines and print their numbers in order. Returns the exit code."""
+    """Submit lines and print their message numbers in order. Return the exit code."""
     client, seq, count = token_hex(16), 1, 0
     with Talk(settings, None) as talk:
         if not talk.ask(status=True)["majority"]:
@@ -114,7 +114,7 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
 
 
 def _numbers(talk: Talk, messages: list[dict[str, Any]]) -> list[int]:
-    """Handing all in again does no harm: each counts once."""
+    """Submit messages until all are committed, and return their numbers. The cluster deduplicates the retries."""
     while True:
         try:
             answers = talk.ask_all(messages)
@@ -130,7 +130,7 @@ def _numbers(talk: Talk, messages: list[dict[str, Any]]) -> list[int]:
 
 
 def tail(settings: Settings, first: int) -> int:
-    """Print messages until interrupted.
+    """Print committed messages from number `first` on, until interrupted.
 
     Raises:
         NoAnswer: the member has stopped.
@@ -144,7 +144,7 @@ def tail(settings: Settings, first: int) -> int:
 
 
 def status(settings: Settings, *, as_json: bool) -> int:
-    """Print how the member is doing. Returns 1 when it reaches no majority."""
+    """Print the member's status. Return the exit code: 1 if the member has no quorum, otherwise 0."""
     with Talk(settings) as talk:
         answer = talk.ask(status=True)
     print(orjson.dumps(answer).decode() if as_json else "\n".join(describe(answer)))
@@ -152,7 +152,7 @@ def status(settings: Settings, *, as_json: bool) -> int:
 
 
 def confirmed_number(settings: Settings) -> int | None:
-    """The last number that was confirmed anywhere; None if the member does not run or reaches no majority."""
+    """Return the cluster's last committed message number; None if the member is not running or has no quorum."""
     with suppress(NoAnswer), Talk(settings) as talk:
         if talk.ask(status=True)["majority"]:
             return int(talk.ask(read=True)["number"])
@@ -160,14 +160,14 @@ def confirmed_number(settings: Settings) -> int | None:
 
 
 def found(settings: Settings, without: list[str]) -> int:
-    """Found the cluster although these members are missing. Returns the exit code."""
+    """Bootstrap the cluster without waiting for the members in `without`. Return the exit code."""
     with Talk(settings) as talk:
         talk.ask(found_without=without)
         return _wait_for_voters(talk, bool, "`px status` says who else is missing")
 
 
 def members(settings: Settings, removed: list[str] | None, added: list[str]) -> int:
-    """Change who votes, and wait until it is so; None removes all that are not added. Returns the exit code."""
+    """Change the voters, wait for the change, and return the exit code. If `removed` is None, `added` replaces all."""
     with Talk(settings) as talk:
         state = talk.ask(status=True)
         if not state["voters"]:
@@ -201,7 +201,7 @@ def _wait_for_voters(talk: Talk, is_done: Callable[[list[str]], bool], hint: str
 
 
 def describe(answer: dict[str, Any]) -> list[str]:
-    """The status in sentences."""
+    """Format a status response as lines of human-readable text."""
     lines = [f"{answer['member']} knows {answer['number']} messages (fingerprint {answer['digest'][:8]})"]
     if answer["voters"] is None:
         lines.append("the cluster is not founded yet: that needs every member once")

@@ -1,4 +1,4 @@
-"""`px dev`: three members on this machine, one killed on the way."""
+"""`px dev`: a failover demo that runs three members on this machine and kills the leader."""
 
 import socket
 import subprocess
@@ -19,7 +19,7 @@ PATIENCE_S = 30.0
 
 
 class Trial:
-    """Three processes and their files, which go at the end."""
+    """A local demo cluster of three member processes, with their files in a temporary directory."""
 
     def __init__(self, folder: Path, **log: object) -> None:
         members = [f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, _free_ports(len(NAMES)), strict=True)]
@@ -28,7 +28,7 @@ class Trial:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, *flags: str) -> None:
-        """Start a member; its output is added to what it has printed before."""
+        """Start a member process. Its output is appended to that of its earlier runs."""
         with (self.folder / f"{name}.out").open("ab") as out, (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(  # noqa: S603 - this program
                 [sys.executable, "-P", "-m", "rmb_peer.px", str(self.config(name)), *flags],
@@ -38,28 +38,28 @@ class Trial:
             )
 
     def config(self, name: str) -> Path:
-        """The configuration file of a member."""
+        """Return the path of a member's configuration file."""
         return self.folder / f"{name}.json"
 
     def type(self, name: str, line: str) -> None:
-        """Give a line to a member."""
+        """Write a line to a member's standard input."""
         pipe = self.processes[name].stdin
         assert pipe is not None
         pipe.write(line.encode() + b"\n")
         pipe.flush()
 
     def output(self, name: str) -> list[str]:
-        """What a member has printed."""
+        """Return the lines that a member has printed."""
         return (self.folder / f"{name}.out").read_text().splitlines()
 
     def status(self, name: str) -> dict[str, Any]:
-        """How a member is doing; empty if it does not answer."""
+        """Return a member's status, or an empty dict if the member does not respond."""
         with suppress(NoAnswer), Talk(read_settings(self.config(name))) as talk:
             return talk.ask(status=True)
         return {}
 
     def leader(self) -> str | None:
-        """Who leads, as the first member says that knows."""
+        """Return the leader's name as reported by the first member with a quorum, or None."""
         for name in self.processes:
             status = self.status(name)
             if status.get("majority") and status["voters"] and status["leader"]:
@@ -67,13 +67,13 @@ class Trial:
         return None
 
     def kill(self, name: str) -> None:
-        """End a member without a warning."""
+        """Kill a member with SIGKILL."""
         process = self.processes.pop(name)
         process.kill()
         process.communicate()
 
     def end(self) -> None:
-        """Stop all in order."""
+        """Shut all members down gracefully."""
         for process in self.processes.values():
             process.terminate()
         for process in self.processes.values():
@@ -82,7 +82,7 @@ class Trial:
 
 
 def show() -> int:
-    """Play it and say what happens. Returns the exit code."""
+    """Run the failover demo and print each step. Return the exit code."""
     with tempfile.TemporaryDirectory(prefix="px-") as folder:
         trial = Trial(Path(folder))
         try:
@@ -142,7 +142,7 @@ def _carrier() -> str:
 
 
 def _free_ports(count: int) -> list[int]:
-    """Ports that nobody uses, neither for TCP nor for UDP."""
+    """Return `count` loopback ports that are free for both TCP and UDP."""
     ports: list[int] = []
     while len(ports) < count:
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:

@@ -1,1 +1,1 @@
-"""The rules of agreement, without I/O, clock or randomness: see DESIGN.md."""
+"""The Multi-Paxos state machine, without I/O, clocks or randomness. DESIGN.md defines the rules R1 to R11."""

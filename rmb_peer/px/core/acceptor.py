@@ -1,4 +1,4 @@
-"""What one member has promised and accepted: the part of the agreement that must survive every crash."""
+"""The Paxos acceptor: a member's promise and accepted entries, which must survive a crash."""
 
 from collections.abc import Iterable, Iterator
 
@@ -8,11 +8,11 @@ from rmb_peer.px.core.events import Checkpoint, Marked, Promised, Record, Stored
 from rmb_peer.px.core.messages import Report
 
 AHEAD_MAX = 64
-"""Slots above the mark that are accepted. Who lags by more fetches what is chosen first."""
+"""How many slots above the commit index a member accepts. A member that lags further must catch up first."""
 
 KEPT_SLOTS = 1024
 KEPT_BYTES = 8 << 20
-"""Chosen entries that stay in memory for members that lag; older ones are read from the journal."""
+"""Limit on the committed entries cached in memory for lagging members. Older entries are read from the journal."""
 
 
 class MissingSlot(ValueError):
@@ -20,9 +20,9 @@ class MissingSlot(ValueError):
 
 
 class Acceptor:
-    """Slots above the mark may change with a higher ballot; those up to the mark are chosen.
+    """Paxos acceptor state. Slots up to `mark` (the commit index) are final; a higher ballot may overwrite later ones.
 
-    Every change is returned as the records that must be durable before anybody hears of it.
+    Methods that change the state return journal records, which must be durable before the member responds.
     """
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Acceptor:
         self._chosen_bytes = 0
 
     def promise(self, ballot: Ballot) -> list[Record] | None:
-        """R1. None: a higher ballot is promised."""
+        """Promise `ballot` (R1). Return the records to persist, or None if a higher ballot is already promised."""
         if ballot < self.promised:
             return None
         if ballot == self.promised:
@@ -42,7 +42,7 @@ class Acceptor:
         return [Promised(ballot)]
 
     def accept(self, ballot: Ballot, slot: int, entry: Entry) -> list[Record] | None:
-        """R2. None: a higher ballot is promised."""
+        """Accept an entry for a slot (R2). Return the records to persist, or None if a higher ballot is promised."""
         records = self.promise(ballot)
         if records is None:
             return None
@@ -52,7 +52,7 @@ class Acceptor:
         return records
 
     def adopt(self, reports: Iterable[Report]) -> list[Record]:
-        """R11: hold another voter's entries where they bind a leader more than ours. No vote is sent for them."""
+        """Store another voter's accepted entries where their ballot exceeds the local one, without voting (R11)."""
         records: list[Record] = []
         for slot, ballot, entry in reports:
             if slot > self.mark and (slot not in self._slots or self._slots[slot][0] < ballot):
@@ -61,11 +61,11 @@ class Acceptor:
         return records
 
     def last_slot(self) -> int:
-        """Return the highest slot that is chosen or accepted here."""
+        """Return the highest slot that this member has committed or accepted."""
         return max(self.mark, max(self._slots, default=0))
 
     def is_chosen(self, slot: int, ballot: Ballot) -> bool:
-        """Whether the entry of a slot is the chosen one, if the leader of this ballot says that the slot is (R5)."""
+        """Return whether the local entry is the committed one, if the leader of `ballot` committed `slot` (R5)."""
         return self._holds(slot, ballot)
 
     def _holds(self, slot: int, ballot: Ballot) -> bool:
@@ -73,7 +73,7 @@ class Acceptor:
         return held is not None and held[0] in (ballot, FINAL)
 
     def advance(self) -> Entry:
-        """The entry after the mark is the chosen one. Returns it."""
+        """Advance the commit index by one slot, and return the newly committed entry."""
         self.mark += 1
         entry = self._slots[self.mark][1]
         self._chosen_bytes += size_bytes(entry)
@@ -83,13 +83,16 @@ class Acceptor:
         return entry
 
     def forget_chosen(self) -> None:
-        """Keep none of the chosen entries in memory."""
+        """Evict all committed entries from memory."""
         for slot in range(self._first, self.mark + 1):
             del self._slots[slot]
         self._first, self._chosen_bytes = self.mark + 1, 0
 
     def learn(self, entry: Entry) -> list[Record]:
-        """The chosen entry for the slot after the mark, from another member."""
+        """Store a committed entry from another member in the slot after the commit index.
+
+        Return the records to persist.
+        """
         slot = self.mark + 1
         held = self._slots.get(slot)
         if held is not None and held[0] == FINAL:
@@ -98,22 +101,22 @@ class Acceptor:
         return [Stored(slot, FINAL, entry)]
 
     def skip_to(self, mark: int) -> None:
-        """A snapshot stands for everything up to this slot. The promise, and what is accepted above, stay."""
+        """Move the commit index to a snapshot's slot, keeping the promise and the entries accepted above that slot."""
         self._slots = {slot: held for slot, held in self._slots.items() if slot > mark}
         self.mark, self._first, self._chosen_bytes = mark, mark + 1, 0
 
     def open(self) -> tuple[Report, ...]:
-        """What was accepted above the mark."""
+        """Return the entries that are accepted but not yet committed, in slot order."""
         return tuple(Report(slot, *held) for slot, held in sorted(self._slots.items()) if slot > self.mark)
 
     def chosen(self, first: int) -> list[Entry] | None:
-        """The chosen entries from a slot on; None if memory does not reach back so far."""
+        """Return the committed entries from slot `first` on, or None if they are no longer in memory."""
         if first < self._first:
             return None
         return [self._slots[slot][1] for slot in range(first, self.mark + 1)]
 
     def restore(self, record: Record) -> Iterator[int]:
-        """Take a record of the journal again. Yields the slots that it shows to be chosen; `advance` after each."""
+        """Replay a journal record, and yield each slot that it commits. The caller must call `advance` after each."""
         marked = 0
         match record:
             case Stored(slot, ballot, entry):

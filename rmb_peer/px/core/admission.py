@@ -1,4 +1,4 @@
-"""Decides which messages of other members reach the protocol. Only voters may influence consensus."""
+"""Admission control for messages from other members. Only voters may influence consensus."""
 
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.entries import Configuration, name_of
@@ -7,12 +7,12 @@ from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.validation import is_valid
 
 ISOLATED_BEATS = 30
-"""After this many beats without a majority, a voter assumes that the voters have changed without it."""
+"""Heartbeats without a quorum after which a voter assumes that it missed a membership change."""
 
 NOT_A_VOTER = "only voters may send it"
 
 _FROM_ANY_MEMBER = (msg.Beat, msg.Want, msg.AskMark, msg.Accepted, msg.Confirmed)
-"""Requests, and votes, which are only ever counted for voters."""
+"""Message types accepted from any member: requests, and votes, which are counted only for voters anyway."""
 
 
 class Admission:
@@ -27,7 +27,7 @@ class Admission:
         self._isolated_beats = 0
 
     def beat(self) -> None:
-        """Count the consecutive beats without a majority."""
+        """Update the count of consecutive heartbeats without a quorum."""
         self._isolated_beats = 0 if self._replica.election.reaches else self._isolated_beats + 1
 
     def trusts(self, member: str) -> bool:
@@ -45,7 +45,7 @@ class Admission:
         return self._isolated_beats > (ISOLATED_BEATS if replica.me in configuration.voters else 0)
 
     def screen(self, sender: str, message: msg.Message) -> msg.Message | Rejected:
-        """Return the message to handle, or why it is rejected."""
+        """Validate and authorise a received message. Return the message to handle, or `Rejected` with the reason."""
         kind = type(message).__name__
         if not is_valid(message):
             return Rejected(sender, kind, "a value is out of range")

@@ -1,17 +1,17 @@
-"""Ballots: who proposes, and whose proposal counts."""
+"""Paxos ballots (proposal numbers)."""
 
 from typing import NamedTuple
 
 
 class Ballot(NamedTuple):
-    """Compared by number, then by member. A member uses each of its ballots once (R6)."""
+    """A Paxos ballot, ordered by number and then by member id. A member uses each of its ballots only once (R6)."""
 
     number: int
     member: str
 
 
 NO_BALLOT = Ballot(0, "")
-"""Below every other."""
+"""The ballot that is lower than every other ballot."""
 
 FINAL = Ballot(1 << 62, "")
-"""The ballot under which an entry is kept that was learned as chosen: no proposal can have a higher one."""
+"""The ballot stored with entries that were learned as committed. It is higher than any proposal's ballot."""

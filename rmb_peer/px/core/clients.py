@@ -1,6 +1,6 @@
-"""Which messages of which client are in the order: each comes out once, however often it was handed in.
+"""The client session table, which deduplicates resubmitted messages so that each is delivered exactly once.
 
-Every member builds this table from the same log, so it is the same everywhere.
+Every member builds this table from the same log, so it is identical on all members.
 """
 
 from bisect import bisect_right
@@ -10,14 +10,14 @@ from operator import attrgetter
 from typing import NamedTuple
 
 CLIENTS_MAX = 100_000
-"""The clients that wrote last are remembered, each with its last receipt."""
+"""Maximum number of clients in the session table. The least recently active client is evicted first."""
 
 RECEIPTS_MAX = 16_384
-"""Earlier receipts of all clients together. Without its receipt a message still counts once; its number is gone."""
+"""Maximum number of older receipts, for all clients. Without one, a duplicate is detected but its number is lost."""
 
 
 class Receipt(NamedTuple):
-    """The messages `seq` to `last` of a client have consecutive numbers from `number` on."""
+    """A record that a client's sequence numbers `seq` to `last` got consecutive message numbers from `number` on."""
 
     client: bytes
     seq: int
@@ -26,7 +26,7 @@ class Receipt(NamedTuple):
 
 
 class Clients:
-    """The last messages of the clients that wrote last."""
+    """Deduplication table: the latest receipts of the most recently active clients."""
 
     def __init__(self) -> None:
         self._latest: OrderedDict[bytes, Receipt] = OrderedDict()
@@ -34,12 +34,12 @@ class Clients:
         self._earlier_of: dict[bytes, list[Receipt]] = {}
 
     def last(self, client: bytes) -> int:
-        """The client's last message in the order; 0 for one that is not known."""
+        """Return the client's last committed sequence number, or 0 for an unknown client."""
         latest = self._latest.get(client)
         return latest.last if latest is not None else 0
 
     def numbers(self, client: bytes, seq: int, last: int) -> tuple[int, ...]:
-        """The numbers of messages that are in the order; 0 for each that is forgotten."""
+        """Return the message numbers for a client's sequence numbers `seq` to `last`; 0 for evicted receipts."""
         latest, earlier = self._latest[client], self._earlier_of.get(client, [])
         numbers: list[int] = []
         while seq <= last:
@@ -55,7 +55,7 @@ class Clients:
         return tuple(numbers)
 
     def add(self, receipt: Receipt) -> None:
-        """The next messages of a client have got their numbers."""
+        """Record the receipt for a client's newly committed messages, evicting old entries if necessary."""
         before = self._latest.pop(receipt.client, None)
         self._latest[receipt.client] = receipt
         if before is not None:
@@ -69,17 +69,17 @@ class Clients:
         if len(self._earlier) > RECEIPTS_MAX:
             oldest = self._earlier.popleft()
             kept = self._earlier_of.get(oldest.client)
-            if kept and kept[0] is oldest:  # else its client was forgotten meanwhile
+            if kept and kept[0] is oldest:  # otherwise its client was already evicted
                 del kept[0]
                 if not kept:
                     del self._earlier_of[oldest.client]
 
     def receipts(self) -> tuple[Receipt, ...]:
-        """Everything, for a snapshot."""
+        """Return all receipts, for a snapshot."""
         return (*(receipt for kept in self._earlier_of.values() for receipt in kept), *self._latest.values())
 
     def load(self, receipts: Iterable[Receipt]) -> None:
-        """Replace everything by what `receipts` returned."""
+        """Replace the table with the receipts from a snapshot."""
         self._latest.clear()
         self._earlier.clear()
         self._earlier_of.clear()

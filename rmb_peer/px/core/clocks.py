@@ -1,4 +1,4 @@
-"""The wall clocks of the members. They only date messages; no decision depends on them."""
+"""The members' wall clocks. They are used only for timestamps; consensus does not depend on them."""
 
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,7 @@
-"""Who should lead: a matter of connections alone (after the ballot leader election of Omni-Paxos, EuroSys 2023).
+"""Leader election based on connectivity alone (the ballot leader election of Omni-Paxos, EuroSys 2023).
 
-Every beat each member asks all voters. They answer with the ballot under which they lead or would lead, and whether a
-majority answered *them*. The highest such ballot leads. Safety never depends on this.
+On every heartbeat, each member polls all voters. Each voter responds with its candidate ballot and with whether it can
+reach a quorum itself. The highest ballot among the quorum-connected voters leads. Safety never depends on the election.
 """
 
 from collections.abc import Collection, Set
@@ -11,18 +11,18 @@ from rmb_peer.px.core.messages import Beaten
 from rmb_peer.px.core.quorum import is_majority
 
 PATIENCE = 3
-"""Who has answered none of so many rounds is gone: on a busy machine every process pauses for a tenth of a second."""
+"""Missed heartbeat rounds after which a member counts as unreachable. A busy machine may stall a process for 0.1 s."""
 
 
 class Election:
-    """What one member knows of the others' connections.
+    """One member's leader election state.
 
     Attributes:
         candidate: the ballot with which this member leads or would lead.
-        leader: the ballot that it follows.
-        round: number of the current round of questions.
-        reaches: a majority answered lately.
-        heard: who answered lately.
+        leader: the ballot that this member follows.
+        round: the number of the current heartbeat round.
+        reaches: whether a quorum has responded recently.
+        heard: the members that have responded recently.
     """
 
     def __init__(self, me: str) -> None:
@@ -35,17 +35,17 @@ class Election:
         self.heard: Set[str] = frozenset()
 
     def answered(self, member: str, beaten: Beaten) -> None:
-        """A member has answered."""
+        """Record a member's heartbeat response."""
         self._answers[member] = beaten
 
     def stands(self, ballot: Ballot) -> None:
-        """A member has begun to lead since its last answer: nobody else needs to stand."""
+        """Record that a member has started to lead with `ballot`, so that this member does not campaign too."""
         answer = self._answers.get(ballot.member)
         if answer is not None and answer.candidate < ballot:
             self._answers[ballot.member] = answer._replace(candidate=ballot)
 
     def end_round(self, voters: Collection[str], willing: bool, *, abstains: bool = False) -> bool:
-        """Judge the answers and begin the next round. Returns whether this member should stand now."""
+        """Evaluate the heartbeat responses and start the next round. Return whether this member should campaign now."""
         answers = {member: beaten for member, beaten in self._answers.items() if beaten.round > self.round - PATIENCE}
         self._answers = answers.copy()
         self.round += 1
@@ -54,9 +54,9 @@ class Election:
         reached, self.reaches = self.reaches, is_majority(voters, voting if abstains else {self._me, *voting})
         able = [answer.candidate for member, answer in answers.items() if answer.able and member in voters]
         if not self.reaches:
-            self.leader = max([self.leader, *able])  # we cannot judge who is gone, only hear who came
+            self.leader = max([self.leader, *able])  # without a quorum, only accept higher leaders
             return False
-        standing = willing and reached and self._me in voters  # others had a round to hear that we can lead
+        standing = willing and reached and self._me in voters  # peers had one round to learn that this member can lead
         top = max([*able, self.candidate] if standing else able, default=NO_BALLOT)
         if top > self.leader:
             self.leader = top
@@ -66,5 +66,5 @@ class Election:
         return False
 
     def rise(self, above: Ballot) -> None:
-        """Stand with a higher number in the next round."""
+        """Raise this member's candidate ballot above `above` for the next round."""
         self.candidate = Ballot(max(above.number, self.candidate.number) + 1, self._me)

@@ -1,24 +1,24 @@
-"""What a slot of the log can hold. Nobody changes these; frozen classes would take four times as long to make."""
+"""Log entry types. Treat them as immutable; frozen dataclasses would take four times as long to construct."""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 MESSAGE_OVERHEAD_BYTES = 48
 SUBMISSION_OVERHEAD_BYTES = 320
-"""What the objects take in memory, roughly: limits in bytes must hold for empty messages, too."""
+"""Approximate memory overhead per object, counted so that byte limits also apply to empty messages."""
 
 
 @dataclass(slots=True, unsafe_hash=True)
 class Submission:
-    """Consecutive messages of one client. They travel and are judged together, so that each costs next to nothing.
+    """Consecutive messages of one client, sent and deduplicated as a unit to keep the cost per message low.
 
     Attributes:
-        client: random bytes that the client has chosen for itself.
-        seq: of the first message; the client counts 1, 2, 3 …
-        data: the messages, one at least.
-        origin: the member that took them from the client.
-        last: the `seq` of the last message.
-        size_bytes: what counts against limits.
+        client: the client's self-chosen random id.
+        seq: the sequence number of the first message; each client counts from 1.
+        data: the messages; at least one.
+        origin: the member that received the messages from the client.
+        last: the sequence number of the last message.
+        size_bytes: the size that counts against limits.
     """
 
     client: bytes
@@ -34,7 +34,7 @@ class Submission:
         self.size_bytes = sum(map(len, self.data)) + MESSAGE_OVERHEAD_BYTES * count + SUBMISSION_OVERHEAD_BYTES
 
     def from_seq(self, seq: int) -> "Submission | None":
-        """The messages from this one on; None if it is not among them."""
+        """Return the part of this submission from sequence number `seq` on, or None if `seq` is outside its range."""
         if seq == self.seq:
             return self
         if not self.seq < seq <= self.last:
@@ -44,10 +44,10 @@ class Submission:
 
 @dataclass(slots=True, unsafe_hash=True)
 class Batch:
-    """Messages in their order, and the leader's clock, which informs and decides nothing.
+    """A log entry with ordered submissions and the leader's timestamp, which is informational only.
 
     Attributes:
-        encoded: the codec's: it keeps the bytes of this entry here, which go to the journal and to every member.
+        encoded: the codec's cache of this entry's bytes, which go to the journal and to every member.
     """
 
     messages: tuple[Submission, ...]
@@ -61,12 +61,12 @@ class Batch:
 
 
 class Configuration(NamedTuple):
-    """Who decides from the next slot on.
+    """A log entry that sets the voters from the next slot on.
 
     Attributes:
-        voters: in ascending order.
+        voters: member ids in ascending order.
         invited: names of members that become voters as soon as they have caught up.
-        recovers: not chosen, but written by an operator: it founds a new cluster on what an old one has left.
+        recovers: the entry was written by disaster recovery, not by consensus, and starts a new cluster.
     """
 
     voters: tuple[str, ...]
@@ -75,25 +75,25 @@ class Configuration(NamedTuple):
 
 
 class Nothing(NamedTuple):
-    """Fills a slot that a leader found empty below one that is not."""
+    """A no-op log entry, with which a new leader fills a hole in the log."""
 
 
 Entry: TypeAlias = Batch | Configuration | Nothing
 
 
 def size_bytes(entry: Entry) -> int:
-    """How much the messages of an entry hold."""
+    """Return the size of an entry's messages including overhead, or 0 if the entry is not a batch."""
     return entry.size_bytes if type(entry) is Batch else 0
 
 
 def member_id(name: str, storage: str) -> str:
-    """The identity of a member: its name, and the random id of its data folder.
+    """Return a member id, made of the member's name and the random id of its data directory.
 
-    A member that has lost its disk is another one: nobody counts its old votes, and it uses no ballot again (R9).
+    A member that has lost its disk gets a new id, so its old votes do not count and it never reuses a ballot (R9).
     """
     return f"{name}#{storage}"
 
 
 def name_of(member: str) -> str:
-    """The name that people have given to a member."""
+    """Return the name part of a member id, without the storage id."""
     return member.rpartition("#")[0] or member

@@ -1,4 +1,4 @@
-"""What goes into a member and what comes out, as immutable values, and the records of its journal."""
+"""The core's inputs (events), outputs (actions) and journal records, as immutable values."""
 
 from typing import NamedTuple, TypeAlias
 
@@ -7,17 +7,17 @@ from rmb_peer.px.core.entries import Entry, Submission
 from rmb_peer.px.core.messages import Message, Report
 from rmb_peer.px.core.state import Snapshot
 
-# --- records of the journal -------------------------------------------------------------------------------------------
+# --- journal records --------------------------------------------------------------------------------------------------
 
 
 class Promised(NamedTuple):
-    """The highest ballot that was promised."""
+    """Journal record of the highest promised ballot."""
 
     ballot: Ballot
 
 
 class Stored(NamedTuple):
-    """An accepted entry, or a chosen one with the ballot `FINAL`. Replaces what the slot held before."""
+    """Journal record of an accepted entry, or of a committed one if the ballot is `FINAL`. It overwrites the slot."""
 
     slot: int
     ballot: Ballot
@@ -25,20 +25,20 @@ class Stored(NamedTuple):
 
 
 class Marked(NamedTuple):
-    """Everything up to this slot is chosen, and stands in the journal before this record."""
+    """Journal record of the commit index: all slots up to `slot` are committed and stored before this record."""
 
     slot: int
 
 
 class Checkpoint(NamedTuple):
-    """Everything that a start needs of the records before this one: they may go as soon as it is durable.
+    """Journal record of the complete state. Once it is durable, all earlier records may be deleted.
 
     Attributes:
-        snapshot: what is chosen.
-        promised: the highest ballot that was promised.
-        accepted: what was accepted above the snapshot.
-        installed: the snapshot came from elsewhere, and later records make no sense without it. Any other checkpoint
-            only repeats the journal: it may be written at leisure, or never.
+        snapshot: the committed state.
+        promised: the highest promised ballot.
+        accepted: the entries accepted above the snapshot.
+        installed: the snapshot came from elsewhere, and later records depend on it. Any other checkpoint only
+            summarises the journal, so it may be written late or never.
     """
 
     snapshot: Snapshot
@@ -49,75 +49,75 @@ class Checkpoint(NamedTuple):
 
 Record: TypeAlias = Promised | Stored | Marked | Checkpoint
 
-# --- in ---------------------------------------------------------------------------------------------------------------
+# --- events -----------------------------------------------------------------------------------------------------------
 
 
 class Received(NamedTuple):
-    """A message came; the driver knows for certain that it is from `member`."""
+    """Event: a message arrived from `member`, whom the driver has authenticated."""
 
     member: str
     message: Message
 
 
 class Synced(NamedTuple):
-    """Every write up to the one with this token is durable."""
+    """Event: every write up to the one with this token is durable."""
 
     token: int
 
 
 class Linked(NamedTuple):
-    """A member can be reached. A `reader` does not want to vote."""
+    """Event: a member is connected. `reader` means that it does not want to become a voter."""
 
     member: str
     reader: bool = False
 
 
 class LeftOut(NamedTuple):
-    """The cluster is founded without the member of this name."""
+    """Event: the cluster is to be bootstrapped without the named member."""
 
     name: str
 
 
 class Compact(NamedTuple):
-    """The journal has grown enough for a `Checkpoint`."""
+    """Event: the journal has grown enough to write a `Checkpoint`."""
 
 
 class DiskFull(NamedTuple):
-    """Whether the disk has room for promises only."""
+    """Event: the disk became full (only promises can still be written), or has free space again."""
 
     full: bool
 
 
 class Unlinked(NamedTuple):
-    """A member cannot be reached any more."""
+    """Event: the last connection to a member was lost."""
 
     member: str
 
 
 class Submitted(NamedTuple):
-    """Local clients want their next messages in the order. They may ask again with the same `seq`, at any member."""
+    """Event: local clients submitted messages. A client may resubmit with the same `seq`, at any member."""
 
     messages: tuple[Submission, ...]
 
 
 class Read(NamedTuple):
-    """A local reader wants to see everything that was confirmed before this moment."""
+    """Event: a local client requested a linearizable read, identified by `query`."""
 
     query: int
 
 
 class Change(NamedTuple):
-    """An operator wants these voters from now on. It may be lost on the way to the leader: look, and ask again."""
+    """Event: an operator requested this set of voters. The request may be lost, so the caller must check and retry."""
 
     voters: tuple[str, ...]
 
 
 class Stopping(NamedTuple):
-    """This member is about to stop and gives the lead away."""
+    """Event: this member is shutting down and should transfer leadership."""
 
 
 class Verify(NamedTuple):
-    """Check the journal against the other voters before voting (R11). `strict`: it is suspected to be a copy."""
+    """Event: check the journal against the other voters before voting (R11). `strict`: a rollback is suspected."""
 
     strict: bool
 
@@ -126,18 +126,18 @@ Event: TypeAlias = (
     Verify | Received | Synced | Linked | Unlinked | LeftOut | Compact | DiskFull | Submitted | Read | Change | Stopping
 )
 
-# --- out --------------------------------------------------------------------------------------------------------------
+# --- actions ----------------------------------------------------------------------------------------------------------
 
 
 class Write(NamedTuple):
-    """Append records to the journal, in this order, and report `Synced(token)` when they are durable."""
+    """Action: append records to the journal in order, and report `Synced(token)` when they are durable."""
 
     records: tuple[Record, ...]
     token: int
 
 
 class Send(NamedTuple):
-    """Send a message as soon as the write with the token `after` is durable; at once if it is 0."""
+    """Action: send a message once the write with the token `after` is durable, or immediately if `after` is 0."""
 
     member: str
     message: Message
@@ -145,7 +145,7 @@ class Send(NamedTuple):
 
 
 class Deliver(NamedTuple):
-    """Hand out agreed messages. They have the numbers `first` to `last`, and the leader's time."""
+    """Action: deliver the committed messages numbered `first` to `last`, with the leader's timestamp."""
 
     first: int
     last: int
@@ -154,54 +154,54 @@ class Deliver(NamedTuple):
 
 
 class Load(NamedTuple):
-    """The state is this one now; the messages up to its number that were not handed out never will be."""
+    """Action: replace the state with a snapshot. Undelivered messages up to the snapshot's number are skipped."""
 
     snapshot: Snapshot
 
 
 class Agreed(NamedTuple):
-    """Each message has its number. 0: it is in the order, so long ago that its number is forgotten."""
+    """Action: acknowledge a committed submission with its message numbers; 0 where a number is no longer stored."""
 
     submission: Submission
     numbers: tuple[int, ...]
 
 
 class Busy(NamedTuple):
-    """Too much waits here; the messages were not taken."""
+    """Action: reject a submission because too many messages are pending at this member."""
 
     submission: Submission
 
 
 class Gap(NamedTuple):
-    """Messages cannot be taken before the client's message `expected`. 1: the client is not known (any more)."""
+    """Action: reject a submission because the sequence number `expected` must come first; 1 for an unknown client."""
 
     submission: Submission
     expected: int
 
 
 class AnswerRead(NamedTuple):
-    """The reader sees everything if it looks at the messages up to this number, or later."""
+    """Action: complete a linearizable read. Messages up to `number` include all those committed before the read."""
 
     query: int
     number: int
 
 
 class Fetch(NamedTuple):
-    """Send a member `Chosen` from the journal, from the slot `first` on; if that is gone, the next `Snapshot`."""
+    """Action: send a member `Chosen` entries from the journal, from slot `first` on, or a `Snapshot` if truncated."""
 
     member: str
     first: int
 
 
 class Diverged(NamedTuple):
-    """Another member has handed out something else up to this number: the disk or the memory of one is faulty."""
+    """Action: report that another member's log digest differs at `number`, which indicates faulty disk or memory."""
 
     member: str
     number: int
 
 
 class Rejected(NamedTuple):
-    """A message of this kind from another member was not handled."""
+    """Action: report that a message of type `kind` from another member was rejected."""
 
     member: str
     kind: str
@@ -209,13 +209,13 @@ class Rejected(NamedTuple):
 
 
 class RolledBack(NamedTuple):
-    """This voter has seen a vote of ours that the journal lacks. We abstain until `Verified`."""
+    """Action: report that the voter `witness` saw a vote missing from the journal. Voting pauses until `Verified`."""
 
     witness: str
 
 
 class Verified(NamedTuple):
-    """A suspect journal is complete again, as soon as the writes so far are durable."""
+    """Action: report that a suspect journal is complete again once the writes issued so far are durable."""
 
 
 Action: TypeAlias = (

@@ -1,4 +1,4 @@
-"""What a member does for whoever leads: promise, accept, learn what is chosen, and pass it on."""
+"""The follower role: promises ballots, accepts proposals, learns committed entries and serves them to other members."""
 
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.acceptor import AHEAD_MAX
@@ -15,7 +15,7 @@ CHOSEN_BYTES_MAX = 1 << 20
 
 
 class Follower:
-    """Handles the messages of leaders, our own included."""
+    """Handler of the messages that a leader sends, including those from this member's own leader role."""
 
     def __init__(self, replica: Replica, leader: Leader, service: Service, outbox: Outbox) -> None:
         self._replica = replica
@@ -24,7 +24,7 @@ class Follower:
         self._out = outbox
 
     def on_prepare(self, sender: str, message: msg.Prepare) -> None:
-        """R1."""
+        """Promise the ballot and report the uncommitted entries, or refuse if a higher ballot is promised (R1)."""
         acceptor = self._replica.acceptor
         records = acceptor.promise(message.ballot)
         if records is None:
@@ -38,7 +38,7 @@ class Follower:
             self._service.turn_to(sender)
 
     def on_accept(self, sender: str, message: msg.Accept) -> None:
-        """R2."""
+        """Store and acknowledge the proposed entries, or refuse if a higher ballot is promised (R2)."""
         acceptor = self._replica.acceptor
         ballot, first, entries, mark = message
         self._decided(sender, ballot, mark)
@@ -59,16 +59,18 @@ class Follower:
             self._out.answer(sender, msg.Accepted(ballot, first, last))
 
     def _may_change(self, slot: int, configuration: Configuration) -> bool:
-        """Who accepts a configuration has everything below it, so that the former voters are not needed any more.
+        """Return whether this member may accept a configuration entry for `slot`.
 
-        The first one is accepted only by who is on it: a member whose disk was replaced since then is not (R9).
+        All earlier slots must be committed here, so that the previous voters are no longer needed. The first
+        configuration is accepted only by members that it lists, which excludes a member whose disk has been replaced
+        (R9).
         """
         if slot == 1:
             return self._replica.me in configuration.voters
         return self._replica.acceptor.mark >= slot - 1
 
     def on_decided(self, sender: str, message: msg.Decided) -> None:
-        """R5."""
+        """Advance to the leader's commit index, and request any entries that are missing (R5)."""
         self._decided(sender, message.ballot, message.mark)
 
     def _decided(self, sender: str, ballot: Ballot, mark: int) -> None:
@@ -79,7 +81,7 @@ class Follower:
             self._replica.want(sender)
 
     def on_want(self, sender: str, message: msg.Want) -> None:
-        """Another member lacks what is chosen."""
+        """Send a lagging member the committed entries that it requested, from memory or from the journal."""
         entries = self._replica.acceptor.chosen(message.first)
         if entries is None:
             self._out.act(Fetch(sender, message.first))
@@ -95,7 +97,7 @@ class Follower:
             self._out.tell(sender, msg.Chosen(message.first, tuple(fitting)))
 
     def on_chosen(self, sender: str, message: msg.Chosen) -> None:
-        """The answer to our own question."""
+        """Store and apply committed entries received during catch-up, and request more if still behind."""
         before = self._replica.acceptor.mark
         for slot, entry in enumerate(message.entries, message.first):
             if slot == self._replica.acceptor.mark + 1:
@@ -105,7 +107,7 @@ class Follower:
             self._replica.want_more(sender)
 
     def on_snapshot(self, sender: str, message: Snapshot) -> None:
-        """The answer when the entries are gone. Nobody can tell whether they are what we have proposed (R5)."""
+        """Install a newer snapshot, and step down: it may conflict with this member's own proposals (R5)."""
         if message.slot > self._replica.acceptor.mark and message.number >= self._replica.state.number:
             self._leader.resign()
             self._replica.install(message)

@@ -1,16 +1,16 @@
-"""When the next beat is due. A cluster in which nothing happens, and everybody answers, beats less often."""
+"""Heartbeat scheduling. An idle cluster in which all members respond sends heartbeats less often."""
 
 from collections.abc import Iterable
 
 CALM_BEATS = 15
-"""Without anything but beats; longer than anything waits before it is repeated."""
+"""Heartbeats without other traffic after which a member counts as idle. Longer than every retransmission timeout."""
 
 REST_BEATS = 5
-"""From one beat of a resting member to the next. With the four of an election it is less than ten."""
+"""Heartbeat interval of an idle member, in normal intervals. With the four of an election, failover takes under ten."""
 
 
 class Rhythm:
-    """Safety never depends on this, and no client waits longer for it: whatever happens ends the rest."""
+    """Heartbeat timer that slows down when idle. Any activity restores the normal rate; safety never depends on it."""
 
     def __init__(self, beat_s: float) -> None:
         self._beat_s = beat_s
@@ -19,19 +19,19 @@ class Rhythm:
         self._silent: set[str] = set()
 
     def deadline(self) -> float:
-        """Of the next beat."""
+        """Return the monotonic time at which the next heartbeat is due."""
         rests = self._calm > CALM_BEATS and not self._silent
         return self._last_s + self._beat_s * (REST_BEATS if rests else 1)
 
     def beat(self, now_s: float, asked: Iterable[str]) -> None:
-        """A round begins."""
+        """Record the start of a heartbeat round, and the members that were polled."""
         self._calm = 0 if self._silent else self._calm + 1
         self._last_s, self._silent = now_s, set(asked)
 
     def answered(self, member: str) -> None:
-        """A member has answered this round: it is well, and knows what we know."""
+        """Record that a member responded in this round, is healthy and has the same commit index."""
         self._silent.discard(member)
 
     def stir(self) -> None:
-        """Something else than a beat has happened."""
+        """Record activity other than heartbeats, which restores the normal heartbeat rate."""
         self._calm = 0

@@ -1,4 +1,4 @@
-"""What a member does to lead: both phases, changes of the voters, and repeating what may be lost."""
+"""The leader role: both Paxos phases, membership changes and retransmission."""
 
 from collections.abc import Callable, Iterable
 
@@ -14,15 +14,15 @@ from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.submissions import Queue
 
 OPEN_MAX = 8
-"""Batches that are proposed and not yet chosen."""
+"""Maximum number of batches that are proposed but not yet committed (the pipeline depth)."""
 
 
 class Leader:
-    """Holds the ballot that this member leads with, or tries to.
+    """The leader role of a member, active while the member leads or campaigns.
 
     Attributes:
-        proposer: None while this member follows.
-        queue: messages that are not proposed yet.
+        proposer: the state of the current ballot; None while this member follows.
+        queue: submissions that are not yet proposed.
     """
 
     def __init__(self, replica: Replica, outbox: Outbox, clock_ms: Callable[[], int]) -> None:
@@ -39,7 +39,7 @@ class Leader:
     # --- first phase --------------------------------------------------------------------------------------------------
 
     def stand(self) -> None:
-        """Begin a first phase with a ballot that was never used (R6). Always safe, whoever leads."""
+        """Campaign for leadership: start Paxos phase 1 with a fresh ballot (R6). This is safe at any time."""
         election = self._replica.election
         highest = max(self._highest_seen, self._replica.acceptor.promised)
         if election.candidate <= highest:
@@ -51,48 +51,48 @@ class Leader:
         self._prepare(self.proposer)
 
     def _prepare(self, proposer: Proposer) -> None:
-        """Ask for the promises that are missing. Our own must be durable before anybody hears of the ballot (R6)."""
+        """Send `Prepare` to voters that have not promised. The leader's own promise is made durable first (R6)."""
         wanted = dict.fromkeys((self._replica.me, *self._replica.voters()))
         for proposal in proposer.open.values():
             if type(proposal.entry) is Configuration:
-                wanted.update(dict.fromkeys(proposal.entry.voters))  # early, so that a change costs no round (R7)
+                wanted.update(dict.fromkeys(proposal.entry.voters))  # early, to save a round (R7)
         message = msg.Prepare(proposer.ballot)
         for voter in wanted:
             if voter == self._replica.me and voter not in proposer.promised_by:
-                self._out.tell(voter, message)  # writes our promise, so that the others' messages wait for it
+                self._out.tell(voter, message)  # writes the own promise, for which the other messages wait
             elif voter not in proposer.promised_by:
                 self._out.answer(voter, message)
 
     def resign(self) -> None:
-        """The ballot, if there is one, proposes nothing any more."""
+        """Step down: abandon the current ballot, the queued submissions and any planned membership change."""
         self.proposer = None
         self._membership.change = None
         self._membership.spared.clear()
         self.queue.clear()
 
     def resign_below(self, ballot: Ballot) -> None:
-        """A higher ballot was promised somewhere."""
+        """Record that `ballot` was promised somewhere, and step down if the current ballot is lower."""
         self._highest_seen = max(self._highest_seen, ballot)
         if self.proposer is not None and self.proposer.ballot < ballot:
             self.resign()
 
     def stand_higher(self) -> None:
-        """This member should lead, but its ballot is spent: the next round has a new one."""
+        """Raise the candidate ballot for the next round, because this member should lead but has used its ballot."""
         self._replica.election.rise(max(self._highest_seen, self._replica.acceptor.promised))
 
     def on_promise(self, sender: str, message: msg.Promise) -> None:
-        """Somebody follows."""
+        """Record a promise for the current ballot, and request committed entries if the sender is ahead."""
         if self.proposer is not None and self.proposer.ballot == message.ballot:
             self.proposer.promise(sender, message)
             if message.mark > self._replica.acceptor.mark:
                 self._replica.want(sender)
 
     def on_refuse(self, sender: str, message: msg.Refuse) -> None:
-        """Somebody follows another one."""
+        """Step down if the sender has promised a higher ballot."""
         self.resign_below(message.promised)
 
     def leads(self) -> bool:
-        """R3: a majority of those who vote on the next slot has promised. For the first slot everybody (R9)."""
+        """Return whether a quorum of voters has promised the current ballot (R3). Bootstrap needs all members (R9)."""
         if self.proposer is None:
             return False
         if self._replica.state.configuration is None:
@@ -100,13 +100,13 @@ class Leader:
         return is_majority(self._replica.voters(), self.proposer.promised_by)
 
     def is_ready(self) -> bool:
-        """Whether this leader knows everything that was ever confirmed."""
+        """Return whether this member leads and has committed every entry that earlier leaders may have committed."""
         return self.proposer is not None and self.leads() and self.proposer.is_ready(self._replica.acceptor.mark)
 
     # --- second phase -------------------------------------------------------------------------------------------------
 
     def propose(self) -> None:
-        """Propose as much as the rules and the limits allow, and tell how far everything is chosen."""
+        """Propose as many entries as the rules and limits allow, and announce the commit index."""
         while self._may_have_news() and self.leads() and not self._replica.disk_is_full:
             proposer, mark = self.proposer, self._replica.acceptor.mark
             assert proposer is not None
@@ -117,13 +117,13 @@ class Leader:
             if entry is None:
                 entry = self._new_entry(slot, len(proposer.open))
             if entry is None or (type(entry) is Configuration and proposer.open):
-                break  # a configuration comes alone: who accepts it must have everything below
+                break  # a configuration is proposed alone: acceptors must have committed all earlier slots
             proposer.propose(slot, entry, self._replica.now_s)
             self._send(proposer, slot, entry, self._audience())
         self._tell_mark()
 
     def _may_have_news(self) -> bool:
-        """A short cut: after most events there is nothing to propose."""
+        """Return whether there may be anything to propose. This is a fast check; after most events there is nothing."""
         proposer = self.proposer
         return proposer is not None and bool(self.queue or self._membership.change or proposer.is_bound())
 
@@ -134,7 +134,7 @@ class Leader:
             return None
         if self._membership.change is not None:
             if already_open:
-                return None  # else a busy leader would never get to it
+                return None  # drain the pipeline, or a busy leader would never propose the change
             change, self._membership.change = self._membership.change, None
             return change
         if not self.queue or self._lets_batch_grow():
@@ -142,11 +142,11 @@ class Leader:
         return Batch(self.queue.batch(), self._clock_ms())
 
     def _lets_batch_grow(self) -> bool:
-        """While the disk is busy, what arrives forms the next batch. Nothing else depends on that."""
+        """Return whether to delay the next batch because a disk write is in progress (group commit)."""
         return self._out.is_writing()
 
     def _audience(self) -> dict[str, None]:
-        """Voters that are not far behind, and readers that keep up."""
+        """Return the members that receive proposals: voters that are not far behind, and non-voters that keep up."""
         audience = dict.fromkeys(self._replica.voters())
         for member in self._replica.links:
             if member in self._membership.spared:
@@ -162,7 +162,7 @@ class Leader:
             self._out.tell(member, message)
 
     def _tell_mark(self) -> None:
-        """Where no proposal carries the mark."""
+        """Send `Decided` to the followers if no proposal has carried the current commit index."""
         mark = self._replica.acceptor.mark
         if self.proposer is not None and mark > self._told_mark:
             self._told_mark = mark
@@ -172,7 +172,7 @@ class Leader:
                     self._out.tell(member, message)
 
     def on_accepted(self, sender: str, message: msg.Accepted) -> None:
-        """R4."""
+        """Count a vote, and commit in slot order each entry that a quorum has accepted (R4)."""
         proposer, acceptor = self.proposer, self._replica.acceptor
         if proposer is None:
             return
@@ -190,10 +190,10 @@ class Leader:
                 self._replica.learn(entry)
 
     def learned(self, slot: int, entry: Entry) -> None:
-        """Another member knows what is chosen in a slot.
+        """Close the proposal for a slot that another member reports as committed, and step down if the entries differ.
 
-        If we have proposed something else there, another leader came after us. We must resign before we tell this mark:
-        members would take what they accepted from us for the chosen entry (R5).
+        A different entry means that a later leader exists. This member must step down before announcing the new commit
+        index, or followers would treat its proposal as the committed entry (R5).
         """
         proposal = self.proposer.open.pop(slot, None) if self.proposer is not None else None
         if proposal is not None and proposal.entry != entry:
@@ -207,7 +207,7 @@ class Leader:
             self.hand_over()
 
     def hand_over(self) -> None:
-        """Give the lead away, to the voter that knows most."""
+        """Transfer leadership to the reachable voter with the highest commit index, and step down."""
         self._tell_mark()
         replica = self._replica
         others = [voter for voter in replica.voters() if voter in replica.marks and voter in replica.election.heard]
@@ -215,10 +215,13 @@ class Leader:
             self._out.tell(max(others, key=replica.marks.__getitem__), msg.TakeOver())
         self.resign()
 
-    # --- every beat ---------------------------------------------------------------------------------------------------
+    # --- every heartbeat ----------------------------------------------------------------------------------------------
 
     def repeat(self) -> None:
-        """What was not answered may be lost."""
+        """Retransmit unanswered `Prepare` and `Accept` messages, and check for membership changes.
+
+        Runs every heartbeat.
+        """
         proposer = self.proposer
         if proposer is None:
             return
@@ -237,6 +240,6 @@ class Leader:
                 self._send(proposer, slot, proposal.entry, missing)
 
     def on_reconfigure(self, sender: str, message: msg.Reconfigure) -> None:
-        """An operator somewhere wants other voters."""
+        """Handle an operator's request to change the voters, if this member leads."""
         if self.leads():
             self._membership.wish(sender, frozenset(message.voters))

@@ -1,6 +1,6 @@
-"""The messages of the original px: one JSON object, ended by a carriage return.
+"""The wire format of the original px: JSON objects, each terminated by a carriage return.
 
-It pings its peers, and has a Paxos of its own that loses votes. We answer the first and never the second.
+The original px pings its peers, and runs its own Paxos, which loses votes. Members respond to the pings only.
 """
 
 import json
@@ -21,21 +21,21 @@ PAXOS = (
 
 
 class Ping(NamedTuple):
-    """Are you there? `message` is free text that nobody reads."""
+    """A liveness probe of the original px. `message` is free text and is ignored."""
 
     seqnum: int
     message: str
 
 
 class Pong(NamedTuple):
-    """The answer, with the same number."""
+    """The response to a `Ping`, with the same sequence number."""
 
     seqnum: int
     message: str
 
 
 class OwnPaxos(NamedTuple):
-    """A message of its Paxos, of this kind."""
+    """A Paxos message of the original px. Only its type is decoded."""
 
     kind: str
 
@@ -44,7 +44,7 @@ Content: TypeAlias = Ping | Pong | OwnPaxos
 
 
 class GuestMessage(NamedTuple):
-    """What one node says to another; nothing proves the names."""
+    """A message to or from a node of the original px. The sender and receiver names are not authenticated."""
 
     sender: str
     receiver: str
@@ -52,14 +52,14 @@ class GuestMessage(NamedTuple):
 
 
 class NotUnderstood(ValueError):
-    """The original skips such a message, too."""
+    """A message is not valid in the original px's wire format. The original px also skips such messages."""
 
 
 def encode(message: GuestMessage) -> bytes:
-    """The bytes that the original writes.
+    """Encode a ping or pong exactly as the original px does.
 
     Raises:
-        NotUnderstood: messages of its Paxos are read, never written.
+        NotUnderstood: the message is a Paxos message, which can only be decoded.
     """
     sender, receiver, content = message
     if isinstance(content, OwnPaxos):
@@ -69,10 +69,10 @@ def encode(message: GuestMessage) -> bytes:
 
 
 def decode(data: bytes) -> GuestMessage:
-    """A message without its end.
+    """Decode one message of the original px, without its terminator.
 
     Raises:
-        NotUnderstood: it is none.
+        NotUnderstood: the bytes are not a valid message.
     """
     try:
         body = json.loads(data.decode(), object_pairs_hook=_object, parse_constant=_no_constant)
@@ -94,12 +94,12 @@ def _content(kind: str, fields: Any) -> Content:
     seqnum, message = _fields(fields, "seqnum", "message")
     if type(seqnum) is not int or not 0 <= seqnum <= SEQNUM_MAX or not isinstance(message, str):
         raise NotUnderstood("a field has the wrong type")
-    message.encode()  # a lone surrogate is no text
+    message.encode()  # rejects lone surrogates
     return Ping(seqnum, message) if kind == "Ping" else Pong(seqnum, message)
 
 
 def _fields(body: Any, *names: str) -> list[Any]:
-    """The fields of an object, which may have others; or of its short form, an array."""
+    """Return the named fields of a JSON object, ignoring others, or the items of the equivalent JSON array."""
     if isinstance(body, list) and len(body) == len(names):
         return body
     if not isinstance(body, dict) or not body.keys() >= set(names):
@@ -119,10 +119,10 @@ def _no_constant(name: str) -> None:
 
 
 class Splitter:
-    """Cuts a stream into messages. What is too long is skipped up to its end.
+    """Incremental parser for a stream of original px messages. It skips oversized messages.
 
     Attributes:
-        invalid: the number of lines that were not messages.
+        invalid: the number of lines that were not valid messages.
     """
 
     def __init__(self, bytes_max: int = BYTES_MAX, invalid_max: float = inf) -> None:
@@ -134,7 +134,7 @@ class Splitter:
         self._skips = False
 
     def feed(self, data: bytes) -> list[GuestMessage]:
-        """The messages that are whole now and can be understood."""
+        """Return the valid messages that `data` completes."""
         *whole, self._rest = (self._rest + data).split(END)
         messages = []
         for text in whole:

@@ -1,6 +1,7 @@
-"""One member of a cluster: routes events to its parts, and judges every beat who should lead.
+"""The state machine of one cluster member: routes events to the roles, and runs the election on every heartbeat.
 
-No I/O, clock or randomness of its own: the driver reports events with the time and carries out the actions in order.
+It has no I/O, clock or randomness. The driver passes in events with the time, and executes the returned actions in
+order.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Set
@@ -22,15 +23,15 @@ from rmb_peer.px.core.service import Service
 from rmb_peer.px.core.state import Snapshot
 
 STUCK_BEATS = 10
-"""A disk that has not answered for so long keeps a member from leading."""
+"""Heartbeats for which a disk write may be pending before the member becomes ineligible to lead."""
 
 
 class Member:
-    """The state of one member.
+    """The consensus state machine of one member.
 
     Attributes:
-        me: see `member_id`.
-        replica: the log and what is known of the others, to look at.
+        me: this member's id; see `member_id`.
+        replica: the log and the view of the other members, for inspection.
         admission: the filter for messages of other members.
         clocks: the members' wall clocks.
         rejoin: the check of the journal against the other voters.
@@ -39,15 +40,15 @@ class Member:
     def __init__(
         self, me: str, names: Set[str], clock_ms: Callable[[], int], beat_s: float = 0.1, *, life: int = 0
     ) -> None:
-        """Begin blank.
+        """Create a member with empty state.
 
         Args:
-            me: our identity, with the random id of our storage.
-            names: all members that found the cluster, this one included.
-            clock_ms: the time that batches are stamped with; it decides nothing.
-            beat_s: how often connections are judged; one value for the whole cluster.
-            life: a random number below 2**62, another one after each start: an answer to a question that was asked
-                before a restart must not pass for a new one.
+            me: the member id, which includes the random storage id.
+            names: all initial members of the cluster, including this one.
+            clock_ms: the wall clock, used only to timestamp batches.
+            beat_s: the heartbeat interval, which must be the same in the whole cluster.
+            life: a random incarnation number below 2**62, new for each start, so that responses to requests from before
+                a restart are not mistaken for current ones.
         """
         self.me = me
         self._beat_s = beat_s
@@ -86,10 +87,10 @@ class Member:
             msg.Reconfigure: leader.on_reconfigure,
         }
 
-    # --- what the driver calls ----------------------------------------------------------------------------------------
+    # --- driver interface ---------------------------------------------------------------------------------------------
 
     def restore(self, records: Iterable[ev.Record]) -> Iterator[ev.Deliver | ev.Load]:
-        """Take the journal again, before anything else. Yields what had been agreed."""
+        """Replay the journal, and yield the committed messages and snapshots. Call this before any other method."""
         acceptor = self.replica.acceptor
         for record in records:
             if type(record) is ev.Checkpoint:
@@ -101,14 +102,11 @@ class Member:
         self._out.restored(acceptor.mark)
 
     def handle(self, event: ev.Event, now_s: float) -> list[ev.Action]:
-        """Take one event.
+        """Process one event, and return the actions that the driver must execute, in order.
 
         Args:
-            event: what happened.
-            now_s: a monotonic clock.
-
-        Returns:
-            what the driver must do, in this order.
+            event: the event.
+            now_s: the monotonic time.
         """
         self.replica.now_s = now_s
         if type(event) is not ev.Received or type(event.message) not in (msg.Beat, msg.Beaten):
@@ -154,11 +152,11 @@ class Member:
                 self._leader.hand_over()
 
     def deadline(self) -> float:
-        """When to call `expire`; every event may change it."""
+        """Return the monotonic time at which to call `expire`. Every event may change it."""
         return self._rhythm.deadline()
 
     def expire(self, now_s: float) -> list[ev.Action]:
-        """The time of the deadline has come."""
+        """Run the heartbeat if it is due, and return the actions that the driver must execute."""
         self.replica.now_s = now_s
         if now_s >= self.deadline():
             self._beat()
@@ -166,7 +164,7 @@ class Member:
 
     @property
     def leads(self) -> bool:
-        """Whether a majority has promised to follow this member, as far as it knows."""
+        """Whether a quorum has promised this member's ballot, as far as this member knows."""
         return self._leader.leads()
 
     # --- routing ------------------------------------------------------------------------------------------------------
@@ -194,10 +192,10 @@ class Member:
         self._service.answer_reads()
         return self._out.take(self.replica.acceptor.mark, self.replica.now_s)
 
-    # --- who leads ----------------------------------------------------------------------------------------------------
+    # --- leader election ----------------------------------------------------------------------------------------------
 
     def _willing(self) -> bool:
-        """Whether this member could lead well: its disk answers, and it knows nearly everything that is chosen."""
+        """Return whether this member may lead: it votes, its disk is healthy and its log is nearly current."""
         replica = self.replica
         stuck = replica.disk_is_full or self._out.disk_is_stuck(replica.now_s, STUCK_BEATS * self._beat_s)
         behind = max(replica.marks.values(), default=0) - replica.acceptor.mark

@@ -1,4 +1,4 @@
-"""Which configuration a leader should propose next. New voters follow first, so that they cannot take the majority."""
+"""Planning of membership changes. New voters must catch up first, so that a change cannot cost the quorum."""
 
 from collections.abc import Iterable
 
@@ -10,15 +10,15 @@ from rmb_peer.px.core.replica import Replica
 FAR_SLOTS = 8 * AHEAD_MAX
 
 WISH_S = 5.0
-"""So long a wish counts towards a majority; its member repeats it."""
+"""How long a membership change request counts towards a majority of requests. The requesting member repeats it."""
 
 
 class Membership:
-    """Changes of the voters, by an operator's wish or because a member is back with an empty disk.
+    """Planner of voter changes, on an operator's request or when a member returns with an empty disk.
 
     Attributes:
-        change: to be proposed as soon as nothing else is open.
-        spared: members that are too far behind to accept anything, and that the majority can do without.
+        change: the configuration to propose as soon as no other proposal is in flight.
+        spared: members that get no proposals, because they are too far behind and the quorum does not need them.
     """
 
     def __init__(self, replica: Replica) -> None:
@@ -29,12 +29,12 @@ class Membership:
         self._wishes: dict[str, tuple[frozenset[str], float]] = {}
 
     def keeps_up(self, member: str) -> bool:
-        """Whether a member had nearly everything when it last answered."""
+        """Return whether a member's last reported commit index is close to the leader's."""
         mark = self._replica.marks.get(member)
         return member == self._replica.me or (mark is not None and mark >= self._marks_at_beats[0] - AHEAD_MAX)
 
     def wish(self, member: str, voters: frozenset[str]) -> None:
-        """The operator of a member wants these voters."""
+        """Record a member's request for new voters, and plan the change if enough members have requested it."""
         replica = self._replica
         self._wishes = {one: wish for one, wish in self._wishes.items() if replica.now_s < wish[1]}
         self._wishes[member] = (voters, replica.now_s + WISH_S)
@@ -43,7 +43,7 @@ class Membership:
             self._plan(voters)
 
     def _plan(self, voters: Iterable[str], invited: Iterable[str] = ()) -> None:
-        """Let these members vote, if the new ones and a majority keep up. Else it has to be wished again."""
+        """Schedule a change to these voters if all new ones and a quorum are caught up. Otherwise drop the request."""
         wanted = Configuration(tuple(sorted(set(voters))), tuple(sorted(invited)))
         able = set(filter(self.keeps_up, wanted.voters))
         new = set(wanted.voters).difference(self._replica.voters())
@@ -51,7 +51,7 @@ class Membership:
             self.change = wanted
 
     def beat(self) -> None:
-        """Admit a member that has lost its disk, or that a recovery has invited."""
+        """Update `spared`, and plan to add a voter that has lost its disk or was invited by a recovery."""
         replica, configuration = self._replica, self._replica.state.configuration
         self._marks_at_beats = (self._marks_at_beats[1], replica.acceptor.mark)
         least, heard = self._marks_at_beats[0] - FAR_SLOTS, replica.election.heard

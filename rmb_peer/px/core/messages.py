@@ -1,4 +1,4 @@
-"""What members send to each other. Their order does not matter, and each may be lost or come twice."""
+"""The protocol messages between members. Any of them may be reordered, lost or duplicated."""
 
 from typing import NamedTuple, TypeAlias
 
@@ -8,13 +8,13 @@ from rmb_peer.px.core.state import Snapshot
 
 
 class Prepare(NamedTuple):
-    """First phase: promise this ballot."""
+    """Paxos phase 1a: a request to promise this ballot."""
 
     ballot: Ballot
 
 
 class Report(NamedTuple):
-    """An entry that a member has accepted, and in which ballot."""
+    """An accepted entry, with its slot and the ballot in which it was accepted."""
 
     slot: int
     ballot: Ballot
@@ -22,12 +22,12 @@ class Report(NamedTuple):
 
 
 class Promise(NamedTuple):
-    """The sender accepts nothing below this ballot any more (R1).
+    """Paxos phase 1b: the sender will accept no lower ballot (R1).
 
     Attributes:
-        ballot: the one of `Prepare`.
-        mark: the sender knows what is chosen up to this slot; about these slots it reports nothing (R8).
-        accepted: what it has accepted above the mark.
+        ballot: the ballot of the `Prepare`.
+        mark: the sender's commit index; slots up to it are not reported (R8).
+        accepted: the entries that the sender has accepted above its commit index.
     """
 
     ballot: Ballot
@@ -36,19 +36,19 @@ class Promise(NamedTuple):
 
 
 class Refuse(NamedTuple):
-    """The sender has promised this higher ballot."""
+    """Rejection of a ballot, because the sender has promised the higher ballot `promised`."""
 
     promised: Ballot
 
 
 class Accept(NamedTuple):
-    """Second phase: accept these entries in consecutive slots.
+    """Paxos phase 2a: a request to accept entries in consecutive slots.
 
     Attributes:
-        ballot: the leader's.
-        first: slot of the first entry.
-        entries: the proposals.
-        mark: the leader knows what is chosen up to this slot.
+        ballot: the leader's ballot.
+        first: the slot of the first entry.
+        entries: the proposed entries.
+        mark: the leader's commit index.
     """
 
     ballot: Ballot
@@ -58,7 +58,7 @@ class Accept(NamedTuple):
 
 
 class Accepted(NamedTuple):
-    """The sender has these slots on its disk, with this ballot (R2)."""
+    """Paxos phase 2b: the sender has durably accepted the slots `first` to `last` in this ballot (R2)."""
 
     ballot: Ballot
     first: int
@@ -66,46 +66,46 @@ class Accepted(NamedTuple):
 
 
 class Decided(NamedTuple):
-    """The leader of this ballot knows what is chosen up to the mark (R5)."""
+    """Commit notification: `mark` is the commit index of this ballot's leader (R5)."""
 
     ballot: Ballot
     mark: int
 
 
 class Want(NamedTuple):
-    """Send what is chosen from this slot on."""
+    """Catch-up request for the committed entries from slot `first` on."""
 
     first: int
 
 
 class Chosen(NamedTuple):
-    """Chosen entries of consecutive slots."""
+    """Catch-up response: committed entries of consecutive slots, starting at `first`."""
 
     first: int
     entries: tuple[Entry, ...]
 
 
 class Beat(NamedTuple):
-    """Are you there? A `recall` other than 0 also requests `Recalled` with that token."""
+    """Heartbeat request. A non-zero `recall` also requests a `Recalled` message with that token."""
 
     round: int
     recall: int = 0
 
 
 class Beaten(NamedTuple):
-    """I am here.
+    """Heartbeat response, with the sender's election state and progress.
 
     Attributes:
-        round: that of `Beat`.
+        round: the round of the `Beat`.
         candidate: the ballot with which the sender leads or would lead.
-        able: a majority answered the sender's last round, and nothing keeps it from leading.
-        mark: the sender knows what is chosen up to this slot.
-        number: the last message it has handed out.
+        able: the sender reached a quorum in its last round and is eligible to lead.
+        mark: the sender's commit index.
+        number: the number of the last message that the sender delivered.
         digest: the running hash up to that message.
         time_ms: the sender's wall clock; 0 from older releases.
-        seen_ballot: the highest that the sender has seen the receiver promise.
-        seen_slot: the highest that it has seen the receiver accept.
-        abstains: the sender does not vote at the moment (R11).
+        seen_ballot: the highest ballot that the sender has seen the receiver promise.
+        seen_slot: the highest slot that the sender has seen the receiver accept.
+        abstains: the sender currently does not vote (R11).
     """
 
     round: int
@@ -121,7 +121,7 @@ class Beaten(NamedTuple):
 
 
 class Recalled(NamedTuple):
-    """The sender's promise, mark and votes above it, for a member that checks its journal (R11)."""
+    """The sender's promise, commit index and uncommitted entries, for a member that verifies its journal (R11)."""
 
     token: int
     promised: Ballot
@@ -130,52 +130,52 @@ class Recalled(NamedTuple):
 
 
 class Submit(NamedTuple):
-    """Messages of clients, for the leader. `passed_on`: by a member that does not lead either."""
+    """Client submissions sent to the leader. `passed_on` means that a non-leader has already forwarded them once."""
 
     messages: tuple[Submission, ...]
     passed_on: bool = False
 
 
 class Expected(NamedTuple):
-    """The leader cannot take a message of this client before the one with this number."""
+    """The leader's report of a gap in a client's submissions: it expects the sequence number `seq` next."""
 
     client: bytes
     seq: int
 
 
 class AskMark(NamedTuple):
-    """What is chosen at least by now? For readers at members that do not lead."""
+    """ReadIndex request: asks the leader for its commit index, for a linearizable read."""
 
     token: int
 
 
 class MarkIs(NamedTuple):
-    """The answer: whoever has applied this slot sees everything that was confirmed before the question."""
+    """ReadIndex response: a member that has applied slot `mark` sees everything committed before the request."""
 
     token: int
     mark: int
 
 
 class Confirm(NamedTuple):
-    """Is this still the highest ballot that you have promised?"""
+    """Leadership check for ReadIndex: asks whether `ballot` is still the highest that the receiver has promised."""
 
     ballot: Ballot
     round: int
 
 
 class Confirmed(NamedTuple):
-    """It is."""
+    """Positive response to `Confirm`: `ballot` is still the highest that the sender has promised."""
 
     ballot: Ballot
     round: int
 
 
 class TakeOver(NamedTuple):
-    """The leader stops, and asks the receiver to stand."""
+    """Leadership transfer: the leader steps down and asks the receiver to campaign."""
 
 
 class Reconfigure(NamedTuple):
-    """An operator wants these voters; for the leader."""
+    """An operator's request to change the voters, sent to the leader."""
 
     voters: tuple[str, ...]
 

@@ -1,4 +1,4 @@
-"""What a member wants done, and the order between its disk and its messages."""
+"""The buffer for a member's actions, which orders outgoing messages after the disk writes that they depend on."""
 
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -8,10 +8,10 @@ from rmb_peer.px.core.messages import Message
 
 
 class Outbox:
-    """Collects the actions of one event. No message leaves before what it claims is on the disk."""
+    """Collector of the actions of one event. A message is sent only after the state that it reports is durable."""
 
     def __init__(self, me: str, handle: Callable[[str, Message], None]) -> None:
-        """`handle` takes a message that this member sends to itself."""
+        """Create an empty outbox. `handle` receives the messages that this member sends to itself."""
         self._me = me
         self._handle = handle
         self._actions: list[Action] = []
@@ -23,18 +23,18 @@ class Outbox:
         self._to_myself: deque[tuple[int, Message]] = deque()
 
     def act(self, action: Action) -> None:
-        """Anything but a write or a message."""
+        """Queue an action other than a write or a send."""
         self._actions.append(action)
 
     def tell(self, member: str, message: Message) -> None:
-        """Send what claims nothing about our disk."""
+        """Send a message immediately, without waiting for pending disk writes."""
         if member == self._me:
             self._handle(member, message)
         else:
             self._actions.append(Send(member, message))
 
     def answer(self, member: str, message: Message) -> None:
-        """Send as soon as everything written so far is durable. Our own votes wait like those for others."""
+        """Send a message once all writes so far are durable. Messages to this member itself wait too."""
         after = self._written + 1 if self._records else self._written if self.is_writing() else 0
         if not after:
             self.tell(member, message)
@@ -44,41 +44,41 @@ class Outbox:
             self._actions.append(Send(member, message, after))
 
     def write(self, records: Iterable[Record]) -> None:
-        """Append to the journal."""
+        """Queue records to be appended to the journal."""
         self._records += records
 
     def note(self, mark: int) -> None:
-        """Write the mark by itself when the disk has nothing else to do: a restart then begins further on."""
+        """Persist the commit index if it has advanced and the disk is idle, to shorten catch-up after a restart."""
         if mark > self._marked and not self.is_writing():
             self._marked = mark
             self._records.append(Marked(mark))
 
     def synced(self, token: int, now_s: float) -> None:
-        """The disk has everything up to this write."""
+        """Record that writes up to `token` are durable, and handle the messages to this member that waited for them."""
         self._synced = max(self._synced, token)
         self._disk_moved_s = now_s
         while self._to_myself and self._to_myself[0][0] <= self._synced:
             self._handle(self._me, self._to_myself.popleft()[1])
 
     def is_writing(self) -> bool:
-        """Whether anything is not durable yet."""
+        """Return whether any record is not yet durable."""
         return bool(self._records) or self._written > self._synced
 
     def is_idle(self) -> bool:
-        """Whether nothing is to be done, and nothing is being written."""
+        """Return whether no actions are queued and no write is pending."""
         return not self._actions and not self.is_writing()
 
     def disk_is_stuck(self, now_s: float, patience_s: float) -> bool:
-        """Whether a write has been waiting for so long."""
+        """Return whether a pending write has made no progress for more than `patience_s` seconds."""
         return self._written > self._synced and now_s > self._disk_moved_s + patience_s
 
     def restored(self, mark: int) -> None:
-        """The journal was read: it knows of this mark, and nothing of it has to be done again."""
+        """Finish a journal replay: record the persisted commit index, and discard the queued actions."""
         self._marked = mark
         self._actions.clear()
 
     def take(self, mark: int, now_s: float) -> list[Action]:
-        """Everything that was collected, the write first. The mark goes along; alone it is not worth a write."""
+        """Return and clear the queued actions, the write first. The commit index `mark` is added to a write, if any."""
         if self._records:
             if mark > self._marked:
                 self._marked = mark

@@ -1,4 +1,4 @@
-"""One ballot of one member that leads or wants to: both phases of Paxos."""
+"""The Paxos proposer: the state of both phases for one ballot."""
 
 from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Configuration, Entry, Nothing
@@ -7,7 +7,7 @@ from rmb_peer.px.core.quorum import Votes
 
 
 class Proposal:
-    """What was proposed for a slot and is not yet chosen."""
+    """An entry that is proposed for a slot but not yet committed, with its votes."""
 
     __slots__ = ("entry", "sent_s", "votes")
 
@@ -18,14 +18,14 @@ class Proposal:
 
 
 class Proposer:
-    """What the members have said to this ballot.
+    """The promises, proposals and votes collected for one ballot.
 
     Attributes:
-        ballot: used once, by this member.
-        promised_by: who has promised it.
-        catch_up: slots up to here are chosen and must be learned before anything is proposed (R8).
-        open: proposals by slot.
-        next: the first slot for which nothing was proposed yet.
+        ballot: the ballot, which only this member uses, and only once.
+        promised_by: the members that have promised the ballot.
+        catch_up: slots up to this one are committed and must be learned before anything is proposed (R8).
+        open: the uncommitted proposals, by slot.
+        next: the first slot without a proposal.
     """
 
     def __init__(self, ballot: Ballot, mark: int) -> None:
@@ -38,7 +38,7 @@ class Proposer:
         self._last_reported = 0
 
     def promise(self, member: str, promise: Promise) -> None:
-        """A member has promised this ballot and says what it holds."""
+        """Record a member's promise, keeping the highest-ballot entry reported for each slot."""
         self.promised_by.add(member)
         self.catch_up = max(self.catch_up, promise.mark)
         for report in promise.accepted:
@@ -47,37 +47,39 @@ class Proposer:
             self._last_reported = max(self._last_reported, report.slot)
 
     def is_bound(self) -> bool:
-        """Whether the next slot may need a proposal that no client has asked for: a reported entry, or the founding."""
+        """Return whether the next slot needs a proposal even without client messages: for recovery or for bootstrap."""
         return self.next <= (self._last_reported or 1)
 
     def found(self, slot: int) -> Entry | None:
-        """What must be proposed for a slot; None if the leader is free to choose (R3)."""
+        """Return the reported entry or no-op that must be proposed for a slot; None if the leader is free to choose
+        (R3).
+        """
         report = self._reports.get(slot)
         if report is not None:
             return report.entry
         return Nothing() if slot < self._last_reported else None
 
     def propose(self, slot: int, entry: Entry, now_s: float) -> None:
-        """From now on this ballot stands for this entry in this slot."""
+        """Record that `entry` is proposed for `slot` in this ballot."""
         self.open[slot] = Proposal(entry, self.ballot, now_s)
         self.next = slot + 1
         self._reports.pop(slot, None)
 
     def accepted(self, member: str, ballot: Ballot, first: int, last: int) -> None:
-        """A member has these slots on its disk."""
+        """Count a member's vote for the open proposals in the slots `first` to `last`."""
         for slot, proposal in self.open.items():
             if first <= slot <= last:
                 proposal.votes.add(member, ballot)
 
     def barrier(self) -> bool:
-        """Whether a configuration is open: nothing may be proposed above it (R7)."""
+        """Return whether a configuration entry is uncommitted, which blocks proposals for later slots (R7)."""
         return bool(self.open) and any(type(proposal.entry) is Configuration for proposal in self.open.values())
 
     def is_ready(self, mark: int) -> bool:
-        """Whether everything that an earlier leader may have had chosen is known up to this mark."""
+        """Return whether the commit index `mark` covers every slot that an earlier leader may have committed."""
         return mark >= max(self.catch_up, self._last_reported)
 
 
 def higher(one: Report, other: Report) -> Report:
-    """The report that binds the leader (R3)."""
+    """Return the report with the higher ballot, whose entry the leader must propose (R3)."""
     return max(one, other, key=lambda report: report.ballot)

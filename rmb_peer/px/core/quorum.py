@@ -1,4 +1,4 @@
-"""Majorities. Nothing else counts votes."""
+"""Majority quorums. All vote counting is done in this module."""
 
 from collections.abc import Collection, Set
 
@@ -7,17 +7,17 @@ from rmb_peer.px.core.entries import name_of
 
 
 def is_majority(voters: Collection[str], members: Set[str]) -> bool:
-    """Whether more than half of the voters are among these members."""
+    """Return whether `members` includes more than half of `voters`."""
     return 2 * sum(map(members.__contains__, voters)) > len(voters)
 
 
 def everyone(names: Set[str], members: Set[str]) -> bool:
-    """Whether each of these names has a member here: who founds a cluster needs all, not a majority (R9)."""
+    """Return whether every name has a member id in `members`. Bootstrap needs all members, not just a majority (R9)."""
     return names <= {name_of(member) for member in members}
 
 
 class Votes:
-    """Who has accepted the proposal for one slot in one ballot. Votes of another ballot do not count (R4)."""
+    """The members that have accepted one slot's proposal in one ballot. Votes in other ballots do not count (R4)."""
 
     __slots__ = ("_ballot", "members")
 
@@ -26,6 +26,6 @@ class Votes:
         self.members: set[str] = set()
 
     def add(self, member: str, ballot: Ballot) -> None:
-        """A member says that it has accepted in this ballot."""
+        """Count a member's vote if it is for this ballot."""
         if ballot == self._ballot:
             self.members.add(member)

@@ -1,7 +1,7 @@
-"""Reads that see everything confirmed before them, without a clock and without the disk.
+"""Linearizable reads (ReadIndex), which need no lease and no disk write.
 
-The leader notes its mark and asks a majority whether its ballot is still the highest they have promised. One question
-serves all reads that wait.
+The leader records its commit index and confirms its ballot with a quorum. One confirmation round serves all waiting
+reads.
 """
 
 from collections.abc import Collection
@@ -11,11 +11,11 @@ from rmb_peer.px.core.quorum import is_majority
 
 
 class ReadIndexRequests:
-    """The leader's part: who asked for the mark, and who has confirmed the ballot since.
+    """The leader's side of ReadIndex: the pending requests, and the voters that have confirmed the ballot.
 
     Attributes:
-        ballot: a question of one ballot is never answered in another; somebody else may have led in between.
-        round: number of the question under way.
+        ballot: requests are answered only within this ballot, because another member may lead between two ballots.
+        round: the number of the current confirmation round.
     """
 
     def __init__(self, ballot: Ballot) -> None:
@@ -27,11 +27,14 @@ class ReadIndexRequests:
         self._confirmed: set[str] = set()
 
     def ask(self, member: str, token: int) -> None:
-        """A member wants to know the mark. It has one request in flight, and retries it."""
+        """Queue a member's ReadIndex request for the next round.
+
+        Each member has one request in flight, and retries it.
+        """
         self._next[member] = token
 
     def begin(self, mark: int) -> bool:
-        """Whether a new question must be sent to the voters."""
+        """Start a confirmation round if requests are queued and none is in progress. Return whether one was started."""
         if self._asking or not self._next:
             return False
         self._asking, self._next = list(self._next.items()), {}
@@ -41,11 +44,14 @@ class ReadIndexRequests:
         return True
 
     def under_way(self) -> bool:
-        """Whether a question waits for answers."""
+        """Return whether a confirmation round is in progress."""
         return bool(self._asking)
 
     def confirmed(self, member: str, number: int, voters: Collection[str]) -> tuple[int, list[tuple[str, int]]] | None:
-        """The mark and who asked for it, as soon as a majority has confirmed."""
+        """Count a confirmation for round `number`.
+
+        At a quorum, return the commit index and the (member, token) requests.
+        """
         if number != self.round or not self._asking:
             return None
         self._confirmed.add(member)
@@ -56,25 +62,25 @@ class ReadIndexRequests:
 
 
 class Readers:
-    """The reader's part: queries that wait for a mark, and then until this member has applied it.
+    """The follower's side of ReadIndex: local reads that wait for a read index, and then for it to be applied.
 
     Attributes:
-        token: of the question under way; it may be sent again.
+        token: the id of the ReadIndex request in flight, which may be retransmitted.
     """
 
     def __init__(self, life: int) -> None:
-        """`life` is another number after each start."""
+        """Start request tokens at `life`, a number that differs after each restart."""
         self.token = life
         self._next: list[int] = []
         self._asking: list[int] = []
         self._marked: list[tuple[int, int]] = []
 
     def add(self, query: int) -> None:
-        """A reader wants an answer."""
+        """Queue a local read for the next ReadIndex request."""
         self._next.append(query)
 
     def begin(self) -> bool:
-        """Whether a new question must be sent to the leader."""
+        """Start a ReadIndex request if reads are queued and none is in flight. Return whether one must be sent."""
         if self._asking or not self._next:
             return False
         self._asking, self._next = self._next, []
@@ -82,17 +88,17 @@ class Readers:
         return True
 
     def under_way(self) -> bool:
-        """Whether a question waits for its answer."""
+        """Return whether a ReadIndex request is in flight."""
         return bool(self._asking)
 
     def marked(self, token: int, mark: int) -> None:
-        """The leader has answered a question."""
+        """Assign the read index `mark` from the leader's response to the reads of the request `token`."""
         if token == self.token:
             self._marked += [(mark, query) for query in self._asking]
             self._asking = []
 
     def due(self, mark: int) -> list[int]:
-        """The queries that can be answered now that this mark is applied."""
+        """Remove and return the reads whose read index is at most the applied slot `mark`."""
         if not self._marked:
             return []
         due = [query for needed, query in self._marked if needed <= mark]

@@ -1,6 +1,6 @@
-"""R11: a member whose journal may be an earlier copy abstains until it holds everything that it may have voted for.
+"""Rollback protection (R11): a member whose journal may be an old copy abstains until it has recovered its votes.
 
-Each forgotten promise or vote that counted is also on the disk of another voter, at least on that of its leader.
+Every lost promise or vote that was counted is also on another voter's disk, at least on that of the leader at the time.
 """
 
 from rmb_peer.px.core import messages as msg
@@ -10,17 +10,17 @@ from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.replica import Replica
 
 GRACE_BEATS = 10
-"""Without a sign of a rollback, voters that do not respond within so many beats are not waited for."""
+"""Heartbeats to wait for unresponsive voters during the journal check, unless a rollback is suspected."""
 
 _NOTHING_SEEN = (NO_BALLOT, 0)
 
 
 class Rejoin:
-    """Both sides of the check: what was seen of other members' votes, and the recovery of our own.
+    """Rollback protection: tracks the votes seen from other members, and recovers this member's own lost votes.
 
     Attributes:
         token: identifies the check in progress; 0 while this member votes.
-        strict: there is a sign of a rollback, so every voter must respond.
+        strict: a rollback is suspected, so every voter must respond.
     """
 
     def __init__(self, replica: Replica, outbox: Outbox, life: int) -> None:
@@ -37,7 +37,7 @@ class Rejoin:
     # --- for other members --------------------------------------------------------------------------------------------
 
     def saw(self, member: str, ballot: Ballot, slot: int) -> None:
-        """Remember that a voter had this promise, and this slot, on its disk."""
+        """Record that a voter has durably promised `ballot` and accepted `slot`."""
         known_ballot, known_slot = self._seen.get(member, _NOTHING_SEEN)
         if member in self._seen or member in self._replica.voters():
             self._seen[member] = (max(ballot, known_ballot), max(slot, known_slot))
@@ -47,14 +47,14 @@ class Rejoin:
         return self._seen.get(member, _NOTHING_SEEN)
 
     def respond(self, member: str, token: int) -> None:
-        """Send our promise and votes, once they are durable."""
+        """Send a member this member's promise and accepted entries, once they are durable."""
         acceptor = self._replica.acceptor
         self._out.answer(member, msg.Recalled(token, acceptor.promised, acceptor.mark, acceptor.open()))
 
     # --- for this member ----------------------------------------------------------------------------------------------
 
     def begin(self, *, strict: bool) -> None:
-        """Abstain, and ask the other voters. Before the cluster is founded R9 applies instead."""
+        """Start the journal check: stop voting and query the other voters. Before bootstrap, R9 applies instead."""
         if self._replica.state.configuration is not None:
             if not self.token:
                 self.token = self._last_token = self._last_token + 1
@@ -63,17 +63,17 @@ class Rejoin:
             self.try_to_finish()
 
     def missing(self) -> list[str]:
-        """Return the voters whose response is awaited."""
+        """Return the voters that have not yet responded to the journal check."""
         replica = self._replica
         return [voter for voter in replica.voters() if self.token and voter not in (replica.me, *self._responses)]
 
     def beat(self) -> None:
-        """Count towards the end of the grace period."""
+        """Count one heartbeat of the grace period, and finish the journal check if possible."""
         self._beats += 1
         self.try_to_finish()
 
     def on_beaten(self, sender: str, message: msg.Beaten) -> None:
-        """Compare the journal with what a voter has seen of it."""
+        """Start a strict journal check if a heartbeat response reports a vote that the local journal lacks."""
         replica, seen = self._replica, (message.seen_ballot, message.seen_slot)
         if replica.state.configuration is None or sender not in replica.voters():
             return
@@ -82,18 +82,20 @@ class Rejoin:
             self._handled[sender] = seen
             self._out.act(RolledBack(sender))
             self.begin(strict=True)
-        if not message.time_ms:  # an older release, which reports no more than this
+        if not message.time_ms:  # an older release, which never sends `Recalled`
             self.on_recalled(sender, msg.Recalled(self.token, NO_BALLOT, message.mark, ()))
 
     def on_recalled(self, sender: str, message: msg.Recalled) -> None:
-        """Record a voter's response."""
+        """Record a voter's response to the journal check, and request committed entries if that voter is ahead."""
         if self.token and message.token == self.token and sender in self._replica.voters():
             self._responses.setdefault(sender, message)
             if message.mark > self._replica.acceptor.mark:
                 self._replica.want(sender)
 
     def try_to_finish(self) -> None:
-        """Vote again if all have responded and their chosen entries are here; adopt their promises and votes first."""
+        """Adopt the voters' promises and votes and resume voting, once they have responded and this member has caught
+        up.
+        """
         replica, acceptor = self._replica, self._replica.acceptor
         if not self.token or (self.missing() and (self.strict or self._beats <= GRACE_BEATS)):
             return

@@ -1,4 +1,4 @@
-"""What the parts of a member share: the log, what it has built, and what is known of the others."""
+"""The state that a member's roles share: the log, the applied state and the view of the other members."""
 
 from collections.abc import Callable, Set
 
@@ -11,27 +11,27 @@ from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.state import Snapshot, State
 
 RESEND_BEATS = 5
-"""What was not answered for so long may be lost. Connections lose nothing until they break, so there is no hurry."""
+"""Retransmission timeout in heartbeats. It is generous, because connections lose messages only when they break."""
 
 
 class Replica:
     """One member's copy of the log.
 
     Attributes:
-        me: see `member_id`.
+        me: this member's id; see `member_id`.
         names: all members in the configuration file.
-        left_out: those of them that do not found the cluster: readers, guests, and whom an operator has named.
+        left_out: names excluded from bootstrap: readers, guests, and those that an operator has excluded.
         readers: names that the configuration file marks as readers.
-        now_s: the time of the event that is handled.
-        resend_s: what was not answered for so long may be lost.
-        acceptor: what must survive a crash.
-        state: what the chosen entries have built.
-        disk_is_full: nothing is accepted, proposed or learned.
-        changes_need_majority: the voters change only when the operators of most of them ask for the same.
-        election: whom this member follows.
-        links: members that can be reached.
-        marks: what others know to be chosen, as they said last.
-        applied: called with every entry that was applied.
+        now_s: the monotonic time of the current event.
+        resend_s: the retransmission timeout.
+        acceptor: the Paxos state that must survive a crash.
+        state: the result of applying the committed entries.
+        disk_is_full: if set, nothing is accepted, proposed or learned.
+        changes_need_majority: if set, the voters change only when a majority of them requests the same change.
+        election: the leader election state.
+        links: the connected members.
+        marks: the commit index that each other member last reported.
+        applied: callbacks for every applied entry.
     """
 
     def __init__(self, me: str, names: Set[str], beat_s: float, outbox: Outbox) -> None:
@@ -53,7 +53,10 @@ class Replica:
         self._asked, self._asked_s = (0, self.acceptor.promised), float("-inf")
 
     def voters(self) -> tuple[str, ...]:
-        """Who votes on the next slot. Before the cluster is founded: everybody, if everybody can be reached."""
+        """Return the voters for the next slot.
+
+        Before bootstrap: all initial members if all are connected, else none.
+        """
         if self.state.configuration is not None:
             return self.state.configuration.voters
         founders = self.founders()
@@ -61,11 +64,11 @@ class Replica:
         return tuple(sorted(present.values())) if len(present) == len(founders) else ()
 
     def founders(self) -> Set[str]:
-        """The names of those who must all be there to found the cluster."""
+        """Return the names of the members that must all be connected to bootstrap the cluster."""
         return self.names - self.left_out
 
     def advance(self) -> None:
-        """The entry after the mark is the chosen one: apply it."""
+        """Commit and apply the entry after the commit index."""
         entry = self.acceptor.advance()
         if type(entry) is Batch:
             first = self.state.number + 1
@@ -78,18 +81,18 @@ class Replica:
             applied(entry)
 
     def learn(self, entry: Entry) -> None:
-        """Another member knows that this is the chosen entry after the mark."""
+        """Store and apply an entry that is known to be committed in the slot after the commit index."""
         self._out.write(self.acceptor.learn(entry))
         self.advance()
 
     def compact(self) -> None:
-        """Write down what the journal amounts to."""
+        """Write a checkpoint of the current state, so that the journal can be truncated."""
         acceptor = self.acceptor
         checkpoint = Checkpoint(self.state.snapshot(acceptor.mark), acceptor.promised, acceptor.open())
         self._out.write((Marked(acceptor.mark), checkpoint))
 
     def install(self, snapshot: Snapshot) -> None:
-        """Go on from another member's state, which is ahead of ours."""
+        """Replace the local state with another member's newer snapshot, and persist it."""
         acceptor, before = self.acceptor, self.acceptor.mark
         acceptor.skip_to(snapshot.slot)
         self.state.load(snapshot)
@@ -97,13 +100,13 @@ class Replica:
         self._out.act(Load(snapshot))
 
     def want(self, member: str) -> None:
-        """Ask for what is chosen and missing here, once for each slot and leader until it may be lost."""
+        """Request missing committed entries from a member. An identical request is repeated only after a timeout."""
         asking = (self.acceptor.mark, self.acceptor.promised)
         if (asking != self._asked or self.now_s >= self._asked_s + self.resend_s) and not self.disk_is_full:
             self._asked, self._asked_s = asking, self.now_s
             self._out.tell(member, Want(self.acceptor.mark + 1))
 
     def want_more(self, member: str) -> None:
-        """The last question was answered."""
+        """Request the next committed entries from a member if it is still ahead."""
         if self.acceptor.mark < self.marks.get(member, 0):
             self.want(member)

@@ -1,4 +1,4 @@
-"""What a member does for local programs: messages into the order, once, and reads that are current."""
+"""A member's client service: exactly-once submission of messages, and linearizable reads."""
 
 from collections.abc import Iterable
 from functools import partial
@@ -16,7 +16,7 @@ from rmb_peer.px.core.submissions import PendingSubmissions
 
 
 class Service:
-    """Passes messages and questions to the leader, again and again until they are answered; and answers as leader."""
+    """Forwarder of submissions and reads to the leader, with retries. On the leader, it also handles those requests."""
 
     def __init__(self, replica: Replica, leader: Leader, outbox: Outbox, life: int) -> None:
         self._replica = replica
@@ -31,7 +31,10 @@ class Service:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def submit(self, messages: Iterable[Submission]) -> None:
-        """Take messages of local clients."""
+        """Forward local submissions to the leader.
+
+        Acknowledge duplicates, and reject submissions if the buffer is full.
+        """
         taken = []
         for submission in messages:
             if submission.last <= self._replica.state.clients.last(submission.client):
@@ -43,7 +46,7 @@ class Service:
         self._pass_on(taken)
 
     def turn_to(self, leader: str) -> None:
-        """Another member leads, or begins to: it gets everything that waits."""
+        """Switch to a new leader, and resend all pending submissions to it."""
         self._target = leader
         self._pass_on(self._waiting.overdue(float("inf"), self._replica.now_s))
 
@@ -57,7 +60,7 @@ class Service:
             self._answer({submission.client: None for submission in entry.messages if submission.client in waiting})
 
     def answer_all(self) -> None:
-        """A snapshot was installed: it may hold any of the messages that wait."""
+        """Acknowledge all pending submissions that are committed. Call this after installing a snapshot."""
         self._answer(list(self._waiting.clients()))
 
     def _answer(self, clients: Iterable[bytes]) -> None:
@@ -71,7 +74,7 @@ class Service:
         self._out.act(Agreed(submission, numbers))
 
     def on_submit(self, sender: str, message: msg.Submit) -> None:
-        """Messages for the leader, which may be somebody else by now."""
+        """Queue submissions for proposal if this member leads; otherwise forward them to the leader, at most once."""
         if self._leader.proposer is None:
             leader = self._replica.election.leader.member
             if leader not in ("", self._replica.me, sender) and not message.passed_on:
@@ -86,7 +89,7 @@ class Service:
                 self._out.tell(submission.origin, msg.Expected(submission.client, expected))
 
     def on_expected(self, sender: str, message: msg.Expected) -> None:
-        """The leader lacks an earlier message of a client. If we have it, it is sent again soon."""
+        """Handle a sequence gap reported by the leader: resend the missing message, or report `Gap` to the client."""
         client, expected = message
         if self._waiting.holds(client, expected):
             self._waiting.hurry(client)
@@ -97,7 +100,7 @@ class Service:
     # --- reads --------------------------------------------------------------------------------------------------------
 
     def read(self, query: int) -> None:
-        """A local reader asks."""
+        """Start a linearizable read for a local client."""
         self._readers.add(query)
         self._ask()
 
@@ -107,7 +110,7 @@ class Service:
             self._out.tell(leader, msg.AskMark(self._readers.token))
 
     def on_ask_mark(self, sender: str, message: msg.AskMark) -> None:
-        """A reader somewhere asks the leader."""
+        """Handle a ReadIndex request as the leader, by confirming the ballot with a quorum."""
         proposer = self._leader.proposer
         if proposer is not None and self._leader.is_ready():
             if self._questions.ballot != proposer.ballot:
@@ -125,13 +128,13 @@ class Service:
             self._out.tell(voter, question)
 
     def on_confirm(self, sender: str, message: msg.Confirm) -> None:
-        """Whether the leader is still the one that we follow. No disk is needed for that."""
+        """Confirm the leader's ballot if it is the one promised, or refuse it. This needs no disk write."""
         promised = self._replica.acceptor.promised
         same = promised == message.ballot
         self._out.tell(sender, msg.Confirmed(*message) if same else msg.Refuse(promised))
 
     def on_confirmed(self, sender: str, message: msg.Confirmed) -> None:
-        """One more member has promised nothing higher."""
+        """Count a ballot confirmation, and respond to the waiting ReadIndex requests once a quorum has confirmed."""
         if message.ballot != self._questions.ballot:
             return
         answer = self._questions.confirmed(sender, message.round, self._replica.voters())
@@ -142,22 +145,22 @@ class Service:
             self._begin()
 
     def on_mark_is(self, sender: str, message: msg.MarkIs) -> None:
-        """The leader has answered; the reader waits until we have applied as much."""
+        """Record the leader's read index for the waiting reads, and send the next ReadIndex request if needed."""
         self._readers.marked(message.token, message.mark)
         self._ask()
 
     def answer_reads(self) -> None:
-        """After every event."""
+        """Complete the reads whose read index has been applied. Called after every event."""
         for query in self._readers.due(self._replica.acceptor.mark):
             self._out.act(AnswerRead(query, self._replica.state.number))
 
-    # --- every beat ---------------------------------------------------------------------------------------------------
+    # --- every heartbeat ----------------------------------------------------------------------------------------------
 
     def repeat(self, leader_is_new: bool) -> None:
-        """What was not answered may be lost. Who cannot reach the leader asks everybody to pass it on."""
+        """Retransmit overdue submissions and read requests. If the leader is unreachable, submit through all voters."""
         replica = self._replica
         now_s, leader = replica.now_s, replica.election.leader.member
-        patience_s = 0 if leader_is_new else 2 * replica.resend_s  # there and back, and the disks
+        patience_s = 0 if leader_is_new else 2 * replica.resend_s  # a round trip plus disk writes
         overdue = self._waiting.overdue(now_s - patience_s, now_s)
         if leader_is_new or overdue:
             self._target = leader
@@ -168,7 +171,7 @@ class Service:
                     self._out.tell(voter, msg.Submit(tuple(overdue)))
         if leader and self._readers.under_way():
             self._out.tell(leader, msg.AskMark(self._readers.token))
-        self._ask()  # what was asked before anybody led
+        self._ask()  # reads queued while there was no leader
         proposer = self._leader.proposer
         if self._questions.under_way() and proposer is not None and proposer.ballot == self._questions.ballot:
             self._send_confirm()

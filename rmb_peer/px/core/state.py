@@ -1,4 +1,4 @@
-"""What the chosen entries have built, the same at every member that has applied the same slots."""
+"""The replicated state, which is identical on all members that have applied the same slots."""
 
 from collections import OrderedDict
 from itertools import count
@@ -18,14 +18,14 @@ _HEAD = Struct("<QQ")
 
 
 class Era(NamedTuple):
-    """The numbers above `after` were given by the cluster with this id. Each recovery begins another era."""
+    """The period in which one cluster id assigned the message numbers above `after`. Each recovery starts a new era."""
 
     cluster: str
     after: int
 
 
 class Snapshot(NamedTuple):
-    """The state after a slot: see `State`. `application` is opaque here; the driver fills it in and reads it."""
+    """A copy of `State` after applying `slot`. `application` is opaque to the core; the driver writes and reads it."""
 
     slot: int
     configuration: Configuration
@@ -38,15 +38,15 @@ class Snapshot(NamedTuple):
 
 
 class State:
-    """Who votes, the numbers of messages, and a running hash over them.
+    """The result of applying committed entries: voters, client sessions, the last message number and a running hash.
 
     Attributes:
-        configuration: who votes on the next slot; None until the cluster is founded.
-        eras: the founding, and every recovery.
-        clients: what is in the order already.
-        number: of the last message.
-        digest: over all messages so far.
-        time_ms: of the last batch. It goes back only by more than `SKEW_MS_MAX`, when a wrong clock was corrected.
+        configuration: the voters for the next slot; None until the cluster is bootstrapped.
+        eras: one for the bootstrap and one for each recovery.
+        clients: the deduplication table.
+        number: the number of the last message.
+        digest: the running hash of all messages so far.
+        time_ms: the last batch's timestamp. It decreases only by more than `SKEW_MS_MAX`, after a clock correction.
     """
 
     def __init__(self) -> None:
@@ -59,13 +59,13 @@ class State:
         self._digests: OrderedDict[int, bytes] = OrderedDict()
 
     def configure(self, configuration: Configuration) -> None:
-        """Other members vote from now on."""
+        """Apply a configuration entry. The first configuration and each recovery start a new era."""
         if self.configuration is None or configuration.recovers:
             self.eras += (Era(cluster_id(configuration), self.number),)
         self.configuration = configuration
 
     def apply(self, batch: Batch) -> list[Submission]:
-        """Number the messages that are not in the order yet and leave no gap behind their client's last one."""
+        """Assign numbers to a batch's messages and return them, skipping duplicates and out-of-sequence submissions."""
         first = self.number + 1
         new: list[Submission] = []
         data: list[bytes] = []
@@ -89,16 +89,16 @@ class State:
         return new
 
     def differs(self, number: int, digest: bytes) -> bool:
-        """Whether another member has handed out something else up to this number, as far as is remembered."""
+        """Return whether `digest` differs from the local running hash at message `number`; False if not cached."""
         return self._digests.get(number, digest) != digest
 
     def snapshot(self, slot: int) -> Snapshot:
-        """A copy that does not change; `slot` is the last one that was applied."""
+        """Return an immutable snapshot of the state. `slot` is the last applied slot."""
         configuration = self.configuration or Configuration(())
         return Snapshot(slot, configuration, self.eras, self.number, self.digest, self.time_ms, self.clients.receipts())
 
     def load(self, snapshot: Snapshot) -> None:
-        """Replace everything."""
+        """Replace the whole state with a snapshot."""
         self.configuration = snapshot.configuration if snapshot.slot else None
         self.eras, self.number, self.time_ms = snapshot.eras, snapshot.number, snapshot.time_ms
         self.digest = snapshot.digest
@@ -107,5 +107,5 @@ class State:
 
 
 def cluster_id(founding: Configuration) -> str:
-    """Unique, because the storage ids of the founders are random."""
+    """Derive the cluster id from the initial voters. It is unique because their storage ids are random."""
     return blake3(" ".join(founding.voters).encode()).hexdigest(length=CLUSTER_ID_BYTES)

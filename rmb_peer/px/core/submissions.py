@@ -1,4 +1,4 @@
-"""Messages on their way into the order: at the member that took them, and at the leader."""
+"""Buffers for uncommitted submissions: at the member that received them, and at the leader."""
 
 from collections import deque
 from collections.abc import Callable, KeysView
@@ -13,7 +13,7 @@ BATCH_BYTES_MAX = 1 << 20
 
 
 class PendingSubmissions:
-    """Messages of local clients that are not in the order yet. They are sent again until they are."""
+    """Uncommitted submissions of local clients, kept for retransmission until they are committed."""
 
     def __init__(self) -> None:
         self._waiting: dict[bytes, dict[tuple[int, int], Submission]] = {}
@@ -21,15 +21,15 @@ class PendingSubmissions:
         self._bytes = 0
 
     def clients(self) -> KeysView[bytes]:
-        """Who waits."""
+        """Return the ids of the clients that have pending submissions."""
         return self._waiting.keys()
 
     def holds(self, client: bytes, seq: int) -> bool:
-        """Whether this message waits here."""
+        """Return whether the client's message with this sequence number is pending."""
         return any(first <= seq <= last for first, last in self._waiting.get(client, ()))
 
     def add(self, submission: Submission, now_s: float) -> bool:
-        """Whether there was room."""
+        """Add a submission unless it is already pending. Return False if the buffer is full."""
         key = (submission.seq, submission.last)
         if key not in self._waiting.get(submission.client, ()):
             if self._bytes >= WAITING_BYTES_MAX:
@@ -40,7 +40,7 @@ class PendingSubmissions:
         return True
 
     def take(self, client: bytes, is_over: Callable[[int], bool], now_s: float) -> list[Submission]:
-        """Remove the submissions of a client for whose last `seq` the waiting is over."""
+        """Remove and return the client's submissions whose last sequence number satisfies `is_over`."""
         waiting = self._waiting.get(client, {})
         taken = [waiting.pop(key) for key in list(waiting) if is_over(key[1])]
         if taken:
@@ -51,18 +51,18 @@ class PendingSubmissions:
         return taken
 
     def hurry(self, client: bytes) -> None:
-        """A message of this client is known to be lost."""
+        """Mark this client's pending messages for immediate retransmission."""
         self._moved_s[client] = float("-inf")
 
     def overdue(self, moved_before_s: float, now_s: float) -> list[Submission]:
-        """Everything of the clients for which nothing has moved since then; it counts as sent now."""
+        """Return the submissions of all clients without progress since `moved_before_s`, and restart their timers."""
         clients = [client for client, moved_s in self._moved_s.items() if moved_s <= moved_before_s]
         self._moved_s.update(dict.fromkeys(clients, now_s))
         return [submission for client in clients for _, submission in sorted(self._waiting[client].items())]
 
 
 class Queue:
-    """What the leader has not proposed yet. Of each client only the next messages in turn get in."""
+    """The leader's queue of submissions to propose. Each client's messages enter it only in sequence order."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
@@ -74,15 +74,15 @@ class Queue:
         return len(self._submissions)
 
     def expected(self, client: bytes) -> int:
-        """The message of this client that can be taken next."""
+        """Return the next sequence number that the leader accepts from this client."""
         return max(self._last.get(client, 0), self._clients.last(client)) + 1
 
     def is_moving(self, client: bytes) -> bool:
-        """Whether messages of this client wait here, or are proposed."""
+        """Return whether this client has messages that are queued, or proposed but not yet committed."""
         return client in self._last
 
     def add(self, submission: Submission) -> None:
-        """Take the next messages of a client; drop them when too many wait: their member sends them again."""
+        """Queue a submission. If the queue is full, drop it; the originating member retransmits it."""
         if self._bytes < QUEUE_BYTES_MAX:
             size = submission.size_bytes
             self._submissions.append((submission, size))
@@ -90,12 +90,12 @@ class Queue:
             self._last[submission.client] = submission.last
 
     def applied(self, submission: Submission) -> None:
-        """Messages are in the log, counted or not."""
+        """Stop tracking a client once its last queued submission is in the log, even if it was skipped there."""
         if self._last.get(submission.client) == submission.last:
             del self._last[submission.client]
 
     def batch(self) -> tuple[Submission, ...]:
-        """The next submissions to propose together; one at least, if there is any."""
+        """Dequeue submissions up to the batch limits; at least one, unless the queue is empty."""
         batch: list[Submission] = []
         room, room_bytes = BATCH_MAX, BATCH_BYTES_MAX
         while self._submissions:
@@ -108,7 +108,7 @@ class Queue:
         return tuple(batch)
 
     def clear(self) -> None:
-        """This member does not lead any more; whoever took the messages sends them to the next leader."""
+        """Discard all queued submissions on stepping down. The originating members resend them to the next leader."""
         self._submissions.clear()
         self._last.clear()
         self._bytes = 0

@@ -1,7 +1,7 @@
-"""The files of a journal are rows of blocks, each block one write.
+"""The block format of journal files. Each write appends one block.
 
-A block has a mark to find it by, its length, the hash of the block before it, its body and a hash over all that. So
-a write that a crash has cut off is told from a disk that has changed what it held.
+A block has a magic marker, a length, the previous block's hash, a body and a hash of all that. This distinguishes a
+torn write from disk corruption.
 """
 
 import io
@@ -22,7 +22,7 @@ _SEARCH_FACTOR = 16
 
 
 class Block(NamedTuple):
-    """A block whose hash is right."""
+    """A journal block with a verified hash. `before` is the hash of the previous block."""
 
     before: bytes
     body: bytes
@@ -30,13 +30,13 @@ class Block(NamedTuple):
 
 
 def pack(before: bytes, body: bytes) -> bytes:
-    """The bytes of a block; they end with its hash."""
+    """Encode a block that follows the block with the hash `before`. The result ends with the new block's hash."""
     head = _HEAD.pack(_MARK, len(body), before)
     return b"".join((head, body, blake3(head).update(body).digest(HASH_BYTES)))
 
 
 def read_block(file: IO[bytes]) -> Block | None:
-    """The next block; None at the end, and where there is no whole one."""
+    """Read the next block. Return None at EOF, or if the block is incomplete or corrupt."""
     head = file.read(_HEAD.size)
     if len(head) < _HEAD.size or not head.startswith(_MARK):
         return None
@@ -56,7 +56,7 @@ def read_up_to(file: IO[bytes], size: int) -> bytes:
 
 
 def has_block(data: bytes) -> bool:
-    """Whether a whole block begins anywhere. Also true if there are too many false block headers to check."""
+    """Return whether an intact block starts anywhere in `data`, or there are too many false headers to check."""
     file, offset, budget = io.BytesIO(data), -1, _SEARCH_FACTOR * len(data)
     while 0 <= (offset := data.find(_MARK, offset + 1)) <= len(data) - _HEAD.size:
         length = _HEAD.unpack_from(data, offset)[1]
@@ -69,14 +69,14 @@ def has_block(data: bytes) -> bool:
 
 
 def write_all(file: int, data: bytes) -> None:
-    """Write until everything is written."""
+    """Write all of `data` to a file descriptor, continuing after short writes."""
     view = memoryview(data)
     while view:
         view = view[os.write(file, view) :]
 
 
 def write_durably(path: Path, parts: Iterable[bytes]) -> None:
-    """Write a file so that after a crash it is there whole, or not at all."""
+    """Write a file atomically, and fsync both the file and its directory."""
     new = path.with_suffix(".new")
     file = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
@@ -91,7 +91,7 @@ def write_durably(path: Path, parts: Iterable[bytes]) -> None:
 
 
 def sync_path(path: Path) -> None:
-    """Make the content of a file durable, or the names in a folder."""
+    """Flush a file or a directory to disk with fsync."""
     file = os.open(path, os.O_RDONLY)
     try:
         os.fsync(file)

@@ -1,4 +1,4 @@
-"""Which directory a relative `log.data` names."""
+"""Resolution of a relative `log.data` setting to a data directory."""
 
 import os
 from pathlib import Path
@@ -9,10 +9,10 @@ from rmb_peer.px.storage.reader import IDENTITY
 
 
 def find_data_directory(written: Path, base: Path, name: str) -> tuple[Path, str]:
-    """Return the directory, and a warning if it is not the expected one or there are two journals.
+    """Return the data directory, and a warning if it is not the expected one or there are two journals.
 
-    The path counts from `base`, and `~` is the home directory. Earlier versions took `~` literally and preferred
-    the working directory; a journal in one of those places stays in use.
+    The path is relative to `base`, and `~` is the home directory. Earlier versions took `~` literally and preferred the
+    working directory; a journal in one of those places stays in use.
     """
     expected = base / os.path.expanduser(written)  # noqa: PTH111 - never raises
     places = {os.path.realpath(path): path for path in (written, base / written, expected)}.values()
@@ -30,7 +30,7 @@ def find_data_directory(written: Path, base: Path, name: str) -> tuple[Path, str
 
 
 def _has_journal(directory: Path, name: str) -> bool:
-    """Return whether it has a journal that may be this member's. A damaged or unreadable one counts."""
+    """Return whether the directory has a journal that may be this member's. A damaged or unreadable one counts."""
     try:
         return bool(orjson.loads((directory / IDENTITY).read_bytes())["member"] == name)
     except (FileNotFoundError, NotADirectoryError):

@@ -1,4 +1,4 @@
-"""Writes the files of one command together, or none of them."""
+"""All-or-nothing creation of a set of files and their directory."""
 
 import stat
 from collections.abc import Collection, Iterator, Mapping
@@ -9,10 +9,10 @@ from rmb_peer.runtime.output_files import replacing
 
 
 def write_files(contents: Mapping[Path, bytes], private: Collection[Path] = ()) -> None:
-    """Replace no file before all are written. Only the owner can read the private ones; others keep their mode.
+    """Write several files, replacing none until all are written. `private` files get mode 0600; others keep theirs.
 
     Raises:
-        OSError: one cannot be written.
+        OSError: a file cannot be written.
     """
     with ExitStack() as stack:
         for path, content in contents.items():

@@ -1,4 +1,4 @@
-"""Agreed messages for whoever reads them, at any pace and from any number on."""
+"""Read access to committed messages, from any message number and at the reader's own pace."""
 
 import asyncio
 import logging
@@ -15,7 +15,7 @@ from rmb_peer.px.storage.writer import Journal
 from rmb_peer.runtime.logs import event, get_logger
 
 RECENT_BYTES = 8 << 20
-"""Kept in memory; what is older comes from the journal."""
+"""Size of the in-memory cache of recent messages. Older messages are read from the journal."""
 
 PORTION_BYTES = 256 << 10
 AGAIN_S = 0.1
@@ -24,7 +24,7 @@ _log = get_logger("px")
 
 
 class Missing(NamedTuple):
-    """These messages are not kept here any more."""
+    """A range of message numbers that this member no longer retains."""
 
     first: int
     last: int
@@ -34,10 +34,10 @@ News = Deliver | Missing | Era
 
 
 class History:
-    """Readers never hold up the order: who is slow reads from the journal.
+    """The committed messages, for subscribers. Slow subscribers read from the journal and never block consensus.
 
     Attributes:
-        last: number of the last agreed message.
+        last: the number of the last committed message.
     """
 
     def __init__(self, journal: Journal, state: State) -> None:
@@ -49,7 +49,7 @@ class History:
         self.last = 0
 
     def add(self, deliver: Deliver) -> None:
-        """Messages were agreed."""
+        """Cache newly committed messages and wake the subscribers."""
         self._recent.append(deliver)
         self.last = deliver.last
         self._bytes += _size_bytes(deliver)
@@ -58,25 +58,25 @@ class History:
         self.wake()
 
     def skip_to(self, number: int) -> None:
-        """A snapshot stands for the messages up to this one."""
+        """Clear the cache and continue after message `number`, because a snapshot was loaded."""
         self._recent.clear()
         self._bytes, self.last = 0, number
         self.wake()
 
     def wake(self) -> None:
-        """Let readers look again."""
+        """Wake all waiting subscribers."""
         self._news.set()
         self._news.clear()
 
     async def follow(
         self, number: int, cluster: str = "", portion_bytes: int = PORTION_BYTES
     ) -> AsyncIterator[list[News]]:
-        """Messages from a number on, now and later, in portions; and in their places gaps and recoveries.
+        """Yield batches of past and future committed messages, with gaps and cluster recoveries at their positions.
 
         Args:
-            number: of the first message.
-            cluster: where the reader has this number from. After a recovery it may have to go back.
-            portion_bytes: a portion ends with the batch that reaches this size.
+            number: the first message to yield.
+            cluster: the cluster id under which the reader got `number`. After a recovery, the reader may be rewound.
+            portion_bytes: a batch ends with the log entry that reaches this size.
         """
         while cluster and self._journal.identity.cluster not in dict(self._state.eras):
             await self._news.wait()
@@ -104,7 +104,7 @@ class History:
             if portion:
                 number = portion[-1].last + 1
                 yield [*portion]
-            await asyncio.sleep(0 if portion else AGAIN_S)  # nothing: the disk is behind the memory
+            await asyncio.sleep(0 if portion else AGAIN_S)  # empty: the journal lags behind the cache
 
     def _remembered(self, number: int) -> Iterator[Deliver]:
         begin = bisect_right(self._recent, number, key=lambda deliver: deliver.first) - 1
@@ -112,12 +112,12 @@ class History:
 
 
 def onlooker() -> Member:
-    """A member that only reads a journal."""
+    """Return an anonymous `Member` that is used only to replay a journal."""
     return Member("", frozenset(), lambda: 0)
 
 
 def replay(archive: Archive, number: int) -> Iterator[Deliver | Missing]:
-    """Messages from a number on, as far as the journal goes now. What is dropped or damaged is `Missing`."""
+    """Yield the journal's committed messages from `number` on, and `Missing` for truncated or damaged ranges."""
     starts = archive.starts()
     for index, start in enumerate(starts):
         if any(later.number < number for later in starts[index + 1 :]):
@@ -131,12 +131,12 @@ def replay(archive: Archive, number: int) -> Iterator[Deliver | Missing]:
                     yield _from(deliver, number)
                     number = deliver.last + 1
         except FileNotFoundError:
-            pass  # dropped meanwhile
+            pass  # truncated concurrently
         except Damaged as damaged:
             if start != starts[-1]:  # else it may be a block that is being written
                 event(_log, logging.ERROR, "history is damaged; other members may have it", reason=str(damaged))
         if archive.starts()[-1:] != starts[-1:]:
-            return  # a snapshot has come between: where it ended the reading is no gap
+            return  # a new snapshot ended the read, which is not a gap
 
 
 def _portion(source: Iterable[Deliver | Missing], upto: int, room_bytes: int) -> list[Deliver | Missing]:

@@ -1,4 +1,4 @@
-"""Detects that a data directory is a copy: the file `origin` holds its own creation time, which no copy preserves."""
+"""Detection of copied data directories. The file `origin` holds its own creation time, which no copy preserves."""
 
 import ctypes
 import os
@@ -10,7 +10,7 @@ from rmb_peer.px.storage.blocks import sync_path
 ORIGIN = "origin"
 
 _STATX = Struct("=I76xqI164x")
-"""Of Linux's `struct statx`: the mask of valid fields, and the creation time."""
+"""Layout of Linux's `struct statx`, reduced to the mask of valid fields and the creation time."""
 
 _AT_FDCWD, _STATX_BTIME = -100, 0x800
 
@@ -34,7 +34,10 @@ def mark(directory: Path, *, suspect: bool) -> None:
 
 
 def _stamp(path: Path) -> bytes:
-    """The creation time, or the inode where there is none. The change time would not do: `chown` moves it."""
+    """Return a file's creation time, or its inode number if unavailable.
+
+    The ctime is unsuitable: `chown` changes it.
+    """
     statx, result = getattr(ctypes.CDLL(None), "statx", None), ctypes.create_string_buffer(_STATX.size)
     if statx is not None and statx(_AT_FDCWD, bytes(path), 0, _STATX_BTIME, result) == 0:
         mask, seconds, nanoseconds = _STATX.unpack(result.raw)

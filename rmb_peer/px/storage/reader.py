@@ -1,6 +1,6 @@
-"""Reads a journal: in a data folder, also while it is written, or in a backup.
+"""Reader for a journal in a backup or a data directory, which may be written concurrently.
 
-`00000007.px` is a segment of records; `00000007.snapshot`, if it is there, stands for all segments before that one.
+`00000007.px` is a segment of records. `00000007.snapshot`, if present, replaces all earlier segments.
 """
 
 import re
@@ -19,32 +19,32 @@ from rmb_peer.px.core.validation import is_name, is_valid
 from rmb_peer.px.storage.blocks import NO_HASH, has_block, read_block, read_up_to
 
 FORMAT = 2
-"""Format 1 has no snapshots, and is read as it is."""
+"""The journal format version. Format 1 has no snapshots and can be read without conversion."""
 
 IDENTITY = "member.json"
 IDENTITY_BYTES_MAX = 16 << 10
 SEGMENT, SNAPSHOT = "px", "snapshot"
 NUMBERED = re.compile(rf"([0-9]{{8}})\.({SEGMENT}|{SNAPSHOT})")
 SNAPSHOT_HEAD = Struct("<QQ")
-"""The first block of a snapshot: its slot and its last number."""
+"""Layout of a snapshot's first block: its slot and its last message number."""
 
 
 class JournalError(Exception):
-    """The journal cannot be used; the text says why and what to do."""
+    """The journal cannot be used. The message gives the cause and the remedy."""
 
 
 class Damaged(JournalError):
-    """The disk has changed what it held."""
+    """A journal file is corrupt or missing."""
 
 
 class Identity(NamedTuple):
-    """Whose journal it is.
+    """The owner of a journal, as stored in `member.json`.
 
     Attributes:
-        member: the name.
-        storage: the random id of this folder, a part of the member's identity.
-        cluster: empty until the member has heard of one.
-        application: see `Application.name`; empty for the command `px`.
+        member: the member's name.
+        storage: the random id of this data directory, which is part of the member id.
+        cluster: the cluster id; empty until the member has learned it.
+        application: see `Application.name`; empty for the `px` command.
     """
 
     member: str
@@ -54,7 +54,7 @@ class Identity(NamedTuple):
 
 
 class Start(NamedTuple):
-    """A segment at which reading can begin, and the last slot, number and hash before it."""
+    """A segment at which replay can start, with the last slot, message number and block hash before that segment."""
 
     segment: int
     slot: int
@@ -63,7 +63,7 @@ class Start(NamedTuple):
 
 
 class End(NamedTuple):
-    """The last whole block: its segment, where it begins and ends there, and its hash."""
+    """The position of the last intact block: its segment, its start and end offsets, and its hash."""
 
     segment: int
     begin: int
@@ -75,21 +75,21 @@ BEGINNING = Start(1, 0, 0, NO_HASH)
 
 
 def file_name(segment: int, kind: str) -> str:
-    """Of a `SEGMENT` or a `SNAPSHOT`."""
+    """Return the file name for a segment number. `kind` is the extension, such as `SEGMENT` or `SNAPSHOT`."""
     return f"{segment:08}.{kind}"
 
 
 class Archive:
-    """Keeps nothing in memory, so any thread may use it. `FileNotFoundError`: history was dropped meanwhile."""
+    """Stateless, thread-safe journal reader. Methods raise `FileNotFoundError` if the log is truncated concurrently."""
 
     def __init__(self, root: Traversable) -> None:
         self._root = root
 
     def identity(self) -> Identity:
-        """Whose journal it is.
+        """Read the journal's identity file.
 
         Raises:
-            JournalError: it is none, or one of a later version.
+            JournalError: the file is missing or damaged, or a later version wrote it.
         """
         path = self._root / IDENTITY
         if not path.is_file():
@@ -108,15 +108,15 @@ class Archive:
             ) from None
 
     def numbered(self, kind: str) -> list[int]:
-        """Which segments or snapshots there are, in ascending order."""
+        """Return the numbers of the existing segment or snapshot files, in ascending order."""
         found = (NUMBERED.fullmatch(path.name) for path in self._root.iterdir())
         return sorted(int(match[1]) for match in found if match and match[2] == kind)
 
     def start(self, segment: int) -> Start:
-        """Where a snapshot stands.
+        """Return the replay position stored in the header of a segment's snapshot.
 
         Raises:
-            Damaged: it has changed.
+            Damaged: the snapshot is corrupt.
         """
         path = self._root / file_name(segment, SNAPSHOT)
         with path.open("rb") as file:
@@ -127,7 +127,7 @@ class Archive:
         return Start(segment, slot, number, block.before)
 
     def starts(self) -> list[Start]:
-        """Everywhere that reading can begin, the oldest first."""
+        """Return all positions at which replay can start, oldest first. Skip damaged snapshots."""
         starts = [BEGINNING] if (self._root / file_name(1, SEGMENT)).is_file() else []
         for segment in self.numbered(SNAPSHOT):
             with suppress(Damaged, FileNotFoundError):
@@ -135,10 +135,10 @@ class Archive:
         return starts
 
     def checkpoint(self, start: Start) -> Checkpoint:
-        """What a snapshot holds.
+        """Read the checkpoint from the snapshot file at `start`.
 
         Raises:
-            Damaged: it has changed.
+            Damaged: the snapshot is corrupt.
         """
         path = self._root / file_name(start.segment, SNAPSHOT)
         with path.open("rb") as file:
@@ -153,12 +153,12 @@ class Archive:
     def records(
         self, start: Start, reached: Callable[[End], None] = lambda _: None, *, unread: bool = False
     ) -> Iterator[Record]:
-        """A checkpoint and the records up to the next one, or up to a write that is not complete.
+        """Yield the checkpoint at `start` and the following records, up to the next snapshot or a torn write.
 
-        See `decode_records` for `unread`.
+        `reached` is called with the position of each block. See `decode_records` for `unread`.
 
         Raises:
-            Damaged: something behind which more was written cannot be read.
+            Damaged: a block other than the last one is corrupt.
         """
         if start != BEGINNING:
             yield self.checkpoint(start)
@@ -184,7 +184,7 @@ def _is_followed(file: IO[bytes]) -> bool:
 
 
 def _has_grown(path: Traversable, end: int, before: bytes) -> bool:
-    """Whether the next block was written while the segment was read."""
+    """Return whether a valid next block has appeared at offset `end` since the segment was read."""
     with path.open("rb") as file:
         file.seek(end)
         block = read_block(file)

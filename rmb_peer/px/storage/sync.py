@@ -1,4 +1,4 @@
-"""When the journal is written: one sync for everything that waits, snapshots beside it, and a disk that is full."""
+"""Scheduling of journal writes: group commit, background snapshots, log truncation and handling of a full disk."""
 
 import asyncio
 import logging
@@ -22,17 +22,17 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 SEGMENT_BYTES = 64 << 20
 SEGMENT_RECORDS = 50_000
-"""After so much a snapshot is made: a start reads no more than that."""
+"""Segment size in records that triggers a snapshot, like `SEGMENT_BYTES`. Both bound the replay at startup."""
 
 RESERVE_BYTES = 64 << 20
-"""Left free on the disk, for promises and snapshots."""
+"""Disk space that is kept free for promises and snapshots."""
 
 BACKLOG_BYTES_MAX = 32 << 20
 QUICK_S = 0.01
-"""A disk that syncs so fast is written from the event loop: the way to a thread and back costs a tenth more."""
+"""Sync latency below which writes run on the event loop, because a thread switch would add a tenth to their cost."""
 
 SEAL_S = 0.01
-"""When nothing follows for so long, an empty block shows that the last one was complete."""
+"""Idle time after which an empty block is appended, as proof that the last block was written completely."""
 
 LOOK_S = 1.0
 TRUNCATE_S = 60.0
@@ -42,11 +42,11 @@ _log = get_logger("px")
 
 
 class Disk:
-    """Carries out the core's writes.
+    """Executor of the core's `Write` actions, with group commit.
 
     Attributes:
-        full: there is no room beyond the reserve.
-        written: the token of the last write that was handed in.
+        full: free space is below the reserve.
+        written: the token of the last queued write.
     """
 
     def __init__(
@@ -57,7 +57,11 @@ class Disk:
         tell: Callable[[ev.Event], None],
         handed_out: Callable[[], int],
     ) -> None:
-        """`tell` reaches the core; `handed_out` is the number up to which no output or member lacks anything."""
+        """Create the writer.
+
+        `tell` passes events to the core; `handed_out` returns the last message number that the output and all connected
+        members have received.
+        """
         self._journal = journal
         self._settings = settings
         self._application = application
@@ -74,7 +78,7 @@ class Disk:
         self._compacting = self._quick = self.full = False
 
     def write(self, write: ev.Write) -> None:
-        """Take it; `begin` has to follow."""
+        """Queue a write. Call `begin` afterwards to start it."""
         for record in write.records:
             if type(record) is ev.Stored:
                 self._backlog_bytes += size_bytes(record.entry)
@@ -84,15 +88,15 @@ class Disk:
         self.written = write.token
 
     def begin(self) -> None:
-        """Begin as soon as the event loop has done what is waiting now."""
+        """Start the queued writes after the event loop has run its pending callbacks."""
         self._wake.set()
 
     def is_behind(self) -> bool:
-        """Whether further entries would only fill the memory."""
+        """Return whether the write backlog is so large that further entries should be dropped."""
         return self._backlog_bytes > BACKLOG_BYTES_MAX
 
     async def run(self) -> None:
-        """Write until cancelled.
+        """Write and sync queued records until cancelled.
 
         Raises:
             JournalError: the disk has failed.
@@ -114,7 +118,10 @@ class Disk:
             self._seal_is_due = False
 
     def _seal_when_due(self) -> None:
-        """One timer that comes too early costs less than a new one for each write."""
+        """Request the sealing empty block if it is due, or re-arm the timer.
+
+        That is cheaper than one timer per write.
+        """
         if (left_s := self._seal_at_s - time.monotonic()) > 0.001:
             asyncio.get_running_loop().call_later(left_s, self._seal_when_due)
         else:
@@ -141,10 +148,10 @@ class Disk:
             self._quick = time.monotonic() - began_s < QUICK_S
 
         self._records += len(records) + 1
-        await self._persist(append, here=self._quick and self._application is None)  # its event loop is not ours
+        await self._persist(append, here=self._quick and self._application is None)  # never block a host program's loop
 
     async def _persist(self, work: Callable[[], T], *, here: bool = False) -> T:
-        """Do something to the journal, again and again while there is no room for it."""
+        """Run a journal operation, in a thread unless `here` is set, and retry it while the disk is full."""
         while True:
             try:
                 return work() if here else await _in_thread(work)
@@ -167,7 +174,7 @@ class Disk:
             self._tell(ev.Compact())
 
     def look(self) -> None:
-        """See how much room there is."""
+        """Check the free disk space, and notify the core if the disk has become full or has space again."""
         self._looked_bytes = self._journal.segment_bytes
         with suppress(FileNotFoundError):
             self._set_full(shutil.disk_usage(self._journal.folder).free < RESERVE_BYTES)
@@ -182,7 +189,7 @@ class Disk:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     async def compact(self) -> None:
-        """Write snapshots and drop old history, until cancelled. The order does not wait for either."""
+        """Write snapshots and truncate old history in the background, until cancelled. Consensus waits for neither."""
         while True:
             await self._persist(self._note_snapshots)
             await self._persist(partial(self._journal.truncate, partial(self._may_go, self._handed_out())))
@@ -195,7 +202,7 @@ class Disk:
             self._compacting = False
 
     def _note_snapshots(self) -> None:
-        """Note on the monotonic clock since when the history before each snapshot is known to be complete."""
+        """Record the monotonic time at which each snapshot was first seen, for age-based retention."""
         now_s, known = time.monotonic(), self._closed_s
         self._closed_s = {start.number: known.get(start.number, now_s) for start in self._journal.archive.starts()}
 
@@ -204,9 +211,10 @@ class Disk:
         self._snapshot_bytes = self._journal.write_snapshot(start, checkpoint)
 
     def _may_go(self, handed_out: int, number: int, staying_bytes: int) -> bool:
-        """Who is slow gets as much again; more would let a reader that is stuck fill the disk.
+        """Return whether the retention limits allow deleting the history up to message `number`.
 
-        Age counts only while the member runs: a file's date and the wall clock may both be wrong.
+        The limits double for history that a slow reader still needs; more would let a stuck reader fill the disk. Age
+        counts only while the member runs, because file dates and the wall clock may both be wrong.
         """
         grace = 1 if number <= handed_out else 2
         keep_bytes, keep_s = grace * self._settings.keep_bytes, grace * self._settings.keep_s
@@ -214,7 +222,7 @@ class Disk:
 
 
 async def _in_thread(work: Callable[[], T]) -> T:
-    """Also when cancelled it ends after the work: the folder's lock must outlast every write."""
+    """Run `work` in a thread, and wait for it even if cancelled: the directory lock must outlast every write."""
     job = asyncio.get_running_loop().run_in_executor(None, work)
     try:
         return await asyncio.shield(job)

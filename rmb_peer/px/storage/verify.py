@@ -1,4 +1,4 @@
-"""Reads all of a journal or a backup and says whether it is whole."""
+"""Integrity check of a complete journal or backup."""
 
 from collections.abc import Callable
 from importlib.resources.abc import Traversable
@@ -11,7 +11,7 @@ from rmb_peer.px.storage.reader import SNAPSHOT, Archive, Damaged, End
 
 
 class Content(NamedTuple):
-    """What a journal holds: the history from `first` to `last` without a gap, and the state after it."""
+    """Summary of a journal: its gapless range of message numbers, and the running hash after the last message."""
 
     first: int
     last: int
@@ -23,10 +23,10 @@ class Content(NamedTuple):
 
 
 def check(root: Traversable, advance: Callable[[int], None] = lambda _: None) -> Content:
-    """Check every block, and every snapshot against the messages before it. `advance` hears of the bytes read.
+    """Verify every block, and every snapshot against the messages before it. `advance` receives the bytes read.
 
     Raises:
-        JournalError: it is not whole, or is no journal.
+        JournalError: the journal is damaged, or `root` is not a journal.
     """
     try:
         return _check(root, advance)
@@ -42,7 +42,7 @@ def _check(root: Traversable, advance: Callable[[int], None]) -> Content:
         advance(end.end - end.begin)
 
     for segment in archive.numbered(SNAPSHOT):
-        archive.start(segment)  # `starts` passes over one that is damaged
+        archive.start(segment)  # `starts` would skip a damaged one
     for start in archive.starts():
         follows = content is not None and content.last == start.number
         if content is not None:

@@ -1,4 +1,4 @@
-"""What a member must not forget: writes the segments and snapshots that `archive` reads, and drops old ones."""
+"""The journal (write-ahead log) writer: appends segments, writes snapshots and truncates old history."""
 
 import errno
 import fcntl
@@ -37,7 +37,7 @@ from rmb_peer.runtime.logs import event, get_logger
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 
 SMALL_BYTES, ROOM_BYTES = 4 << 10, 128 << 10
-"""Small blocks go into room that is filled with zeros: a sync that has no new length to write takes a third less."""
+"""Small-block threshold and preallocation size. A sync into preallocated zeros is a third faster than an append."""
 
 _log = get_logger("px")
 
@@ -45,24 +45,24 @@ __all__ = ["NO_ROOM", "Damaged", "Journal", "JournalError", "new_storage_id"]
 
 
 def new_storage_id() -> str:
-    """With another one, a member is another member (R9)."""
+    """Return a new random storage id. A member with a new storage id counts as a different member (R9)."""
     return secrets.token_hex(8)
 
 
 class Journal:
-    """The journal of one member. Only one process at a time may have it open.
+    """The write-ahead log of one member. Only one process at a time may have it open.
 
     Attributes:
-        archive: to read it, in any thread.
-        identity: whose it is.
+        archive: a thread-safe reader for this journal.
+        identity: the journal's owner.
     """
 
     def __init__(self, folder: Path, name: str | None = None, application: str = "") -> None:
-        """Open or begin a journal; without a name one that is there, whoever's it is.
+        """Lock and open a journal, creating it if necessary. Without `name`, open an existing journal of any member.
 
         Raises:
-            JournalError: another process or another member uses the folder.
-            OSError: the folder cannot be used.
+            JournalError: the directory is in use by another process, or belongs to another member.
+            OSError: the directory cannot be used.
         """
         self.folder = folder
         self.archive = Archive(folder)
@@ -87,7 +87,7 @@ class Journal:
             raise JournalError(f"{self.folder} is in use by another px; stop that one first") from None
         if name is not None and not (self.folder / IDENTITY).exists():
             if not self.archive.numbered(SEGMENT):
-                self._path(1).touch(0o600)  # first: an identity without a segment has lost it
+                self._path(1).touch(0o600)  # first, so that an identity without a segment means data loss
             self.identify(Identity(name, new_storage_id(), application=application))
             sync_path(self.folder.parent)
         identity = self.archive.identity()
@@ -101,14 +101,14 @@ class Journal:
         return identity
 
     def identify(self, identity: Identity) -> None:
-        """Change whose journal it is."""
+        """Durably replace the journal's identity file."""
         write_durably(self.folder / IDENTITY, [orjson.dumps(identity._asdict() | {"format": FORMAT})])
         self.identity = identity
 
     def close(self) -> None:
-        """Let another process have it, after a write that is under way."""
+        """Wait for any write in progress, then close the journal and release its lock."""
         with self._writing:
-            with suppress(OSError):  # then the next start does it
+            with suppress(OSError):  # otherwise the next start truncates it
                 self._cut_room()
             self._switch_to(-1)
             os.close(self._lock)
@@ -124,7 +124,7 @@ class Journal:
         return self._end.end
 
     def is_deleted(self) -> bool:
-        """Whether somebody has taken the folder away: what is written now, no start will find."""
+        """Return whether the data directory was removed or moved, so that a restart would not find new writes."""
         return not (self.folder / IDENTITY).exists()
 
     def _path(self, segment: int, kind: str = SEGMENT) -> Path:
@@ -133,10 +133,10 @@ class Journal:
     # --- starting -----------------------------------------------------------------------------------------------------
 
     def read(self, *, mend: bool = True) -> Iterator[Record]:
-        """The last checkpoint and every record behind it. With `mend` the journal can be written afterwards.
+        """Yield the last checkpoint and all later records. By default, also repair the journal's end for writing.
 
         Raises:
-            Damaged: accepted entries or a promise may be gone.
+            Damaged: accepted entries or a promise may be lost.
         """
         try:
             yield from self._from_last_snapshot(mend)
@@ -146,7 +146,7 @@ class Journal:
             self.mend()
 
     def _from_last_snapshot(self, mend: bool) -> Iterator[Record]:
-        """One that is damaged is put aside: the one before it and the segments between them say the same."""
+        """Return the records from the newest intact snapshot on. When repairing, rename and skip damaged snapshots."""
         for segment in reversed(self.archive.numbered(SNAPSHOT)):
             try:
                 records = self.archive.records(self.archive.start(segment), self._reach)
@@ -159,7 +159,7 @@ class Journal:
         return self.archive.records(BEGINNING, self._reach)
 
     def go_on_from(self, checkpoint: Checkpoint) -> None:
-        """After `Damaged`: this stands for what could be read. The rest is cut off; copies end in `.damaged`."""
+        """Continue a damaged journal from `checkpoint`. Truncate the unreadable rest, keeping copies as `*.damaged`."""
         damage, start = self._end, self.begin_segment(checkpoint)
         self.write_snapshot(start, checkpoint)
         for segment in self.archive.numbered(SEGMENT):
@@ -171,7 +171,7 @@ class Journal:
         self._end = end
 
     def mend(self) -> None:
-        """Cut off a torn write. Write the last block anew: after a kill or a failed sync only the cache may have it."""
+        """Truncate a torn write, and rewrite the last block, which may be only in the page cache after a crash."""
         segment, begin, end, _ = self._end
         self._switch_to(os.open(self._path(segment), os.O_RDWR))
         os.ftruncate(self._file, end)
@@ -185,11 +185,11 @@ class Journal:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     def append(self, records: Sequence[Record]) -> None:
-        """Write records, none of them a checkpoint, and wait until the disk has them.
+        """Append records, which must not include a checkpoint, as one block, and sync it to disk.
 
         Raises:
-            OSError: with `NO_ROOM` nothing was written, and it can be tried again. Else the disk has failed: nobody
-                knows what it holds, and the process must end.
+            OSError: with an errno in `NO_ROOM`, nothing was written and the call can be retried. Otherwise the disk has
+                failed, its content is unknown, and the process must exit.
         """
         with self._writing:
             segment, begin, size, before = self._end
@@ -204,7 +204,7 @@ class Journal:
             end = size + len(block)
             if end > self._room_end and len(block) < SMALL_BYTES and size - begin < SMALL_BYTES:
                 self._room_end = end + ROOM_BYTES
-                with suppress(OSError):  # it goes without; a disk that has failed says so to the sync
+                with suppress(OSError):  # preallocation is optional; the sync reports a failed disk
                     os.pwrite(self._file, bytes(ROOM_BYTES), end)
             self._sync()
             self._end = End(segment, size, end, block[-HASH_BYTES:])
@@ -212,41 +212,44 @@ class Journal:
     def _sync(self) -> None:
         try:
             os.fdatasync(self._file)
-        except OSError as error:  # also for lack of room: the next sync could succeed without the data
+        except OSError as error:  # fatal even for ENOSPC: the next sync could succeed without the data
             raise OSError(errno.EIO, error.strerror) from None
 
     def _cut_room(self) -> bool:
-        """Whether there was any. Zeros look like a torn write, which only the last segment may have."""
+        """Truncate preallocated zeros, and return whether there were any. Only the last segment may end in zeros."""
         had_room = self._room_end > self._end.end
         if had_room:
             os.ftruncate(self._file, self._end.end)
         return had_room
 
     def begin_segment(self, checkpoint: Checkpoint) -> Start:
-        """Go on in a new segment. `write_snapshot` follows; for an installed checkpoint before anything else."""
+        """Start a new segment.
+
+        Call `write_snapshot` afterwards; for an installed checkpoint, before any other write.
+        """
         with self._writing:
             if self._cut_room():
                 self._sync()
             segment = max([0, *self.archive.numbered(SEGMENT), *self.archive.numbered(SNAPSHOT)]) + 1
             self._switch_to(os.open(self._path(segment), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
-            # What follows an installed snapshot must not pass for the sequel of the segment before.
+            # Break the hash chain: records after an installed snapshot do not continue the previous segment.
             before = secrets.token_bytes(HASH_BYTES) if checkpoint.installed else self._end.digest
             self._end = End(segment, 0, 0, before)
             sync_path(self.folder)
             return Start(segment, checkpoint.snapshot.slot, checkpoint.snapshot.number, before)
 
     def write_snapshot(self, start: Start, checkpoint: Checkpoint) -> int:
-        """May run beside `append`. Returns its size."""
+        """Write a snapshot file and return the size of its body. May run concurrently with `append`."""
         head = pack(start.before, SNAPSHOT_HEAD.pack(start.slot, start.number))
         body = pack(head[-HASH_BYTES:], encode_checkpoint(checkpoint))
         write_durably(self._path(start.segment, SNAPSHOT), (head, body))
         return len(body)
 
     def truncate(self, may_go: Callable[[int, int], bool]) -> None:
-        """Drop history that a snapshot stands for, the oldest first. May run beside `append`.
+        """Delete history that a snapshot covers, oldest first. May run concurrently with `append`.
 
         Args:
-            may_go: judges a piece of it by its last number, and the bytes that would stay.
+            may_go: decides whether to delete a range, given its last message number and the bytes that would remain.
         """
         files = [
             (index, self._path(index, kind)) for kind in (SNAPSHOT, SEGMENT) for index in self.archive.numbered(kind)
@@ -260,6 +263,6 @@ class Journal:
             if older:
                 if not may_go(start.number, sum(stat.st_size for stat in stats.values()) - room_bytes):
                     return
-                sync_path(self.folder)  # the snapshot's name first
+                sync_path(self.folder)  # make the snapshot's directory entry durable first
                 for path in older:
                     path.unlink()

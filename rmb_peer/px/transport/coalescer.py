@@ -1,8 +1,9 @@
-"""What a leader sends at once, and what in one go.
+"""Coalescing of the leader's outgoing proposals and commit notifications.
 
-While a client hands in one message after the other, each would wake every member twice: with the proposal, and with the
-mark. Then only the members whose votes decided last get a proposal at once, and the next one takes the mark along. The
-others get everything together. Safety never depends on this: any message may be late.
+When a client submits messages one by one, each would wake every member twice: for the proposal and for the commit
+index. In that case, only the members that formed the last quorum get a proposal immediately, and the next proposal
+carries the commit index. The other members get batches. Safety never depends on this, because any message may be
+delayed.
 """
 
 import asyncio
@@ -14,20 +15,23 @@ from rmb_peer.px.core.entries import size_bytes
 from rmb_peer.px.core.messages import Accept, Accepted, AskMark, Decided, Message, Submit, TakeOver
 
 SOON_S = 0.001
-"""Gathering begins when a proposal follows a mark within this time, and ends with the first that does not."""
+"""Coalescing is active while each proposal follows a commit notification within this time."""
 
 HELD_S = 0.01
-"""Longest wait of a message; so also of a client, when a member whose vote was counted on falls silent."""
+"""Maximum delay of a coalesced message, and thus of a client when a member of the last quorum stops responding."""
 
 ENTRIES_MAX = 32
 ENTRY_BYTES_MAX = 16 << 10
 
 AWAITS_S = 1.0
-"""A member whose clients have asked for something hears everything at once for so long."""
+"""How long coalescing is disabled for a member after it has sent a submission or a read request."""
 
 
 class Gathering:
-    """Stands between the core and the links, and keeps the order of what goes to each member."""
+    """Coalescer of messages from the core to the peer connections.
+
+    It preserves the order of messages to each member.
+    """
 
     def __init__(self, send: Callable[[str, Message], None], clock: Callable[[], float] = time.monotonic) -> None:
         self._send = send
@@ -42,7 +46,7 @@ class Gathering:
         self._timer: asyncio.TimerHandle | None = None
 
     def heard(self, member: str, message: Message) -> None:
-        """To be called before the core hears it."""
+        """Track a received vote or client request. Call this before the core handles the message."""
         if type(message) is Accepted:
             self._voted[member] = message.last
         elif type(message) in (Submit, AskMark):
@@ -50,7 +54,7 @@ class Gathering:
             self._release(member)
 
     def send(self, member: str, message: Message) -> None:
-        """As `Links.send`."""
+        """Send a message to a member. Non-urgent proposals and commit notifications may be delayed and coalesced."""
         now_s = self._clock()
         may_wait = now_s > self._awaits_until_s.get(member, -inf)
         if type(message) is Decided:
@@ -71,7 +75,7 @@ class Gathering:
         self._send(member, message)
 
     def _hold(self, member: str, proposal: Accept) -> bool:
-        """Whether it fits behind those that wait."""
+        """Buffer a proposal if it continues the member's buffered ones and fits. Return whether it was buffered."""
         held = self._proposals.setdefault(member, [])
         if held and (proposal.ballot != held[-1].ballot or proposal.first != held[-1].first + len(held[-1].entries)):
             return False
@@ -84,7 +88,7 @@ class Gathering:
         mark = self._marks.pop(member, None)
         if held := self._proposals.pop(member, None):
             self._send(member, held[0]._replace(entries=tuple(entry for one in held for entry in one.entries)))
-            mark = mark or Decided(held[-1].ballot, held[-1].mark)  # behind the entries, or it would ask for them
+            mark = mark or Decided(held[-1].ballot, held[-1].mark)  # after the entries, or it would fetch them
         if mark is not None:
             self._send(member, mark)
 

@@ -1,4 +1,4 @@
-"""One stream to a member whose name is proven: frames, how much of them is read, and signs of life."""
+"""An authenticated connection to a member: framing, flow control and keepalives."""
 
 import time
 from collections.abc import Callable
@@ -10,30 +10,30 @@ from rmb_peer.px.transport.handshake import LENGTH, frame
 from rmb_peer.px.transport.streams import Stream, pour
 
 SILENT_TICKS = 4
-"""A line on which nothing has come for so many seconds is made anew."""
+"""Seconds without received data after which a connection is closed and redialled."""
 
 SPARE_TICKS = 10
-"""A spare line on which nothing large has come for so many seconds is closed."""
+"""Seconds without bulk data after which a spare (catch-up) connection is closed."""
 
 MESSAGE_BYTES_MAX = 1 << 30
 UNTRUSTED_BYTES_MAX = 20 << 20
-"""The largest message of a non-voter: all its pending submissions."""
+"""Maximum message size for a non-voter, enough for all its pending submissions."""
 
 CONSUMED_BYTES = 512 << 10
-"""After so many bytes the reader says how far it is."""
+"""Number of received bytes after which the receiver sends a flow-control acknowledgement."""
 
 
 class Connection:
-    """Either end.
+    """One end of an authenticated, framed connection between two members.
 
     Attributes:
-        first: the lower name has dialled it.
-        sent, consumed: bytes, and how many of them the other end has read.
-        is_trusted: returns whether the other end may send messages of the full size.
+        first: the member with the lower name dialled this connection.
+        sent, consumed: the bytes sent, and how many of them the peer has acknowledged.
+        is_trusted: returns whether the peer may send messages of the full size.
     """
 
     def __init__(self, stream: Stream, card: pb.Card, *, first: bool, spare: bool = False) -> None:
-        """`spare`: we have dialled it for old entries alone."""
+        """Wrap an authenticated stream. `spare` means that this member dialled it only for catch-up."""
         self.is_trusted: Callable[[], bool] = lambda: True
         self.stream = stream
         self.card = card
@@ -46,15 +46,15 @@ class Connection:
         self._missing_bytes = 0
 
     def send(self, data: bytes) -> None:
-        """Write frames."""
+        """Write already framed data to the stream, and count the bytes for flow control."""
         self.stream.write(data)
         self.sent += len(data)
 
     async def read(self, take: Callable[[memoryview], None]) -> NoReturn:
-        """Hand on every message.
+        """Call `take` with each received message until the connection fails.
 
         Raises:
-            EOFError, OSError, Malformed: the line is broken. Also what `take` raises.
+            EOFError, OSError, Malformed: the connection failed. Exceptions from `take` propagate too.
         """
 
         def came(data: bytes) -> None:
@@ -104,7 +104,7 @@ class Connection:
         self.send(frame(encode_message(self._read)))
 
     def tick(self) -> None:
-        """To be called every second."""
+        """Close the connection if it has timed out, or send a keepalive if it is idle. Call this once per second."""
         self._silent_ticks += 1
         self._slack_ticks = 0 if self._pieces else self._slack_ticks + 1
         if self._silent_ticks >= SILENT_TICKS or (self._spare and self._slack_ticks >= SPARE_TICKS):

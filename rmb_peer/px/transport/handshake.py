@@ -1,7 +1,7 @@
-"""Who is at the other end of a stream.
+"""Mutual authentication of members.
 
-The server's certificate proves its name in the handshake. The dialler proves its own in its first message, bound to
-that certificate, in the same way on every carrier.
+The TLS handshake authenticates the server. The client authenticates in its first message, with a signature that is
+bound to the server's certificate. This works the same way over QUIC and TCP.
 """
 
 import asyncio
@@ -25,15 +25,15 @@ LENGTH = Struct("<I")
 
 
 def frame(data: bytes) -> bytes:
-    """A message as it travels."""
+    """Return `data` with a length prefix."""
     return LENGTH.pack(len(data)) + data
 
 
 async def read_frame(reader: asyncio.StreamReader, bytes_max: int) -> bytes:
-    """The next message.
+    """Read one length-prefixed message of at most `bytes_max` bytes.
 
     Raises:
-        EOFError, OSError, Malformed: there is none.
+        EOFError, OSError, Malformed: the connection ended, or the message is too large.
     """
     (length,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
     if length > bytes_max:
@@ -42,13 +42,13 @@ async def read_frame(reader: asyncio.StreamReader, bytes_max: int) -> bytes:
 
 
 class Hellos:
-    """Both ends of the first exchange. Each returns the other's card, or raises `NotProven`."""
+    """Client and server sides of the handshake. Each returns the peer's identity card or raises `NotProven`."""
 
     def __init__(self, settings: Settings, card: pb.Card) -> None:
-        """Read the certificates.
+        """Load this member's credentials and the trusted roots.
 
         Raises:
-            ValueError: one of the files cannot be used; the text names it.
+            ValueError: a certificate or key file is unreadable or invalid.
         """
         own_roots = {peer.name: peer.roots for peer in settings.peers if peer.roots is not None}
         self.credentials = Credentials(settings.certificate, settings.key, settings.roots, own_roots)
@@ -57,7 +57,7 @@ class Hellos:
         self._card = card
 
     async def introduce(self, name: str, stream: Stream) -> pb.Card:
-        """Prove who we are, and hear who the server is."""
+        """Authenticate to the server `name` as the client, and return the server's identity card."""
         hello = pb.Hello(version=VERSION, card=self._card, certificates=self._chain, nonce=secrets.token_bytes(16))
         hello.signature = self.credentials.sign(_signed(hello, stream.certificate))
         stream.write(frame(hello.SerializeToString()))
@@ -70,14 +70,14 @@ class Hellos:
         return self._fitting(welcome.card)
 
     async def welcome(self, stream: Stream) -> pb.Card:
-        """Check who has dialled. One that is refused hears why: its operator has to mend it."""
+        """Authenticate a connecting client and return its identity card. A rejected client is sent the reason."""
         async with asyncio.timeout(HELLO_S):
             hello = pb.Hello.FromString(await read_frame(stream.reader, HELLO_BYTES_MAX))
             try:
                 card = self._fitting(self._proven(hello))
             except NotProven as error:
                 stream.write(frame(pb.Welcome(refusal=str(error)).SerializeToString()))
-                await asyncio.sleep(0)  # it leaves before the connection is closed
+                await asyncio.sleep(0)  # flush before the connection is closed
                 raise
         stream.write(frame(pb.Welcome(card=self._card).SerializeToString()))
         return card
@@ -106,7 +106,7 @@ class Hellos:
 
 
 def _signed(hello: pb.Hello, server_certificate: bytes) -> bytes:
-    """What a dialler signs: it is good for this one server only."""
+    """Return the bytes that a client signs: its hello, bound to one server's certificate to prevent reuse."""
     unsigned = pb.Hello()
     unsigned.CopyFrom(hello)
     unsigned.ClearField("signature")

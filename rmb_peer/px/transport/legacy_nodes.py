@@ -1,6 +1,6 @@
-"""Nodes of the original px on the same port. They ping, and are pinged; they are no members, and agree on nothing.
+"""Support for nodes of the original px ("guests") on the same port. They exchange pings, but take no part in consensus.
 
-A node writes only on the line that it has dialled itself, so the answer to a ping leaves on ours.
+Such a node writes only on connections that it has dialled, so this member sends pongs on its own outgoing connection.
 """
 
 import asyncio
@@ -32,16 +32,16 @@ _log = get_logger("px")
 
 
 class Guests:
-    """Everything between this member and such nodes.
+    """Handler of all connections to and from nodes of the original px.
 
     Attributes:
-        round_trip_s: of the last ping, for each node.
-        paxos_messages: how many of its own Paxos each has sent.
+        round_trip_s: the round-trip time of the last ping, by node.
+        paxos_messages: the number of ignored Paxos messages, by node.
         rejected: the number of guest connections that this member has closed.
     """
 
     def __init__(self, me: str, known: Container[str], expected: Callable[[], bool] = lambda: True) -> None:
-        """`known`: the names in the configuration file; others are ignored. `expected`: whether to serve guests now."""
+        """Create the handler. Names not in `known` are ignored; `expected` returns whether to serve guests now."""
         self._expected = expected
         self._parsing = asyncio.Lock()
         self.rejected = 0
@@ -54,13 +54,13 @@ class Guests:
         self.round_trip_s: dict[str, float] = {}
 
     async def visit(self, name: str, stream: Stream) -> None:
-        """Ping a node that we have dialled, until the connection ends."""
+        """Ping an original px node over an outgoing connection, until the connection ends."""
         event(_log, logging.INFO, "an original px is there; it cannot take part in the agreed order", member=name)
         self._writers[name] = stream
         self._pongs[name] = asyncio.Queue(MESSAGES_PER_S)
         pinging = asyncio.ensure_future(self._ping(name))
         try:
-            while await stream.reader.read(READ_BYTES):  # nothing comes but the end
+            while await stream.reader.read(READ_BYTES):  # wait for EOF
                 pass
         finally:
             pinging.cancel()
@@ -82,11 +82,11 @@ class Guests:
 
     def _write(self, name: str, content: Ping | Pong) -> None:
         writer = self._writers.get(name)
-        if writer is not None:  # else it pings again
+        if writer is not None:  # otherwise the node retries its ping
             writer.write(encode(GuestMessage(self._me, name, content)))
 
     async def serve(self, reader: asyncio.StreamReader) -> None:
-        """Answer a node that has dialled us."""
+        """Handle an incoming connection from an original px node, within the connection and rate limits."""
         if self._serving >= GUESTS_MAX:
             self._reject(f"{GUESTS_MAX} guests are connected already")
             return

@@ -1,9 +1,10 @@
-"""Connections to the other members. Each member dials every other one, so each pair has two lines, both two-way.
+"""Connections to the other members. Each member dials every other one, so each pair has two bidirectional connections.
 
-The line that the lower name has dialled carries the agreement, the other one old entries and snapshots, which so delay
-no vote. One line is enough: a member that nobody can dial takes part, too.
+The connection dialled by the lower name carries consensus messages. The other carries catch-up entries and snapshots,
+so that they delay no vote. One connection is enough, so a member that cannot be dialled can still participate.
 
-Who lacks much dials a spare line over TCP for a while: by QUIC old entries cost their sender twice the processor time.
+A member that is far behind temporarily dials a spare TCP connection, because catch-up over QUIC costs the sender twice
+the CPU time.
 """
 
 import asyncio
@@ -41,14 +42,14 @@ from rmb_peer.runtime.printable import printable
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3
 SPARE_AGAIN_S = 60.0
-"""After so long a spare line is tried again where TCP did not get through."""
+"""Delay before retrying a spare TCP connection for catch-up after it has failed."""
 
 IN_FLIGHT_BYTES_MAX = 32 << 20
 OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
-"""What a member has not read yet. More is dropped: the core repeats what matters."""
+"""Limit on unacknowledged catch-up bytes per connection. Further messages are dropped; the core retransmits."""
 
 LINES_MAX = 4
-"""Connections of one member: one in each direction and a spare one in each. A further one replaces the oldest."""
+"""Maximum connections per member: a regular and a spare one in each direction. A further one replaces the oldest."""
 
 REASON_CHARS_MAX = 300
 REFUSAL_LOG_S = 1.0
@@ -58,11 +59,11 @@ _log = get_logger("px")
 
 
 class Links:
-    """All connections of one member.
+    """Manager of a member's connections to all its peers.
 
     Attributes:
-        card: what this member says about itself.
-        certificates: those that others have shown last, by name.
+        card: the identity that this member presents in the handshake.
+        certificates: the last certificate that each peer presented, by name.
         rejected: the number of rejected messages, by the sender's name.
         trusts: see `Admission.trusts`.
     """
@@ -70,7 +71,7 @@ class Links:
     def __init__(
         self, settings: Settings, card: pb.Card, tell: Callable[[ev.Event], None], join: Callable[[str], None]
     ) -> None:
-        """`tell` reaches the core; `join` hears the first cluster id that comes, and writes it on the card."""
+        """Load the credentials. `tell` passes events to the core; `join` must store the first cluster id in `card`."""
         self.card = card
         self._settings = settings
         self.hellos = Hellos(settings, card)
@@ -95,31 +96,31 @@ class Links:
         self._why_not: dict[str, str] = {}
 
     def send(self, member: str, message: Message) -> None:
-        """Send to a member; nothing happens when there is no connection, or when it reads too slowly."""
+        """Send a message to a member. Drop it if the member is not connected or has too much unacknowledged data."""
         lines = self._lines.get(member)
         if lines:
             old = type(message) in (Chosen, Snapshot)
             line, limit = (lines[-1], OLD_IN_FLIGHT_BYTES_MAX) if old else (lines[0], IN_FLIGHT_BYTES_MAX)
             if line.sent - line.consumed < limit:
-                if message is not self._encoded[0]:  # the same message often goes to everybody
+                if message is not self._encoded[0]:  # the same message often goes to all members
                     self._encoded = (message, frame(encode_message(message, self.card.cluster)))
                 line.send(self._encoded[1])
 
     def line_for_old(self, member: str) -> Connection | None:
-        """What carries old entries to a member now."""
+        """Return the connection that carries catch-up data to a member, or None if the member is not connected."""
         return self._lines[member][-1] if member in self._lines else None
 
     def is_fetching(self, member: str) -> bool:
-        """Whether old entries or a snapshot are still on their way to a member."""
+        """Return whether catch-up entries or a snapshot are still in flight to a member."""
         line = self.line_for_old(member)
         return line is not None and line.sent - line.consumed > 2 * CONSUMED_BYTES
 
     def carriers(self) -> dict[str, str]:
-        """What carries the agreement to each member that is connected."""
+        """Return the transport (`quic` or `tcp`) that carries consensus messages, for each connected member by name."""
         return {name_of(member): lines[0].stream.carrier for member, lines in self._lines.items()}
 
     def why_not(self) -> dict[str, str]:
-        """Why each of the others is not."""
+        """Return, for each disconnected peer by name, the reason why it is not connected."""
         connected = self.carriers()
         return {name: self._why_not.get(name, "no answer yet") for name in self._peers if name not in connected}
 
@@ -131,7 +132,7 @@ class Links:
             event(_log, logging.WARNING, "rejected a message", member=name, kind=kind, reason=reason, total=total)
 
     def tick(self) -> None:
-        """To be called every second."""
+        """Run the keepalive and timeout checks of all connections. Call this once per second."""
         for line in self._all_lines():
             line.tick()
 
@@ -139,10 +140,10 @@ class Links:
         return [line for lines in self._lines.values() for line in lines]
 
     def load(self, settings: Settings) -> None:
-        """Take over other certificates, roots and servers. Everybody proves anew who it is.
+        """Reload certificates, roots and servers, and close the affected connections so that peers authenticate again.
 
         Raises:
-            ValueError, OSError: a file cannot be used.
+            ValueError, OSError: a file is unreadable or invalid.
         """
         hellos = Hellos(settings, self.card)
         for carrier in self._carriers:
@@ -157,10 +158,10 @@ class Links:
             waiting.set()
 
     async def run(self) -> None:
-        """Listen, and keep a line to everybody.
+        """Accept connections, and maintain an outgoing connection to every peer, until cancelled.
 
         Raises:
-            OSError: the port cannot be used.
+            OSError: this member cannot listen on its address.
         """
         with ExitStack() as stack:
             accept, keep = stack.enter_context(a_task_each(self._accept)), stack.enter_context(a_task_each(self._keep))
@@ -182,7 +183,7 @@ class Links:
                 await self._peers_changed.wait()
                 self._peers_changed.clear()
 
-    # --- as dialler ---------------------------------------------------------------------------------------------------
+    # --- outgoing connections -----------------------------------------------------------------------------------------
 
     async def _keep(self, name: str) -> None:
         backoff, back = Backoff(self._retry_s, 30.0, random.random), self._back[name]
@@ -235,7 +236,7 @@ class Links:
                 raise
             (await _attempt(last, peer)).close()
             try:
-                stream = await _attempt(first, peer)  # the member is there, but may only just have come
+                stream = await _attempt(first, peer)  # the member is up, but may have only just started
             except TimeoutError:
                 event(_log, logging.WARNING, "QUIC does not get through; uses TCP", member=peer.name)
                 return await _attempt(last, peer)
@@ -247,7 +248,7 @@ class Links:
             self._why_not[name] = reason
             event(_log, logging.WARNING, "no connection", member=name, reason=reason)
 
-    # --- as server ----------------------------------------------------------------------------------------------------
+    # --- incoming connections -----------------------------------------------------------------------------------------
 
     async def _accept(self, stream: Stream) -> None:
         try:
@@ -272,13 +273,13 @@ class Links:
             self._unproven -= 1
         name = name_of(card.member)
         if name in self._back:
-            self._back[name].set()  # who has just dialled us can be dialled
+            self._back[name].set()  # the member is up, so skip the backoff
         await self._hold(Connection(stream, card, first=card.member < self.card.member))
 
-    # --- either -------------------------------------------------------------------------------------------------------
+    # --- both directions ----------------------------------------------------------------------------------------------
 
     async def _hold(self, line: Connection) -> None:
-        """Messages come and go until the line breaks."""
+        """Register an authenticated connection, and pass its messages to the core until it fails."""
         member, name = line.card.member, name_of(line.card.member)
         line.is_trusted = partial(self.trusts, member)
         self._close_replaced(line)

@@ -1,4 +1,4 @@
-"""QUIC by qh3: one stream on each connection. This is the only file that knows the library, and its inner parts."""
+"""The QUIC transport, with one stream per connection. Only this module uses qh3, including its private APIs."""
 
 import asyncio
 import logging
@@ -22,24 +22,24 @@ from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.streams import ALPN, HELLO_S, UNPROVEN_MAX, Stream
 
 GUEST_ALPN = "h3"
-"""What the original px calls its protocol, though nothing of HTTP/3 follows."""
+"""The ALPN identifier that the original px uses, although it does not speak HTTP/3."""
 
 UDP_BUFFER_BYTES = 4 << 20
-"""A batch waits in the kernel while the process is busy: lost packets hold up the votes behind them."""
+"""UDP socket buffer size, enough for a batch while the process is busy. Lost packets would delay later votes."""
 
 GUEST_UNREAD_BYTES_MAX = 2 << 20
-"""qh3 cannot make a sender wait, and guests are read slowly: one that is so far ahead is dropped."""
+"""Unread bytes at which a guest is disconnected. Guests are read slowly, and qh3 has no receive backpressure."""
 
 GUEST_BYTES_PER_S, GUEST_BURST_BYTES = 32 << 10, 64 << 10
 """Datagrams of a guest above this rate are dropped before decryption; its congestion control then slows it down."""
 
 ACK_S = 0.01
-"""So long the acknowledgement of a short burst waits for our answer, to leave in the same packet."""
+"""How long the ACK of a short burst is delayed, so that it can share a packet with the response."""
 
 SHORT_BURST = 4
 
 DATAGRAM_BYTES = 1200
-"""The minimum of QUIC. With IP and UDP headers, qh3's default exceeds the MTU of 1280 that tunnels often have."""
+"""Maximum datagram size: QUIC's minimum. With IP and UDP headers, qh3's default exceeds a common tunnel MTU of 1280."""
 
 _SIGNATURES = [
     SignatureAlgorithm[name]
@@ -48,17 +48,17 @@ _SIGNATURES = [
         *(f"RSA_{padding}_SHA{bits}" for padding in ("PSS_RSAE", "PKCS1") for bits in (256, 384, 512)),
     )
 ]
-"""For every key type that `Credentials` accepts; qh3's default lacks Ed25519 and P-521."""
+"""TLS signature algorithms for every key type that `Credentials` accepts. qh3's default lacks Ed25519 and P-521."""
 
 _LONG_HEADER = 0x80
 _CONNECTION_ID = slice(1, 9)
 
 
 class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
-    """Either end. A second stream ends a member's connection; a guest's is discarded."""
+    """A QUIC connection with a single stream. A second stream closes a member's connection; a guest's is ignored."""
 
     def __init__(self, quic: QuicConnection, begun: "Callable[[_Connection], None] | None" = None) -> None:
-        """`begun` is for the server: it hears when the stream has come, or a guest."""
+        """Wrap a QUIC connection. On the server, `begun` is called when the first stream opens or a guest connects."""
         super().__init__(quic)
         self._due_s, quic.get_timer = quic.get_timer, self._next_look_s
         self._begun = begun
@@ -73,7 +73,7 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         self._guest_due_s = 0.0
 
     async def open(self, address: Any) -> Stream:
-        """Shake hands, as the client."""
+        """Perform the QUIC handshake as the client, and return the connection's stream."""
         self.connect(address)
         await self._shaken.wait()
         if self._ended:
@@ -82,7 +82,7 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         return self.stream(self._quic.get_peercert().public_bytes())
 
     def _date_problem(self) -> str:
-        """qh3 does not say why it rejects a certificate."""
+        """Return why the peer's certificate is expired or not yet valid, or an empty string. qh3 gives no reason."""
         if (shown := self._quic.get_peercert()) is not None:
             with suppress(ValueError, x509.InvalidVersion):
                 if reason := invalid_now(x509.load_der_x509_certificate(shown.public_bytes())):
@@ -132,7 +132,7 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         self._unacknowledged += len(data)
         self._process_events()
         if not self._unacknowledged:
-            return  # an answer has taken the acknowledgement along
+            return  # a response has carried the ACK
         if not self._has_read or self._unacknowledged > SHORT_BURST or self._quic.get_send_buffer_size():
             self.transmit()
         elif self._ack is None:
@@ -143,12 +143,15 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
         super().transmit()
 
     def _next_look_s(self) -> float | None:
-        """qh3 makes a new timer whenever this changes. One that comes too early costs less."""
+        """Return qh3's next timer deadline, keeping an earlier armed one: firing early is cheaper than re-arming."""
         due_s: float | None = self._due_s()
         return self._timer_at if self._timer is not None and due_s is not None and self._timer_at < due_s else due_s
 
     def _acknowledge(self) -> None:
-        """A timer that comes in vain costs less than a new one for each packet."""
+        """Send the delayed ACK if it is still needed.
+
+        Letting the timer fire is cheaper than cancelling it per packet.
+        """
         self._ack = None
         if self._unacknowledged:
             self.transmit()
@@ -169,14 +172,14 @@ class _Connection(QuicConnectionProtocol):  # type: ignore[misc]
             self._guest = event.alpn_protocol == GUEST_ALPN
             self._shaken.set()
             if self._guest and self._begun is not None:
-                self._begun(self)  # it owes no hello, and falls silent for good when it writes to a closed connection
+                self._begun(self)  # guests send no hello, and never redial a closed connection
         elif isinstance(event, events.ConnectionTerminated):
             self._reason = event.reason_phrase
             self.end()
 
 
 class _Server(QuicServer):  # type: ignore[misc]
-    """Takes datagrams in bursts, which qh3 does for clients only, and limits connections that say nothing."""
+    """QUIC server that receives datagrams in batches (qh3 does so only for clients) and limits silent connections."""
 
     def __init__(self, configuration: QuicConfiguration, accept: Callable[[Stream], None]) -> None:
         super().__init__(configuration=configuration, create_protocol=self._new)
@@ -212,21 +215,24 @@ class _Server(QuicServer):  # type: ignore[misc]
 
 
 class QuicCarrier:
-    """QUIC, as px has it."""
+    """The QUIC transport between members, compatible with the original px."""
 
     def __init__(self, settings: Settings) -> None:
-        logging.getLogger("quic").setLevel(logging.ERROR)  # warns of every connection that ends
+        logging.getLogger("quic").setLevel(logging.ERROR)  # it warns about every closed connection
         self._server = _configuration(is_client=False, alpn_protocols=_protocols(settings))
         self._attempts: dict[str, int] = {}
         self.load(settings)
 
     def load(self, settings: Settings) -> None:
-        """See `Carrier`."""
+        """Load the certificate and key to present on new connections."""
         self._server.load_cert_chain(settings.certificate, settings.key)
         self._settings = settings
 
     async def connect(self, peer: Peer) -> Stream:
-        """See `Carrier`. Each attempt takes the next of the host's addresses."""
+        """Open a QUIC stream to a peer and verify its certificate.
+
+        Each attempt uses the next of the host's addresses.
+        """
         roots = str(peer.roots or self._settings.roots)
         configuration = _configuration(alpn_protocols=[ALPN, GUEST_ALPN], server_name=peer.name, cafile=roots)
         self._attempts[peer.name] = self._attempts.get(peer.name, -1) + 1
@@ -239,7 +245,7 @@ class QuicCarrier:
             raise
 
     async def listen(self, accept: Callable[[Stream], None]) -> Callable[[], None]:
-        """See `Carrier`."""
+        """Listen for QUIC connections and call `accept` with each stream. Return a function that stops listening."""
         server = _Server(self._server, accept)
         await _open_socket(server, self._settings.host, self._settings.port)
         close: Callable[[], None] = server.close
@@ -255,7 +261,7 @@ def _protocols(settings: Settings) -> list[str]:
 
 
 async def _open_socket(protocol: _Connection | _Server, host: str, port: int, attempt: int = 0) -> Any:
-    """Give either end its socket. Returns the server's address."""
+    """Create and bind the UDP socket for a client or server protocol. Return the server's resolved address."""
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
     family, kind, _, _, address = found[attempt % len(found)]

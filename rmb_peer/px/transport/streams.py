@@ -1,4 +1,4 @@
-"""Streams between members, and to local programs."""
+"""The transport-independent stream type, and asyncio helpers for peer and local connections."""
 
 import asyncio
 import sys
@@ -14,13 +14,13 @@ P = ParamSpec("P")
 
 
 class Stream(NamedTuple):
-    """A connection with TLS 1.3, on any carrier.
+    """A TLS 1.3 byte stream over QUIC or TCP.
 
     Attributes:
-        write: does nothing when the connection has ended; the reader learns of that.
-        close: ends it, and the reader with it.
-        certificate: the server's, whose name is proven; empty at the server.
-        guest: the other end is a node of the original px; the stream goes one way.
+        write: sends bytes; does nothing after the connection has ended, which only `reader` reports.
+        close: closes the connection and ends `reader`.
+        certificate: the server's verified certificate; empty on the server side.
+        guest: the peer is a node of the original px, and the stream is unidirectional.
         unsent: returns the number of written bytes that are still buffered in this process.
     """
 
@@ -34,10 +34,10 @@ class Stream(NamedTuple):
 
 
 async def pour(reader: asyncio.StreamReader, take: Callable[[bytes], None]) -> None:
-    """Give `take` all bytes until the end of the stream, without a copy or a turn of the event loop in between.
+    """Call `take` with all received bytes until EOF, without copying them or waiting for an event loop iteration.
 
     Raises:
-        Exception: what the stream or `take` has raised; nothing is taken after that.
+        Exception: any error from the stream or from `take`, after which `take` is not called again.
     """
     pouring = True
 
@@ -58,7 +58,7 @@ async def pour(reader: asyncio.StreamReader, take: Callable[[bytes], None]) -> N
 
 @contextmanager
 def a_task_each(work: Callable[P, Coroutine[None, None, None]]) -> Iterator[Callable[P, None]]:
-    """A function that begins `work` in a task, which ends with the context at the latest."""
+    """Yield a function that runs `work` in a new task. Tasks still running are cancelled when the context exits."""
     tasks: set[asyncio.Task[None]] = set()
 
     def begin(*args: P.args, **kwargs: P.kwargs) -> None:

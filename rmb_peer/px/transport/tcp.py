@@ -1,4 +1,4 @@
-"""Ways from one member to another: QUIC, and TCP on the same port number for networks without UDP."""
+"""The transport interface, and the TCP transport, a fallback on the same port number for networks that block UDP."""
 
 import asyncio
 import logging
@@ -20,23 +20,23 @@ _log = get_logger("px")
 
 
 class Carrier(Protocol):
-    """One way to carry streams. What fails raises `OSError`."""
+    """A transport for streams between members. Its methods raise `OSError` on failure."""
 
     def load(self, settings: Settings) -> None:
-        """Read the certificate that is shown from now on."""
+        """Load the certificate and key to present on new connections."""
         ...
 
     async def connect(self, peer: Peer) -> Stream:
-        """A stream to a member whose certificate is accepted."""
+        """Open a stream to a peer and verify its certificate."""
         ...
 
     async def listen(self, accept: Callable[[Stream], None]) -> Callable[[], None]:
-        """Have `accept` called with every stream that comes. Returns what ends that."""
+        """Listen for connections and call `accept` with each stream. Return a function that stops listening."""
         ...
 
 
 def make_carriers(settings: Settings) -> list[Carrier]:
-    """The one that the settings name, then the one to fall back on."""
+    """Return the usable transports in order of preference: QUIC if configured and installed, then TCP."""
     if settings.carrier == "quic":
         if find_spec("qh3") is not None:
             from rmb_peer.px.transport.quic import QuicCarrier
@@ -47,19 +47,19 @@ def make_carriers(settings: Settings) -> list[Carrier]:
 
 
 class TcpCarrier:
-    """TCP with TLS."""
+    """The transport between members over TCP with TLS 1.3."""
 
     def __init__(self, settings: Settings) -> None:
         self._server = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
         self.load(settings)
 
     def load(self, settings: Settings) -> None:
-        """See `Carrier`."""
+        """Load the certificate and key to present on new connections."""
         self._server.load_cert_chain(settings.certificate, settings.key)
         self._settings = settings
 
     async def connect(self, peer: Peer) -> Stream:
-        """See `Carrier`."""
+        """Open a TLS connection to a peer and verify its certificate."""
         context = _context(ssl.create_default_context(cafile=peer.roots or self._settings.roots))
         context.hostname_checks_common_name = False
         try:
@@ -74,7 +74,7 @@ class TcpCarrier:
         return _stream(reader, writer, writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
 
     async def listen(self, accept: Callable[[Stream], None]) -> Callable[[], None]:
-        """See `Carrier`."""
+        """Listen for TLS connections and call `accept` with each stream. Return a function that stops listening."""
         server = await asyncio.start_server(
             lambda reader, writer: accept(_stream(reader, writer)),
             self._settings.host,
