@@ -1,1 +1,1 @@
-"""Ordered lists: the same messages in the same sequence on every gateway of a group (docs/guides/ordered-lists.md)."""
+"""Ordered lists: total-order broadcast to every gateway of a group (docs/guides/ordered-lists.md)."""

@@ -1,7 +1,7 @@
-"""From the log into the lists of the groups.
+"""Delivery of committed messages from the px log to the groups' Redis lists.
 
-Groups that are equally far share one reader. A group whose list is full goes on with a reader of its own, so that it
-holds up no other.
+Groups at the same log position share one reader. A group whose list is full gets its own reader, so that it blocks no
+other group.
 """
 
 import asyncio
@@ -24,10 +24,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 QUIET_S = 2.0
-"""So often positions are compared with the store while nothing comes: it may have lost its last writes."""
+"""Interval at which idle readers check their positions against Redis, which may have lost its last writes."""
 
 FULL_S_FIRST, FULL_S_MAX = 0.02, 1.0
-"""Pauses while a list takes nothing."""
+"""Initial and maximum retry delay while a group's list accepts no entries."""
 
 _LOG = get_logger("order")
 
@@ -36,13 +36,13 @@ _Values = list[tuple[int, bytes]]
 
 @dataclass(slots=True)
 class Group:
-    """A group whose list this gateway fills.
+    """Delivery state of a group whose list this gateway fills.
 
     Attributes:
-        position: as the store last told it.
-        obstacle: why its list takes nothing; empty while it does.
-        ahead: by how many numbers the list is ahead of the member, while that is being checked.
-        notice: what its reader has yet to be told about a store that went back.
+        position: the log position that Redis last reported.
+        obstacle: why the list accepts no entries; empty while it does.
+        ahead: by how many message numbers the list is ahead of the px member, while that is being checked.
+        notice: a pending notice for the list's consumer that Redis has lost writes.
     """
 
     name: str
@@ -52,7 +52,7 @@ class Group:
     notice: str = ""
 
     def moved(self, position: Position, intended: Position | None = None) -> None:
-        """Take the store's position. One that went back, other than as `intended`, shows that it has lost writes."""
+        """Record the position from Redis. If it moved back and is not `intended`, queue a notice of lost writes."""
         before, self.position = self.position, position
         if position != intended and position.cluster in ("", before.cluster) and position.number < before.number:
             self.notice = (
@@ -62,21 +62,21 @@ class Group:
 
 
 class _Moved(Exception):
-    """The store has another position than we thought: an answer was lost, or it has gone back in time."""
+    """Redis holds an unexpected log position, because a reply was lost or Redis was rolled back."""
 
 
 class HandOver:
-    """Fills the lists."""
+    """Delivery worker: follows the px log and pushes each message to its group's Redis list."""
 
     def __init__(self, socket: Path, store: OrderStore, names: Sequence[str], counts: Counter[str]) -> None:
-        """`counts` gets what was handed over, and the gaps."""
+        """Create the worker for the groups in `names`. Deliveries, gaps and invalid entries are added to `counts`."""
         self._socket = socket
         self._store = store
         self._counts = counts
         self.groups = [Group(name, Position()) for name in names]
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Deliver messages until cancelled, resuming from the positions in Redis after an interruption."""
         while self.groups:
             positions = await self._store.positions([group.name for group in self.groups])
             together: defaultdict[Position, list[Group]] = defaultdict(list)
@@ -101,7 +101,7 @@ class HandOver:
             pass
 
     async def _read(self, groups: list[Group], readers: asyncio.TaskGroup) -> None:
-        """Follow the log for groups that have the same position."""
+        """Follow the log for groups that have the same position, and push their messages to Redis."""
 
         checksums: dict[int, int] = {}
 
@@ -141,13 +141,13 @@ class HandOver:
                 await advance(position, values)
 
     async def _resume(self, groups: list[Group], line: MemberSocket) -> tuple[Position, str | None]:
-        """Return where groups with the same position continue, and the notice if the log is no longer theirs."""
+        """Return the log position at which these groups resume, and a notice if the log was rolled back or replaced."""
         before, status = groups[0].position, await founded(line)
         position, notice = in_cluster(before, status)
         last = status["number"]
         for group in groups:
             group.ahead = max(0, position.number - last)
-        if position.number > last:  # only a majority can tell a member that lags from a cluster that went back
+        if position.number > last:  # only a quorum read distinguishes lag from a rollback
             last = await line.read()
         trails = [await self._store.trail(group.name, before.cluster) for group in groups]
         shared = await last_shared(self._socket, position.number, last, max(trails, key=len))
@@ -159,7 +159,7 @@ class HandOver:
         return position._replace(number=shared), notice
 
     async def _sort_in(self, found: Agreed | Gap, values: dict[str, _Values]) -> bool:
-        """Add what the log has to the values of the groups that it concerns. Returns whether that was large."""
+        """Add a log message or gap to the pending list entries in `values`. Return whether its payload was split."""
         if isinstance(found, Gap):
             for name, of_group in values.items():
                 of_group.append(self._gap(name, found))
@@ -187,7 +187,7 @@ class HandOver:
             event(_LOG, logging.WARNING, text, number=found.number, member=_member_name(found), total=total)
 
     async def _fetch(self, large: entries.Large, number: int) -> bytes | None:
-        """The data of the message with this number; `None` if the log no longer has all of it."""
+        """Reassemble the large payload of message `number` from the log; `None` if parts are no longer retained."""
         assembly = entries.Assembly(large)
         async with connected(self._socket) as line:
             line.follow(min(large.first, number))
@@ -204,7 +204,7 @@ class HandOver:
         return _mark(group, gap.last, f"the px member no longer keeps the numbers {gap.first} to {gap.last}", gap)
 
     async def _push(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> int:
-        """Push as many as the list takes; returns how many."""
+        """Push as many entries as the group's list accepts, update its position, and return the number pushed."""
         handed = await self._store.hand_over(group.name, group.position, after, values, checksums)
         position, pushed, group.obstacle = handed
         group.moved(position, after)
@@ -232,6 +232,6 @@ def _member_name(found: Agreed) -> str | None:
 
 
 def _mark(group: str, number: int, text: str, gap: Gap | None = None) -> tuple[int, bytes]:
-    """The entry that tells a reader that its list is not the whole order."""
+    """Return `number` and an error entry that notifies a list's consumer of a gap or a rollback."""
     missed = None if gap is None else (gap.first, gap.last)
     return number, write_entry(OrderedEntry(None, group, number=number, error=(GONE, text), missed=missed))

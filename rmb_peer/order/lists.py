@@ -1,4 +1,4 @@
-"""The ordered lists of one gateway: puts the parts together, and shows how they are doing."""
+"""The ordered lists of one gateway: runs submission and delivery, and reports their status and metrics."""
 
 import asyncio
 import time
@@ -17,25 +17,25 @@ from rmb_peer.queues.ordered_messages import DEFAULT_GROUP
 from rmb_peer.store.address import StoreAddress
 
 LOOK_S = 1.0
-"""How often the member and the lengths of the lists are looked at."""
+"""Interval for polling the px member's status and the lengths of the lists."""
 
 AHEAD = "ahead of the px member, which lags or went back: waiting for a majority to tell which"
 
 
 class OrderedLists:
-    """Hands messages of programs to a px member, and what is agreed to the lists of the groups."""
+    """A gateway's ordered lists: submits client messages to a px member, and delivers committed ones to Redis."""
 
     def __init__(
         self, socket: Path | None, groups: Sequence[str], twin: int, address: StoreAddress, queues: LocalQueues
     ) -> None:
-        """Nothing is connected yet.
+        """Create the components without connecting.
 
         Args:
-            socket: of the member; without one every message is refused.
-            groups: whose lists are filled; none means the default group.
-            twin: ours.
-            address: of the gateway's store.
-            queues: keep dead letters.
+            socket: the px member's Unix socket; without one, every message is rejected.
+            groups: the groups whose lists this gateway fills; empty means the default group.
+            twin: this gateway's twin id.
+            address: the address of the gateway's Redis.
+            queues: the local queues, for dead letters.
         """
         self._store = OrderStore(address)
         self._counts = Counter(dict.fromkeys(("ordered", "refused", "handed over", "gaps", "invalid"), 0))
@@ -48,7 +48,7 @@ class OrderedLists:
             self._hand_over = HandOver(socket, self._store, groups, self._counts)
 
     async def run(self) -> None:
-        """Work until cancelled, which may happen at any moment."""
+        """Submit and deliver ordered messages until cancelled. Cancellation is safe at any point."""
         try:
             if self._socket is None:
                 await self._submitter.refuse_all()
@@ -64,7 +64,7 @@ class OrderedLists:
             await self._store.close()
 
     def status(self) -> dict[str, Any] | None:
-        """As JSON values; `None` without a member."""
+        """Return the status of the ordered lists as JSON values, or `None` if no px member is configured."""
         if self._socket is None:
             return None
         number = self._member.number
@@ -87,7 +87,7 @@ class OrderedLists:
         }
 
     def metrics(self) -> list[str]:
-        """The same for Prometheus."""
+        """Return the metrics of the ordered lists as lines in the Prometheus text format."""
         status = self.status()
         if status is None:
             return []

@@ -1,4 +1,4 @@
-"""The px member that a gateway speaks to: whether it is there, and what it says of its cluster."""
+"""Health checks for the px member that a gateway uses."""
 
 import asyncio
 import logging
@@ -9,7 +9,7 @@ from rmb_peer.px.api.socket_client import MemberSocket, MemberUnavailable, conne
 from rmb_peer.runtime.logs import event, get_logger
 
 RETRY_S = 0.2
-"""Pause before a member that is away is tried again; it is on this machine."""
+"""Delay before reconnecting to an unavailable px member. It is short because the member is local."""
 
 STATUS_S_MAX = 5.0
 
@@ -17,10 +17,10 @@ _LOG = get_logger("order")
 
 
 async def founded(line: MemberSocket) -> dict[str, Any]:
-    """The status of a member that belongs to a cluster.
+    """Return the px member's status, after checking that its cluster is bootstrapped.
 
     Raises:
-        MemberUnavailable: it does not yet, or does not answer.
+        MemberUnavailable: the cluster is not bootstrapped, or the member does not respond.
     """
     status = await line.status()
     if not status.get("cluster"):
@@ -29,10 +29,10 @@ async def founded(line: MemberSocket) -> dict[str, Any]:
 
 
 async def agreeing(line: MemberSocket) -> dict[str, Any]:
-    """The status of a member that can get messages agreed now.
+    """Return the px member's status, after checking that it has a quorum and so can commit messages.
 
     Raises:
-        MemberUnavailable: it cannot.
+        MemberUnavailable: the member has no cluster or no quorum, or does not respond.
     """
     status = await founded(line)
     if not status["majority"]:
@@ -41,11 +41,11 @@ async def agreeing(line: MemberSocket) -> dict[str, Any]:
 
 
 class MemberWatch:
-    """Tells the operator when nothing can be agreed, and why.
+    """Health monitor for the px member. It logs when and why messages cannot be committed.
 
     Attributes:
-        trouble: why; `None` when all is well.
-        number: of the last message that the member was seen to have.
+        trouble: the reason; `None` while the member is healthy.
+        number: the last message number that the member reported.
     """
 
     def __init__(self, socket: Path) -> None:
@@ -54,7 +54,7 @@ class MemberWatch:
         self.number = 0
 
     async def look(self) -> None:
-        """Ask the member once, and log what has changed."""
+        """Poll the px member's status once, and log any change in its health."""
         trouble = None
         try:
             async with asyncio.timeout(STATUS_S_MAX), connected(self._socket) as line:

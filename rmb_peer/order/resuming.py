@@ -1,4 +1,4 @@
-"""Where a list continues in the member's log, and what its reader must be told first."""
+"""Calculation of the log position at which a group's list resumes after a px rollback or recovery."""
 
 import zlib
 from collections.abc import Sequence
@@ -10,12 +10,12 @@ from rmb_peer.px.api.socket_client import Agreed, Gap, connected
 
 
 def checksum(found: Agreed) -> int:
-    """Return what tells a message from another one that got the same number."""
+    """Return a CRC-32 of a message's data and timestamp, to distinguish messages that got the same number."""
     return zlib.crc32(found.data, zlib.crc32(b"%d" % found.time_ms))
 
 
 def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, str | None]:
-    """Return the position in the member's cluster, and a notice if that lacks what the list has had."""
+    """Map a list's position to the member's current cluster. Also return a notice if delivered messages were lost."""
     cluster, recovered = status["cluster"], status.get("recovered") or {}
     if position.cluster == cluster or not position.number:
         return Position(cluster, position.number), None
@@ -28,12 +28,12 @@ def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, st
 
 
 async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Landmark]) -> int:
-    """Return the number up to which the log is known to be the one that a list was filled from.
+    """Return the last message number up to which the log matches what a list received, by binary search.
 
     Args:
-        socket: the member's.
+        socket: the px member's Unix socket.
         number: the list's position.
-        last: the log's last number; a confirmed one if it is below `number`.
+        last: the log's last number; from a linearizable read if it is below `number`.
         trail: the list's earlier positions, newest first.
     """
     trail = [landmark for landmark in trail if landmark.number <= number]
@@ -52,7 +52,10 @@ async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Land
 
 
 async def _holds(socket: Path, landmark: Landmark) -> bool:
-    """A message that is no longer kept cannot be compared; a list that needs more of that history gets a gap."""
+    """Return whether the log's message at the landmark has the same checksum, or is no longer retained.
+
+    A truncated message cannot be compared. A list that needs that history gets a gap instead.
+    """
     async with connected(socket) as line:
         line.follow(landmark.number)
         while not (found := await line.followed()):

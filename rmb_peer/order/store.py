@@ -1,6 +1,6 @@
-"""What ordered lists keep in the gateway's store: the batch on its way into the log, and how far the log is read.
+"""Redis state of ordered lists: the batch being submitted, and each group's log position.
 
-Every call waits for a store that is away, and may be repeated.
+Every call waits while Redis is unavailable, and is safe to retry.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,28 +17,28 @@ from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES, pack
 from rmb_peer.store.script import Script
 
 TAKE_COUNT = 512
-"""Messages in one batch. With the parts of large ones it stays below the 1,024 numbers that px keeps of a client."""
+"""Maximum messages per batch. With payload parts, a batch stays below the 1,024 numbers that px keeps per client."""
 
 TAKE_ENTRIES = 4
-"""A batch ends when it has as many bytes as so many entries of the largest size."""
+"""Byte limit of a batch, as a multiple of the maximum size of a log entry."""
 
 LIST_BYTES_MAX = 64 << 20
-"""A group's list is full with this, or with `keys.LIST_ENTRIES_MAX` entries."""
+"""Size in bytes at which a group's list is full. It is also full at `keys.LIST_ENTRIES_MAX` entries."""
 
 TRAIL_MAX = 4096
-"""Positions kept for each group, to find where a cluster that went back departs from its list."""
+"""Number of past positions kept per group, to find where a rolled-back log diverges from the group's list."""
 
 WAIT_S = 5.0
 
 
 class Stamp(NamedTuple):
-    """All that decides which entries a batch becomes, so that a later run hands in the same ones.
+    """The parameters that determine a batch's log entries, stored so that a restarted gateway resubmits the same.
 
     Attributes:
-        client: our name towards px; empty for a batch that is refused because there is no cluster.
-        seq: the count of the first entry.
-        twin: ours.
-        entry_bytes_max: what the member takes.
+        client: the px client id; empty for a batch that is rejected because no cluster is configured.
+        seq: the sequence number of the first entry.
+        twin: this gateway's twin id.
+        entry_bytes_max: the px member's message size limit.
     """
 
     client: str
@@ -47,41 +47,41 @@ class Stamp(NamedTuple):
     entry_bytes_max: int
 
     def stored(self) -> bytes:
-        """As the store has it."""
+        """Serialise the stamp for Redis."""
         return orjson.dumps(tuple(self))
 
 
 class Position(NamedTuple):
-    """How far a group's list has got in the log of a cluster; at first in none."""
+    """A group's position in the px log: a cluster id, initially empty, and the last processed message number."""
 
     cluster: str = ""
     number: int = 0
 
     def stored(self) -> str:
-        """As the store has it."""
+        """Serialise the position for Redis."""
         return f"{self.cluster} {self.number}" if self.cluster else ""
 
     @classmethod
     def read(cls, stored: bytes | None) -> "Position":
-        """The other way."""
+        """Parse a position stored in Redis. A missing value gives the initial position."""
         cluster, _, number = (stored or b"").decode().rpartition(" ")
         return cls(cluster, int(number or 0))
 
 
 class Landmark(NamedTuple):
-    """A position that a list has passed, and the checksum of the log's message there."""
+    """A past log position of a group's list, with the checksum of the log's message at that position."""
 
     number: int
     checksum: int
 
 
 class HandedOver(NamedTuple):
-    """How a hand-over ended.
+    """The result of pushing entries to a group's list.
 
     Attributes:
-        position: the one that the store has now.
-        pushed: so many messages.
-        obstacle: why the list takes no more; empty if it does.
+        position: the position that Redis now holds.
+        pushed: the number of entries pushed.
+        obstacle: why the list accepts no more entries; empty if it does.
     """
 
     position: Position
@@ -90,7 +90,7 @@ class HandedOver(NamedTuple):
 
 
 class OrderStore:
-    """Two connections, each made when it is first needed: one waits for programs."""
+    """Redis access for ordered lists, over two lazy connections. One of them blocks while waiting for new messages."""
 
     def __init__(self, address: StoreAddress) -> None:
         self._clients = (StoreClient(address), StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX))
@@ -107,22 +107,22 @@ class OrderStore:
         )
 
     async def until_there_is_work(self) -> None:
-        """Wait until something can be taken. It stays where it is, so that its program can still take it back."""
+        """Wait until a message or unfinished batch exists. Nothing is dequeued, so clients can still withdraw it."""
         while not await self._taker.call(("EXISTS", keys.ORDERED, keys.ORDER_OUTBOX)):
             if await self._taker.call(("BLMOVE", keys.ORDERED, keys.ORDERED, "RIGHT", "RIGHT", WAIT_S)) is not None:
                 return
 
     async def take(self, stamp: Stamp) -> tuple[Stamp, list[bytes]]:
-        """The batch that is not finished yet, with its stamp; else a new one with this stamp, which may be empty."""
+        """Return the unfinished batch and its stamp, or else dequeue a new, possibly empty batch under `stamp`."""
         stored, batch = await self._taker.run(self._take, (TAKE_ENTRIES * stamp.entry_bytes_max, stamp.stored()))
         return Stamp(*orjson.loads(stored)), batch[::-1]
 
     async def restamp(self, stamp: Stamp) -> None:
-        """Give another stamp to a batch of which nothing is in the log."""
+        """Replace the stamp of the current batch. Allowed only if none of the batch is in the log."""
         await self._taker.call(("SET", keys.ORDER_STAMP, stamp.stored(), "XX"))
 
     async def finish(self, stamp: Stamp, receipts: Sequence[tuple[str, bytes]]) -> list[tuple[str, bytes]]:
-        """Forget the batch and push its receipts, at one instant. Returns those that their lists could not take."""
+        """Atomically delete the batch and push its receipts. Return the receipts that could not be pushed."""
         arguments: list[str | bytes] = [stamp.stored()]
         for receipt in receipts:
             arguments += receipt
@@ -130,7 +130,7 @@ class OrderStore:
         return [receipts[index] for index in failed]
 
     async def positions(self, groups: Sequence[str]) -> list[Position]:
-        """How far each group is."""
+        """Return each group's stored log position."""
         return list(map(Position.read, await self._store.call(("HMGET", keys.ORDER_POSITIONS, *groups))))
 
     async def trail(self, group: str, cluster: str) -> list[Landmark]:
@@ -147,14 +147,14 @@ class OrderStore:
         values: Sequence[tuple[int, bytes]],
         checksums: Mapping[int, int] | None = None,
     ) -> HandedOver:
-        """Push to a group's list and move its position, if that still is `before`.
+        """Atomically push entries to a group's list and advance its position, if that still equals `before`.
 
         Args:
-            group: its name.
-            before: the position that is expected.
-            after: the one behind all values.
-            values: each with the number up to which the log is read with it.
-            checksums: of the log's messages, by number.
+            group: the group's name.
+            before: the expected current position.
+            after: the position after all entries.
+            values: the list entries, each with the message number that the position reaches once it is pushed.
+            checksums: the checksums of the log's messages, by number.
         """
         checksums = checksums or {}
         arguments: list[str | bytes] = [group, keys.ORDER_PREFIX + group, keys.ORDER_TRAIL_PREFIX + group]
@@ -166,7 +166,7 @@ class OrderStore:
         return HandedOver(Position.read(position), pushed, obstacle.decode())
 
     async def lengths(self, groups: Sequence[str]) -> tuple[int, list[int]]:
-        """How many messages wait for their number, and how many each group's list holds."""
+        """Return the number of messages waiting to be ordered, and the length of each group's list."""
         names = (keys.ORDERED, keys.ORDER_OUTBOX, *(keys.ORDER_PREFIX + group for group in groups))
         commands = [pack(("LLEN", name)) for name in names]
         answers = await self._store.until_done(lambda: self._clients[0].answers_of(commands))
@@ -174,6 +174,6 @@ class OrderStore:
         return pushed + taken, lists
 
     async def close(self) -> None:
-        """Release the connections."""
+        """Close both Redis connections."""
         for client in self._clients:
             await client.close()

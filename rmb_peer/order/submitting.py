@@ -1,4 +1,4 @@
-"""From `msgbus.system.ordered` into the log, one batch at a time, and a receipt for each message."""
+"""Submission of messages from `msgbus.system.ordered` to the px log, one batch at a time, with a receipt for each."""
 
 import asyncio
 import logging
@@ -26,7 +26,7 @@ _LOG = get_logger("order")
 
 @dataclass(slots=True)
 class _Item:
-    """What a program pushed, and how it ended."""
+    """A client's request to order a message, and its outcome: a message number or an error."""
 
     raw: bytes
     request: OrderedRequest
@@ -42,12 +42,12 @@ class _Item:
 
 
 class Submitter:
-    """Takes what programs want ordered."""
+    """Worker that dequeues ordered messages from Redis, submits them to px and pushes their receipts."""
 
     def __init__(
         self, store: OrderStore, queues: LocalQueues, twin: int, counts: Counter[str], wall_clock: Callable[[], float]
     ) -> None:
-        """`queues` keeps dead letters; `counts` gets what was ordered and refused."""
+        """Create the worker. `queues` stores dead letters; ordered and rejected messages are added to `counts`."""
         self._store = store
         self._queues = queues
         self._twin = twin
@@ -56,11 +56,14 @@ class Submitter:
         self._begin_anew()
 
     def _begin_anew(self) -> None:
-        """Name and count are not kept in the store: one that went back in time would use a count twice."""
+        """Start a new px client session.
+
+        It is kept in memory, because a Redis rollback would reuse sequence numbers.
+        """
         self._client, self._seq = secrets.token_hex(16), 1
 
     async def run(self, socket: Path) -> None:
-        """Work until cancelled. Nothing is taken while nothing can be agreed."""
+        """Submit batches until cancelled. Nothing is dequeued while the px member has no quorum."""
         while True:
             try:
                 async with connected(socket) as line:
@@ -72,7 +75,7 @@ class Submitter:
                 await asyncio.sleep(RETRY_S)
 
     async def refuse_all(self) -> None:
-        """The work of a gateway without a cluster. It leaves alone what an earlier run with one had begun."""
+        """Reject all messages, on a gateway without px. Stop if a run with px has left an unfinished batch."""
         while True:
             await self._store.until_there_is_work()
             stamp, batch = await self._store.take(Stamp("", 0, self._twin, 0))
@@ -103,7 +106,7 @@ class Submitter:
         await self._finish(stamp, items)
 
     async def _finish(self, stamp: Stamp, items: list[_Item], failure: tuple[int, str] | None = None) -> None:
-        """Tell each sender; `failure` is the end of all that had none of their own."""
+        """Finish a batch: push receipts and dead letters. `failure` applies to items without an error of their own."""
         receipts, letters = [], []
         source, now_s = str(stamp.twin), int(self._wall_clock())
         for item in items:
@@ -125,7 +128,7 @@ _Pieces = list[tuple[_Item, list[bytes], entries.Message]]
 
 
 def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
-    """The items that can be ordered, each with its parts and its message; those too large get their error."""
+    """Return each valid item with its payload parts and final message. Set the error of items that are too large."""
     pieces: _Pieces = []
     for item in items:
         if item.error is None:
@@ -139,7 +142,7 @@ def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
 
 
 async def _hand_in(line: MemberSocket, stamp: Stamp, pieces: _Pieces) -> None:
-    """First all parts, then all messages; each item gets its number."""
+    """Submit all payload parts and then all messages to px, and store each item's message number."""
     seq, encoded = stamp.seq, []
     for _, parts, message in pieces:
         if parts:

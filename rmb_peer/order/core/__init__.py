@@ -1,1 +1,1 @@
-"""What gateways write into the log of a px cluster, and read there. Pure."""
+"""The format of the entries that gateways store in a px cluster's log. No I/O."""

@@ -1,7 +1,7 @@
-"""A gateway's messages as entries of the log: a label, one line of JSON, and the data.
+"""Encoding of ordered messages as px log entries: a label, a one-line JSON header and the payload.
 
-Data that one entry cannot hold goes ahead in parts. The entry that follows them names its BLAKE3 hash, and is the
-message's place in the order.
+A payload that is too large for one entry is sent first, in parts. The entry that follows the parts carries the
+payload's BLAKE3 hash and determines the message's position in the order.
 """
 
 from typing import NamedTuple
@@ -15,7 +15,7 @@ from rmb_peer.protocol.errors import MessageTooLarge
 DATA_BYTES_MAX = 16 << 20
 PARTS_MAX = 256
 HEAD_BYTES_MAX = 16 << 10
-"""Enough for the longest group name, `ref` and `shm`, with every character escaped."""
+"""Maximum header size: enough for the longest group name, `ref` and `shm`, with every character escaped."""
 
 _MESSAGE = b"rmb-order/1 "
 _PART = b"rmb-order-part/1 "
@@ -23,12 +23,12 @@ _NUMBER_MAX = 2**63 - 1
 
 
 class Large(NamedTuple):
-    """Where the data of a message is.
+    """A reference to a payload that is stored in the log in several parts.
 
     Attributes:
-        digest: its BLAKE3 hash, in hex.
-        size: its bytes.
-        first: no part of it has a lower number.
+        digest: the payload's BLAKE3 hash, in hex.
+        size: the payload's size in bytes.
+        first: a lower bound on the message numbers of the parts.
     """
 
     digest: str
@@ -37,7 +37,7 @@ class Large(NamedTuple):
 
 
 class Message(NamedTuple):
-    """A message of a twin for a group."""
+    """An ordered message from a twin to a group."""
 
     group: str
     twin: int
@@ -47,7 +47,7 @@ class Message(NamedTuple):
 
 
 def encode(message: Message) -> bytes:
-    """The entry of a message."""
+    """Encode an ordered message as a px log entry."""
     group, twin, reference, schema, data = message
     large, body = (list(data), b"") if isinstance(data, Large) else (None, data)
     head = {"grp": group, "src": twin, "ref": reference, "shm": schema, "large": large}
@@ -60,7 +60,7 @@ def is_labelled(entry: bytes) -> bool:
 
 
 def decode(entry: bytes) -> Message | None:
-    """The message in an entry; `None` for a part, an invalid message, and what other programs wrote into the log."""
+    """Decode a px log entry. Return `None` for a payload part, an invalid message or another program's entry."""
     if not is_labelled(entry):
         return None
     line, _, data = entry.partition(b"\n")
@@ -83,10 +83,10 @@ def decode(entry: bytes) -> Message | None:
 
 
 def split(message: Message, entry_bytes_max: int) -> tuple[list[bytes], Message]:
-    """The parts that must go ahead of a message, mostly none, and the message as it follows them.
+    """Return the payload parts to submit first (none if the message fits into one entry) and the final message.
 
     Raises:
-        MessageTooLarge: it does not fit into entries of this size.
+        MessageTooLarge: the message cannot be split into entries of this size.
     """
     data = message.data
     assert isinstance(data, bytes)
@@ -103,13 +103,13 @@ def split(message: Message, entry_bytes_max: int) -> tuple[list[bytes], Message]
 
 
 def behind_parts(message: Message, first: int) -> Message:
-    """A message whose parts were agreed from this number on."""
+    """Return a copy of a split message that records `first`, the message number of its first payload part."""
     assert isinstance(message.data, Large)
     return message._replace(data=message.data._replace(first=first))
 
 
 class Assembly:
-    """Picks the parts of one message from the log. Others may send the same data meanwhile, cut at other places."""
+    """Reassembler of one large payload from log entries. It tolerates other senders' overlapping parts."""
 
     def __init__(self, large: Large) -> None:
         self._large = large
@@ -117,14 +117,14 @@ class Assembly:
         self._data = bytearray()
 
     def add(self, entry: bytes) -> None:
-        """Look at the next entry."""
+        """Append the new bytes of a log entry if it is a part of this payload; ignore other entries."""
         if entry.startswith(self._beginning):
             offset, _, part = entry[len(self._beginning) :].partition(b"\n")
             if offset.isdigit() and len(offset) < 10 and (at := int(offset)) <= len(self._data):
                 self._data += part[len(self._data) - at : self._large.size - at]
 
     def data(self) -> bytes | None:
-        """The data, if it is whole and has its hash."""
+        """Return the reassembled payload, or `None` if it does not match its hash."""
         data = bytes(self._data)
         return data if blake3(data).hexdigest() == self._large.digest else None
 
