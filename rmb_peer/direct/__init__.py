@@ -1,1 +1,1 @@
-"""Direct links between gateways: questions and answers without a relay, over QUIC."""
+"""Direct links: request/response between gateways over QUIC, without a relay."""

@@ -1,4 +1,4 @@
-"""Answers what others ask over direct links."""
+"""Dispatch of requests that arrive over direct links to their handlers."""
 
 import logging
 from collections import Counter
@@ -14,40 +14,39 @@ from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
 
 ANSWERS_MAX = 4096
-"""Answers that have not left yet. Further questions get error 429."""
+"""Maximum number of responses waiting to be sent. Further requests get error 429."""
 
 ANSWERS_BYTES_MAX = 4 * ANSWER_BYTES_MAX
-"""Their bytes."""
+"""Maximum total size of the responses waiting to be sent."""
 
 SHARES = 4
-"""One peer gets a quarter of both, so a peer that does not read its responses blocks no other."""
+"""Each peer may use 1/`SHARES` of the response limits, so a peer that does not read its responses blocks no other."""
 
 Handler = Callable[[int, str, bytes], Awaitable[bytes]]
-"""Answers a command with a payload, asked by a peer; an `RmbError` that it raises is told."""
+"""A request handler: takes peer, command and payload, and returns the response. An `RmbError` is sent to the caller."""
 
 _LOG = get_logger("direct")
 
 
 class Answering:
-    """The handlers, and how much of what they answer may wait.
+    """Request dispatcher, with quotas on the responses that wait to be sent.
 
     Attributes:
-        counts: questions answered, and those that were not.
+        counts: the numbers of answered and unanswered requests.
     """
 
     def __init__(self) -> None:
-        """Begin without handlers."""
         self._handlers: list[tuple[str, Handler]] = []
         self._left = Quota(ANSWERS_MAX, ANSWERS_BYTES_MAX, SHARES)
         self.counts: Counter[str] = Counter()
 
     def on_request(self, prefix: str, handler: Handler) -> None:
-        """Hand questions to `handler` whose command begins with `prefix`; of several prefixes the longest counts."""
+        """Register `handler` for commands that start with `prefix`. The longest matching prefix wins."""
         self._handlers.append((prefix, handler))
         self._handlers.sort(key=lambda entry: len(entry[0]), reverse=True)
 
     async def answer(self, peer: int, stream: Stream, question: bytes) -> None:
-        """Answer one question."""
+        """Run the handler for one encoded request, and send the response on `stream`."""
         try:
             reply = await self._reply(peer, Question.from_bytes(question))
             size_bytes = len(reply.payload)
@@ -68,7 +67,7 @@ class Answering:
             answer = await self._handler(question.command)(peer, question.command, question.payload)
         except RmbError as error:
             return Reply.error(error.code, str(error))
-        except Exception:  # noqa: BLE001 - the asker hears of it, and it is logged
+        except Exception:  # noqa: BLE001  # logged, and reported to the caller
             about = {"fields": {"peer": peer_name(peer), "command": question.command}}
             _LOG.exception("a handler failed", extra=about)
             return Reply.error(500, "the request could not be handled")

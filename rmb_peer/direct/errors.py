@@ -1,21 +1,21 @@
-"""Why something does not go over a direct link."""
+"""Errors of direct links."""
 
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.errors import LocalError, NoAnswer
 
 
 class NoDirectLink(LocalError):
-    """There is no link to that peer, or it broke: what was asked may go through relays."""
+    """There is no direct link to the peer, or the link broke. The request can be retried through relays."""
 
     code = 503
 
 
 class NoAnswerInTime(NoAnswer):
-    """The link stands, and the other side did not answer within the time that was given."""
+    """The direct link is up, but the peer did not respond within the timeout."""
 
     def __init__(self, peer: int, timeout_s: float) -> None:
         LocalError.__init__(self, f"no answer from {peer_name(peer)} within {timeout_s:g} s")
 
 
 class CannotListen(LocalError):
-    """Direct links cannot be used with these settings on this machine; the text says what to change."""
+    """The socket for direct links cannot be opened with these settings. The message says what to change."""

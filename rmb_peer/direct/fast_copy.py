@@ -1,6 +1,6 @@
-"""Copies bytes into the package iroh at once; its own way is one by one, at 3 MB/s and with a whole core.
+"""A monkey patch that copies bytes into iroh with `memmove`. iroh's own loop manages 3 MB/s on a full core.
 
-The method that is replaced is private. So the new one is tried first, and the old one stays when it does not hold.
+The replaced method is private, so the patch is self-tested first and reverted if the test fails.
 """
 
 import ctypes
@@ -8,11 +8,11 @@ import os
 from typing import Any
 
 TRIED_SIZES = (0, 1, 15, 16, 17, 4096, 100_003)
-"""Around the builder's first capacity, and far beyond."""
+"""Buffer sizes for the self-test: around the builder's initial capacity, and far above it."""
 
 
 def install(ffi: Any) -> bool:
-    """Replace the slow method of the package's module `iroh_ffi`; returns whether it is replaced."""
+    """Patch the slow buffer write method in the `iroh_ffi` module. Return whether the patch is in place."""
     builder = getattr(ffi, "_UniffiRustBufferBuilder", None)
     slow = getattr(builder, "write", None)
     if builder is None or slow is None:
@@ -36,7 +36,7 @@ def _write(self: Any, value: bytes) -> None:
 
 
 def _holds(builder: Any) -> bool:
-    """Whether random bytes come out as they went in, behind others."""
+    """Self-test the patched builder: return whether random bytes written after a prefix are read back unchanged."""
     for size in TRIED_SIZES:
         data = os.urandom(size)
         made = builder()

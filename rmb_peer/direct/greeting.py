@@ -1,4 +1,4 @@
-"""The first question on every connection, from both sides: who are you, and which start of your program is this?"""
+"""The hello exchange that opens every connection, in which both sides send their twin id and process instance id."""
 
 import asyncio
 import os
@@ -11,48 +11,48 @@ from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.quic import Connection, Incoming, Socket
 
 DIAL_S = 10.0
-"""How long it may take to connect and greet."""
+"""Timeout for connecting and exchanging hellos."""
 
 
 class Peers(Protocol):
-    """Who has which key, and where."""
+    """A directory that maps peers to their public keys and addresses."""
 
     twin: int
-    """Our own number, as others know us; 0 when they know our key alone."""
+    """The local twin id, or 0 if peers know this node only by its public key."""
 
     async def find(self, peer: int) -> Address:
-        """Where to dial a peer.
+        """Return the address at which a peer can be dialled.
 
         Raises:
-            NoDirectLink: this cannot be known.
+            NoDirectLink: the address cannot be determined.
         """
         ...
 
     async def call_back(self, peer: int) -> bool:
-        """Ask a peer that we cannot dial to dial us; whether it has agreed.
+        """Ask a peer that cannot be dialled to connect to this node instead. Return whether it agreed.
 
         Raises:
-            NoDirectLink: it does not answer.
+            NoDirectLink: the peer does not respond.
         """
         ...
 
     def knows(self, key: bytes) -> bool:
-        """Whether somebody with this key may talk to us at all."""
+        """Return whether a client with this public key may connect."""
         ...
 
     def owner(self, key: bytes, twin: int) -> int | None:
-        """The peer who has this key and calls itself that; nothing when it is not true."""
+        """Return the peer id for a client with this key that claims to be `twin`, or None if the claim is false."""
         ...
 
 
 class Greeted(NamedTuple):
-    """Somebody who is connected.
+    """A connection that has completed the hello exchange.
 
     Attributes:
-        peer: who it is.
-        connection: to it.
-        dialled: whether we made the connection.
-        instance: random for each start of the other program.
+        peer: the peer id.
+        connection: the QUIC connection.
+        dialled: whether this node initiated the connection.
+        instance: a random id that changes each time the peer's program starts.
     """
 
     peer: int
@@ -62,10 +62,9 @@ class Greeted(NamedTuple):
 
 
 class Greeter:
-    """Says who we are, and learns who they are."""
+    """The client and server sides of the hello exchange."""
 
     def __init__(self, socket: Socket, peers: Peers) -> None:
-        """Connect through `socket`; `peers` says who has which key."""
         self._socket = socket
         self._peers = peers
         self._instance = os.urandom(INSTANCE_BYTES)
@@ -74,11 +73,11 @@ class Greeter:
         return Hello(self._peers.twin, self._instance).to_bytes()
 
     async def dial(self, peer: int, address: Address) -> Greeted:
-        """Connect to a peer.
+        """Connect to a peer and exchange hellos.
 
         Raises:
-            NoDirectLink: it does not answer there, or refuses.
-            BadFrame: it does not speak as we do.
+            NoDirectLink: the peer does not respond at this address, or rejects the link.
+            BadFrame: the peer violates the protocol.
         """
         if not address.addresses and not address.relay:
             raise NoDirectLink(f"{peer_name(peer)} names no address that can be dialled from here")
@@ -94,11 +93,11 @@ class Greeter:
         return Greeted(peer, connection, True, Hello.from_bytes(reply.payload).instance)
 
     async def welcome(self, incoming: Incoming) -> Greeted | None:
-        """Take somebody whose key one of our peers has; anybody else is sent away.
+        """Accept an incoming connection and exchange hellos. Close it and return None if the peer is unknown.
 
         Raises:
-            NoDirectLink: it has gone, or says nothing.
-            BadFrame: it does not speak as we do.
+            NoDirectLink: the client disconnected or timed out.
+            BadFrame: the client violates the protocol.
         """
         try:
             async with asyncio.timeout(DIAL_S):

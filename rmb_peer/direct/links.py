@@ -1,14 +1,14 @@
-"""Links to other gateways: one for each pair, made when something is asked, open as long as it is used.
+"""Direct links to other gateways: one per pair, opened on demand and closed when idle.
 
     links.on_request("clock.", tell_time)          # async def tell_time(peer, command, payload) -> bytes
     tasks.create_task(links.run())
     try:
         answer = await links.ask(7, "clock.now", timeout_s=5)
     except NoDirectLink:
-        ...                                        # the same question through relays
+        ...                                        # send the same request through relays
 
-Peers are numbers of twins. Where no registry numbers anybody, `ask_key` asks the owner of a public key. `Peers` says
-which key belongs to whom, and where it can be dialled.
+Peers are identified by twin id. Without a registry, `ask_key` addresses a peer by its public key. `Peers` maps peers to
+their keys and addresses.
 """
 
 import asyncio
@@ -33,31 +33,30 @@ from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
 
 PATIENCE_S = 3.0
-"""How long a question waits for a link that is being made. Then it goes through relays, as others do until the link
-stands."""
+"""How long a request waits for a link that is being opened. After that, requests use relays until the link is up."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 1.0, 30.0
-"""Pauses after a peer could not be dialled."""
+"""Initial and maximum backoff after a failed attempt to dial a peer."""
 
 IDLE_S = 300.0
-"""A link that nobody uses is closed after this time."""
+"""Idle time after which a link is closed."""
 
 LOOK_EVERY_S = 5.0
-"""How often links are looked at; a second one to the same peer is closed then, as soon as it is quiet."""
+"""Interval of the idle check on links. A duplicate link to a peer is closed after being idle for this long."""
 
 LINKS_MAX = 1024
-"""Links, and handshakes under way with those who knock. Further ones are sent away."""
+"""Maximum number of links plus incoming handshakes in progress. Further connections are rejected."""
 
 _LOG = get_logger("direct")
 
 
 class LinkState(NamedTuple):
-    """How a peer is reached.
+    """The state of the direct link to a peer.
 
     Attributes:
-        is_open: whether there is a link.
-        round_trip_ms: of its path.
-        last_error: why there is none.
+        is_open: whether a link exists.
+        round_trip_ms: the round-trip time of the link's current path.
+        last_error: why there is no link.
     """
 
     is_open: bool
@@ -67,13 +66,13 @@ class LinkState(NamedTuple):
 
 @dataclass(eq=False)
 class _Link:
-    """One connection.
+    """One established connection to a peer, with its usage state.
 
     Attributes:
-        of: who is at the other end.
-        used_s: when a question last began or ended.
-        under_way: questions in both directions.
-        writer: for `tell`.
+        of: the peer and the connection.
+        used_s: when a request last started or finished.
+        under_way: the number of requests in flight, in both directions.
+        writer: the outgoing stream for `tell`.
     """
 
     of: Greeted
@@ -84,12 +83,12 @@ class _Link:
 
 @dataclass(eq=False)
 class _Attempt:
-    """What is done to reach a peer.
+    """The state of the attempts to connect to a peer.
 
     Attributes:
-        settled: a link has come, or it is known that none will.
-        not_before_s: when dialling again makes sense.
-        last_error: why it failed.
+        settled: set when a link is up or the attempt has failed.
+        not_before_s: the earliest time for the next attempt.
+        last_error: why the last attempt failed.
     """
 
     pauses: Backoff = field(default_factory=lambda: Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random))
@@ -100,24 +99,25 @@ class _Attempt:
 
 
 class Links:
-    """All links of one socket.
+    """Manager of all direct links of one socket: dials peers, accepts connections, and sends and serves requests.
 
     Attributes:
-        counts: questions asked and answered, and what went wrong.
-        told: set it before `run` to take what others `tell`. An `RmbError` that it raises ends the link.
+        counts: counters of requests sent and answered, and of failures.
+        told: callback for frames that peers send with `tell`; set it before `run`. An `RmbError` from it closes the
+            link.
     """
 
     def __init__(
         self, socket: Socket, peers: Peers, tasks: asyncio.TaskGroup, *, keep: Sequence[int] = (), only: bool = False
     ) -> None:
-        """Dial and be dialled.
+        """Create the manager. Call `run` to accept connections.
 
         Args:
-            socket: where.
-            peers: who has which key.
-            tasks: owner of what runs.
-            keep: peers who are dialled without being asked anything, because they may have questions.
-            only: there are no relays, so each question waits for a link that is being made.
+            socket: the QUIC socket for dialling and listening.
+            peers: the directory of peers' keys and addresses.
+            tasks: the task group for background tasks.
+            keep: peers to stay connected to even without outgoing requests, because they may send requests.
+            only: there are no relays, so every request waits for a link that is being opened.
         """
         self._socket = socket
         self._peers = peers
@@ -134,28 +134,28 @@ class Links:
         self.counts: Counter[str] = self._answering.counts
 
     def on_request(self, prefix: str, handler: Handler) -> None:
-        """Hand questions to `handler` whose command begins with `prefix`; of several prefixes the longest counts."""
+        """Register `handler` for commands that start with `prefix`. The longest matching prefix wins."""
         self._answering.on_request(prefix, handler)
 
     async def run(self) -> None:
-        """Take those who dial us, and look after the links, until cancelled."""
+        """Accept incoming connections and maintain the links, until cancelled."""
         self._tasks.create_task(self._look_after())
         async for incoming in self._socket.incoming():
             self._tasks.create_task(self._welcome(incoming))
 
     def is_open(self, peer: int) -> bool:
-        """Whether there is a link to a peer."""
+        """Return whether a direct link to the peer is open."""
         return peer in self._current
 
     def close(self, peer: int) -> None:
-        """End all links to a peer."""
+        """Close all links to a peer."""
         self._current.pop(peer, None)
         for link in self._all:
             if link.of.peer == peer:
                 link.of.connection.close()
 
     def close_unless(self, is_valid: Callable[[int, bytes], bool]) -> None:
-        """Close each link whose peer and link key fail the test."""
+        """Close each link for which `is_valid(peer, link key)` is false."""
         for link in self._all:
             if not is_valid(link.of.peer, link.of.connection.key):
                 if self._current.get(link.of.peer) is link:
@@ -163,22 +163,22 @@ class Links:
                 link.of.connection.close()
 
     def state(self, peer: int) -> LinkState:
-        """How a peer is reached now."""
+        """Return the current state of the direct link to a peer."""
         link = self._current.get(peer)
         if link is not None:
             return LinkState(True, link.of.connection.round_trip_ms())
         attempt = self._attempts.get(peer)
         return LinkState(False, last_error="" if attempt is None else attempt.last_error)
 
-    # --- asking -------------------------------------------------------------------------------------------------------
+    # --- outgoing requests --------------------------------------------------------------------------------------------
 
     async def ask(self, peer: int, command: str, payload: bytes = b"", timeout_s: float = 30) -> bytes:
-        """Ask a peer over its link, which is made when there is none.
+        """Send a request to a peer and return the response payload. Open a direct link first if there is none.
 
         Raises:
-            NoDirectLink: there is none, or it broke: ask through relays.
-            ErrorAnswer: the other side answered with an error.
-            NoAnswer: nothing came in time.
+            NoDirectLink: there is no link, or it broke; retry through relays.
+            ErrorAnswer: the peer responded with an error.
+            NoAnswer: the request timed out.
         """
         question = Question(command, payload).to_bytes()
         if len(question) > QUESTION_BYTES_MAX:
@@ -194,16 +194,16 @@ class Links:
         return reply.payload
 
     async def ask_key(self, key: bytes, command: str, payload: bytes = b"", timeout_s: float = 30) -> bytes:
-        """As `ask`, for a peer who is known by its public key."""
+        """Send a request to the peer with this public key, and return the response payload. See `ask` for errors."""
         return await self.ask(peer_of_key(key), command, payload, timeout_s)
 
     async def tell(self, peer: int, frames: Sequence[bytes]) -> None:
-        """Send frames that nobody answers, far cheaper than questions. One call at a time for each peer.
+        """Send one-way frames to a peer, which is much cheaper than requests. Only one call per peer at a time.
 
-        Only a question shows that a link has died, and keeps it from being closed as unused.
+        Only requests detect a dead link and keep a link from being closed as idle.
 
         Raises:
-            NoDirectLink: there is none, or it broke.
+            NoDirectLink: there is no link, or it broke.
         """
         link = self._current.get(peer)
         if link is None:
@@ -236,10 +236,10 @@ class Links:
                 raise NoDirectLink(attempt.last_error or f"the direct link to {peer_name(peer)} was closed")
         return link
 
-    # --- making links -------------------------------------------------------------------------------------------------
+    # --- opening links ------------------------------------------------------------------------------------------------
 
     def reach(self, peer: int, address: Address | None = None) -> _Attempt:
-        """Begin to dial a peer, unless that is under way or has just failed."""
+        """Start dialling a peer in the background, unless it is connected, being dialled or in backoff."""
         attempt = self._attempts.setdefault(peer, _Attempt())
         if not attempt.is_running and peer not in self._current and self._clock() >= attempt.not_before_s:
             attempt.is_running = True
@@ -281,9 +281,9 @@ class Links:
             self._greetings -= 1
 
     def _take(self, greeted: Greeted) -> None:
-        """Use a connection from now on, unless there is a better one.
+        """Register a new connection, and make it the peer's current link unless the existing one is preferred.
 
-        When two dial each other at the same time, both keep the connection that the smaller key has dialled.
+        When two peers dial each other simultaneously, both keep the connection dialled by the smaller key.
         """
         peer = greeted.peer
         old = self._current.get(peer)
@@ -305,10 +305,10 @@ class Links:
             attempt.settled.set()
         event(_LOG, logging.INFO, "direct link", peer=peer_name(peer), dialled=greeted.dialled)
 
-    # --- what runs on them --------------------------------------------------------------------------------------------
+    # --- serving links ------------------------------------------------------------------------------------------------
 
     async def _serve(self, link: _Link) -> None:
-        """Answer what comes over a link, until it ends. Questions are read one by one, so handlers begin in order."""
+        """Serve requests on a link until it closes. Requests are read one by one, so handlers start in order."""
         answering: set[asyncio.Task[None]] = set()
         try:
             while True:
@@ -316,7 +316,7 @@ class Links:
                 try:
                     question = await stream.read()
                 except NoDirectLink:
-                    continue  # the asker has given up
+                    continue  # the caller gave up
                 task = self._tasks.create_task(self._answer(link, stream, question))
                 answering.add(task)
                 task.add_done_callback(answering.discard)
@@ -344,7 +344,7 @@ class Links:
             self._end(link)
 
     async def _look_after(self) -> None:
-        """Make links that are kept, close those that nobody uses, forget why others could not be made."""
+        """Periodically dial the peers in `keep`, close idle links, and discard old failed attempts."""
         while True:
             for peer in self._keep:
                 self.reach(peer)

@@ -1,6 +1,6 @@
-"""Peers that the operator lists with their public keys and addresses, where there are no relays and no registry.
+"""A static peer list with public keys and addresses, for deployments without relays or a registry.
 
-The list is for first contact, as in rhio: whoever has the key of a node is that node, and others may dial us, too.
+As in rhio, the list is only for first contact: a node is identified by its key, and unlisted nodes may connect too.
 """
 
 import asyncio
@@ -14,22 +14,22 @@ from rmb_peer.runtime.address import address_text, parse_address
 
 
 class Nodes:
-    """Who has which key; see `greeting.Peers`."""
+    """Peer directory (`greeting.Peers`) backed by the operator's static list of nodes."""
 
     twin = 0
 
     def __init__(self, nodes: Mapping[bytes, Sequence[str]], relays: Sequence[str] = ()) -> None:
-        """Know these nodes.
+        """Create the directory.
 
         Args:
-            nodes: addresses of each, `HOST:PORT`, by its key.
-            relays: iroh relays of our operator. One of them is where nodes without open ports are found.
+            nodes: each node's `HOST:PORT` addresses, by public key.
+            relays: the operator's iroh relays. The first is used to reach nodes without open ports.
         """
         self._nodes = nodes
         self._relay = relays[0] if relays else ""
 
     async def find(self, peer: int) -> Address:
-        """See `greeting.Peers`. Names are looked up each time, because their addresses change."""
+        """Return a listed node's address. Host names are resolved on every call, because DNS records change."""
         key = key_of_peer(peer)
         named = self._nodes.get(key or b"", ())
         if key is None or not (named or self._relay):
@@ -41,20 +41,20 @@ class Nodes:
         return Address(key, addresses, self._relay)
 
     async def call_back(self, peer: int) -> bool:
-        """See `greeting.Peers`: there is no other way to ask."""
+        """Return False: without relays, a peer cannot be asked to connect back."""
         return False
 
     def knows(self, key: bytes) -> bool:
-        """See `greeting.Peers`."""
+        """Return True: a node with any key may connect."""
         return True
 
     def owner(self, key: bytes, twin: int) -> int | None:
-        """See `greeting.Peers`."""
+        """Return the peer id derived from `key`, ignoring the claimed twin id."""
         return peer_of_key(key)
 
 
 async def look_up(address: str) -> list[str]:
-    """Each `IP:PORT` that a `HOST:PORT` stands for."""
+    """Resolve `HOST:PORT` to a list of `IP:PORT` strings; empty if the lookup fails."""
     host, port = parse_address(address)
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_DGRAM)

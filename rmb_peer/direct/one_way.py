@@ -1,4 +1,4 @@
-"""Connections with one-way streams, as nodes of iroh-gossip use them."""
+"""QUIC connections with unidirectional streams, as used by iroh-gossip nodes."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -9,14 +9,14 @@ from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.quic import FrameReader, FrameWriter, open_endpoint, told
 
 STREAMS_MAX = 256
-"""Streams that one peer may have open."""
+"""Maximum number of concurrent streams that one peer may open."""
 
 
 class Connection:
-    """An encrypted connection.
+    """An encrypted QUIC connection with unidirectional streams.
 
     Attributes:
-        key: of the other side; the handshake has proven it.
+        key: the peer's public key, authenticated by the handshake.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -26,16 +26,16 @@ class Connection:
         connection.set_max_concurrent_bi_streams(0)
 
     async def open(self) -> FrameWriter:
-        """Open a stream.
+        """Open an outgoing unidirectional stream.
 
         Raises:
-            NoDirectLink: the connection is gone.
+            NoDirectLink: the connection is closed.
         """
         with told():
             return FrameWriter(await self._connection.open_uni())
 
     async def streams(self) -> AsyncIterator[FrameReader]:
-        """Streams of the other side, until the connection ends."""
+        """Yield the streams that the peer opens, until the connection closes."""
         with suppress(NoDirectLink):
             while True:
                 with told():
@@ -43,37 +43,37 @@ class Connection:
                 yield stream
 
     def close(self) -> None:
-        """Close it."""
+        """Close the connection."""
         self._connection.close(0, b"")
 
 
 class Knock:
-    """Somebody who dials us."""
+    """An incoming connection attempt that has not been accepted yet."""
 
     def __init__(self, incoming: Any) -> None:
         self._incoming = incoming
 
     async def accept(self) -> Connection:
-        """Make the handshake.
+        """Complete the QUIC handshake and return the connection.
 
         Raises:
-            NoDirectLink: the other side did not.
+            NoDirectLink: the handshake failed.
         """
         with told():
             return Connection(await (await self._incoming.accept()).connect())
 
     async def refuse(self) -> None:
-        """Send it away."""
+        """Reject the connection attempt."""
         with suppress(NoDirectLink), told():
             await self._incoming.refuse()
 
 
 class Socket:
-    """A UDP port that dials and is dialled.
+    """An iroh endpoint that dials and accepts connections with unidirectional streams.
 
     Attributes:
-        key: our public key.
-        relays: the iroh relays of the operator, as the package writes them.
+        key: the local public key.
+        relays: the URLs of the operator's iroh relays, as normalised by iroh.
     """
 
     def __init__(self, endpoint: Any, alpn: bytes, relays: tuple[str, ...]) -> None:
@@ -82,15 +82,15 @@ class Socket:
         self.key = bytes(endpoint.id().to_bytes())
 
     def address(self) -> Address:
-        """Where others may dial us, as far as it is known."""
+        """Return the currently known addresses at which peers can dial this socket."""
         address = self._endpoint.addr()
         return Address(self.key, tuple(address.direct_addresses()), address.relay_url() or "")
 
     async def dial(self, address: Address) -> Connection:
-        """Connect.
+        """Connect to the peer at `address`.
 
         Raises:
-            NoDirectLink: nobody with this key answers there.
+            NoDirectLink: no peer with this key responds there.
         """
         import iroh
 
@@ -101,12 +101,12 @@ class Socket:
             return Connection(await self._endpoint.connect(to, self._alpn))
 
     async def close(self) -> None:
-        """End all connections."""
+        """Close the endpoint and all its connections."""
         with suppress(NoDirectLink), told():
             await self._endpoint.close()
 
     async def knocks(self) -> AsyncIterator[Knock]:
-        """Whoever dials us, until the socket is closed."""
+        """Yield incoming connection attempts until the socket is closed."""
         while (incoming := await self._endpoint.accept_next()) is not None:
             yield Knock(incoming)
 

@@ -1,6 +1,6 @@
-"""The driver on the package iroh: a socket with a key, connections, and one stream for each question.
+"""The QUIC driver, based on iroh: a socket with a key pair, its connections, and one stream per request.
 
-Only this file knows the package. It is an extra, and is imported when a socket is opened.
+iroh is an optional dependency and is imported only when a socket is opened.
 """
 
 import asyncio
@@ -19,35 +19,40 @@ from rmb_peer.direct.side_loop import aside
 from rmb_peer.runtime.address import address_text, parse_address
 
 QUESTIONS_MAX = 512
-"""Questions that one peer may have under way. More wait at the peer."""
+"""Maximum number of requests that one peer may have in flight. Further requests wait at the peer."""
 
 PIECE_BYTES = 1025 * 1024
-"""How much of an answer is copied at a time: a MiB of content, and its head."""
+"""Chunk size for copying a response: one MiB of content plus its header."""
 
 LARGE_BYTES = 256 * 1024
-"""Longer answers are copied in another thread."""
+"""Response size above which the data is copied in another thread."""
 
 LENGTH_BYTES = 4
 
 READ_BYTES = 64 * 1024
-"""Frames are read so many bytes at a time: a call into the package costs more than many of them."""
+"""Read size for frame streams. One call into iroh costs more than processing many frames."""
 
 STALLED_S = 60.0
-"""The other side may take this long for a question, and for each piece of an answer."""
+"""Timeout for receiving a request, and for sending each chunk of a response."""
 
 SILENCE_S = 3.0
-"""While somebody waits for an answer, a packet goes out this often, and is acknowledged at once. When nothing at all
-has come until the next one, the other program is gone. QUIC itself would notice after 15 s and more."""
+"""Keepalive interval while a request is pending.
+
+If no packet, not even an ACK, arrives within one interval, the peer counts as dead. QUIC itself would take 15 s or more
+to notice.
+"""
 
 RELAY_S = 5.0
-"""How long to wait for an iroh relay. One that comes later is used, too."""
+"""How long startup waits for a connection to an iroh relay. A relay that connects later is still used."""
 
 _PACKET = bytes(100)
-"""That packet. Nobody reads it: the other side's package keeps the last 1.25 MB of such packets, so it must not be so
-small that their number counts."""
+"""The keepalive datagram.
+
+The peer never reads it and iroh buffers the last 1.25 MB of datagrams, so tiny ones would pile up in large numbers.
+"""
 
 CLOSE_S = 1.0
-"""How long to wait until the other sides know that a socket is closed."""
+"""Timeout for notifying peers when a socket is closed."""
 
 _ANYWHERE = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - as the operator asks
 _HERE = {4: "127.0.0.1", 6: "::1"}
@@ -55,31 +60,31 @@ _LOOPBACKS = ("127.", "[::1]")
 
 
 class Stream:
-    """A question of the other side, which takes one answer."""
+    """The server side of one request stream: carries one request and one response."""
 
     def __init__(self, stream: Any) -> None:
         self._stream = stream
 
     async def read(self) -> bytes:
-        """The whole question.
+        """Read the complete request.
 
         Raises:
-            NoDirectLink: it is too large or does not come, or the link broke.
+            NoDirectLink: the request is too large or timed out, or the link broke.
         """
         with told():
             async with asyncio.timeout(STALLED_S):
                 return bytes(await self._stream.recv().read_to_end(QUESTION_BYTES_MAX))
 
     async def answer(self, reply: Reply) -> None:
-        """Send the whole answer.
+        """Send the complete response.
 
         Raises:
-            NoDirectLink: nobody waits for it any more, or takes it.
+            NoDirectLink: the caller has given up or stopped reading.
         """
         send = self._stream.send()
         with told():
             if len(reply.payload) > LARGE_BYTES:
-                await send.set_priority(-1)  # small answers go past it
+                await send.set_priority(-1)  # let small responses overtake it
                 await aside(_write(send, reply))
             else:
                 async with asyncio.timeout(STALLED_S):
@@ -97,32 +102,32 @@ async def _write(send: Any, reply: Reply) -> None:
 
 
 async def _read(receive: Any, size_bytes: int) -> bytes:
-    payload = BytesIO(bytes(size_bytes))  # filled in place, and handed out without a copy
+    payload = BytesIO(bytes(size_bytes))  # filled in place, and returned without a copy
     while left := size_bytes - payload.tell():
         payload.write(await receive.read_exact(min(PIECE_BYTES, left)))
     return payload.getvalue()
 
 
 class FrameWriter:
-    """A one-way stream to a peer. A frame is a length and a body."""
+    """Writer of length-prefixed frames to a unidirectional stream."""
 
     def __init__(self, stream: Any) -> None:
         self._stream = stream
 
     async def write(self, bodies: Iterable[bytes]) -> None:
-        """Write frames.
+        """Write each body as one length-prefixed frame.
 
         Raises:
-            NoDirectLink: the connection is gone.
+            NoDirectLink: the connection is closed.
         """
         with told():
             await self._stream.write_all(b"".join(len(body).to_bytes(LENGTH_BYTES) + body for body in bodies))
 
     async def finish(self) -> None:
-        """Write no more, and wait until the peer has everything.
+        """Close the stream, and wait until the peer has received all data.
 
         Raises:
-            NoDirectLink: it will not.
+            NoDirectLink: the connection failed first.
         """
         with told():
             await self._stream.finish()
@@ -130,13 +135,13 @@ class FrameWriter:
 
 
 class FrameReader:
-    """A one-way stream from a peer."""
+    """Reader of length-prefixed frames from a unidirectional stream."""
 
     def __init__(self, stream: Any) -> None:
         self._stream = stream
 
     async def frames(self, bytes_max: int) -> AsyncIterator[bytes]:
-        """Bodies until the stream ends, or a frame is too large."""
+        """Yield frame bodies until the stream ends or a frame exceeds `bytes_max`."""
         unread = bytearray()
         with suppress(NoDirectLink), told():
             while more := await self._stream.read(READ_BYTES):
@@ -152,10 +157,10 @@ class FrameReader:
 
 
 class Connection:
-    """An encrypted connection.
+    """An encrypted QUIC connection for requests and responses.
 
     Attributes:
-        key: of the other side; the handshake has proven it.
+        key: the peer's public key, authenticated by the handshake.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -167,7 +172,7 @@ class Connection:
         connection.set_max_concurrent_uni_streams(0)
 
     async def ask(self, question: bytes) -> Reply:
-        """Send a question and wait for the whole answer.
+        """Send an encoded request on a new stream, and return the complete response.
 
         Raises:
             NoDirectLink: the link broke.
@@ -188,11 +193,11 @@ class Connection:
                 self._waiting -= 1
 
     def _listen(self) -> None:
-        """Look again after `SILENCE_S` whether anything has come."""
+        """Schedule a liveness check in `SILENCE_S` seconds."""
         self._listening = asyncio.get_running_loop().call_later(SILENCE_S, self._look, self._heard())
 
     def _heard(self) -> int:
-        """Packets that have come."""
+        """Return the number of UDP datagrams received on this connection."""
         return int(self._connection.stats().udp_rx_datagrams)
 
     def _look(self, heard: int) -> None:
@@ -205,7 +210,7 @@ class Connection:
                 self._connection.send_datagram(_PACKET)
 
     async def next_question(self) -> Stream:
-        """Wait for the next question of the other side.
+        """Wait for the peer's next request, and return its stream.
 
         Raises:
             NoDirectLink: the link is closed.
@@ -214,7 +219,7 @@ class Connection:
             return Stream(await self._connection.accept_bi())
 
     async def open_frames(self) -> FrameWriter:
-        """Open the one stream of frames to the other side; it has to ask for them with `frames`.
+        """Open the connection's single outgoing frame stream. The peer must allow it by calling `frames`.
 
         Raises:
             NoDirectLink: the link is closed.
@@ -223,7 +228,7 @@ class Connection:
             return FrameWriter(await self._connection.open_uni())
 
     async def frames(self) -> AsyncIterator[bytes]:
-        """Let the other side open its stream, and read that.
+        """Allow the peer to open its frame stream, and yield the frames from it.
 
         Raises:
             NoDirectLink: the link is closed.
@@ -235,42 +240,42 @@ class Connection:
             yield frame
 
     def close(self, why: str = "") -> None:
-        """Close it; the other side hears why."""
+        """Close the connection, and send `why` to the peer as the reason."""
         self._connection.close(1 if why else 0, why.encode())
 
     def round_trip_ms(self) -> int | None:
-        """Of the path in use."""
+        """Return the round-trip time of the current network path, or None if unknown."""
         rtt = self._connection.rtt()
         return None if rtt is None else int(rtt)
 
 
 class Incoming:
-    """Somebody who has knocked."""
+    """An incoming connection attempt that has not been accepted yet."""
 
     def __init__(self, incoming: Any) -> None:
         self._incoming = incoming
 
     async def accept(self) -> Connection:
-        """Make the handshake.
+        """Complete the QUIC handshake and return the connection.
 
         Raises:
-            NoDirectLink: the other side did not.
+            NoDirectLink: the handshake failed.
         """
         with told():
             return Connection(await (await self._incoming.accept()).connect())
 
     async def refuse(self) -> None:
-        """Send it away."""
+        """Reject the connection attempt."""
         with told():
             await self._incoming.refuse()
 
 
 class Socket:
-    """A UDP port that dials and is dialled.
+    """An iroh endpoint that dials and accepts direct links.
 
     Attributes:
-        key: our public key.
-        relays: the iroh relays of the operator, as the package writes them.
+        key: the local public key.
+        relays: the URLs of the operator's iroh relays, as normalised by iroh.
     """
 
     def __init__(self, endpoint: Any, relays: Sequence[str]) -> None:
@@ -279,17 +284,17 @@ class Socket:
         self.relays = tuple(relays)
 
     def address(self) -> Address:
-        """Where others may dial us, as far as it is known. Loopback counts when there is nothing else."""
+        """Return the known addresses at which peers can dial this socket; loopback only if there is no other."""
         address = self._endpoint.addr()
         found = tuple(address.direct_addresses())
         far = tuple(one for one in found if not one.startswith(_LOOPBACKS))
         return Address(self.key, far or found, address.relay_url() or "")
 
     async def dial(self, address: Address) -> Connection:
-        """Connect.
+        """Connect to the peer at `address`.
 
         Raises:
-            NoDirectLink: nobody with this key answers there.
+            NoDirectLink: no peer with this key responds there.
         """
         import iroh
 
@@ -300,14 +305,14 @@ class Socket:
             return Connection(await self._endpoint.connect(to, ALPN))
 
     async def incoming(self) -> AsyncIterator[Incoming]:
-        """Everybody who knocks, until the socket is closed."""
+        """Yield incoming connection attempts until the socket is closed."""
         while (one := await self._endpoint.accept_next()) is not None:
             yield Incoming(one)
 
 
 @asynccontextmanager
 async def open_socket(seed: bytes, listen: str, relays: Sequence[str] = ()) -> AsyncIterator[Socket]:
-    """Open a socket, and close it in the end; see `open_endpoint`."""
+    """Open a socket for direct links, and close it on exit. See `open_endpoint` for the arguments."""
     async with open_endpoint(seed, listen, relays, ALPN) as (endpoint, known):
         yield Socket(endpoint, known)
 
@@ -316,16 +321,16 @@ async def open_socket(seed: bytes, listen: str, relays: Sequence[str] = ()) -> A
 async def open_endpoint(
     seed: bytes, listen: str, relays: Sequence[str], alpn: bytes
 ) -> AsyncIterator[tuple[Any, tuple[str, ...]]]:
-    """Open an endpoint of the package, and close it in the end. Yields it and its relays as the package writes them.
+    """Open an iroh endpoint, and close it on exit. Yield the endpoint and its normalised relay URLs.
 
     Args:
-        seed: 32 bytes, secret; of them the key is made.
-        listen: HOST:PORT; without host on all addresses, with port 0 on a free one.
-        relays: URLs of iroh relays. Without one no server is talked to.
-        alpn: the protocol that is spoken.
+        seed: the 32-byte secret from which the key pair is derived.
+        listen: HOST:PORT. An empty host means all addresses; port 0 picks a free port.
+        relays: URLs of iroh relays. Without any, no external server is contacted.
+        alpn: the ALPN protocol identifier.
 
     Raises:
-        CannotListen: it cannot be had; the text says why.
+        CannotListen: iroh is not installed, a setting is invalid, or the address cannot be bound.
     """
     try:
         import iroh
@@ -357,7 +362,7 @@ async def open_endpoint(
         if relays:
             with suppress(TimeoutError):
                 async with asyncio.timeout(RELAY_S):
-                    await endpoint.online()  # until then our address does not name the relay
+                    await endpoint.online()  # until then, the local address lacks the relay
         yield endpoint, tuple(known)
     finally:
         with suppress(iroh.IrohError, TimeoutError):
@@ -366,10 +371,10 @@ async def open_endpoint(
 
 
 def sockets_for(listen: str) -> list[str]:
-    """One address for each family: for one that is not named, the package would listen everywhere.
+    """Return one bind address per IP family for `listen`. iroh would bind an omitted family to all interfaces.
 
     Raises:
-        CannotListen: it is no address.
+        CannotListen: `listen` is not a valid address.
     """
     try:
         host, port = parse_address(listen)
@@ -397,7 +402,7 @@ def _has_ipv6() -> bool:
 
 @contextmanager
 def told() -> Iterator[None]:
-    """The package's errors as ours."""
+    """Convert iroh errors and timeouts in the block to `NoDirectLink`."""
     import iroh
 
     try:
@@ -409,5 +414,5 @@ def told() -> Iterator[None]:
 
 
 def _first_line(error: Any) -> str:
-    """What went wrong, without the places in the package's source."""
+    """Return the first line of an iroh error message, without Rust source locations."""
     return str(error.message()).partition("\n")[0].partition(" (/")[0]

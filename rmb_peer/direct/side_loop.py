@@ -1,7 +1,7 @@
-"""A second event loop, in a thread, for the bytes of large answers.
+"""A second event loop, in its own thread, for copying large responses.
 
-The package iroh takes about 4 ms for each MiB that passes between Python and Rust, without the interpreter's lock. On
-the program's own loop every step of every small message would wait for that.
+iroh takes about 4 ms per MiB to move data between Python and Rust, with the GIL released. On the main loop, that would
+delay every small message.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 async def aside(work: Coroutine[Any, Any, T]) -> T:
-    """Run it there; it is cancelled with its caller."""
+    """Run a coroutine on the side loop and return its result. Cancelling the caller cancels the coroutine."""
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, _loop()))
 
 

@@ -24,16 +24,16 @@ CHECK_EVERY_S = 1.0
 """How often the signing keys are compared with the cached registry records."""
 
 _UNKNOWN_SIGNER = b""
-"""Matches no key, so the link key has to be announced again once the record is known."""
+"""Placeholder that matches no signing key, so the link key must be announced again once the twin's record is known."""
 
 _LOG = get_logger("direct")
 
 
 class TwinLinks:
-    """The links of one socket, the address exchange through relays, and revocation.
+    """Direct links between twins on one socket, with address exchange through relays and key revocation.
 
     Attributes:
-        links: for requests.
+        links: the link manager, for sending and serving requests.
     """
 
     def __init__(
@@ -46,16 +46,16 @@ class TwinLinks:
         ask: AskThroughRelays,
         may_know: Callable[[int], bool],
     ) -> None:
-        """Set up, before the endpoint runs.
+        """Register the handler for address requests. Call this before the endpoint runs.
 
         Args:
-            socket: dials and listens.
+            socket: the QUIC socket for dialling and listening.
             endpoint: receives the address requests of other twins.
-            registry: lists their valid signing keys.
-            tasks: owns the tasks of the links.
-            command: of address requests.
-            ask: sends our address requests.
-            may_know: whether a twin may learn our address.
+            registry: lists the twins' valid signing keys.
+            tasks: the task group for the links' tasks.
+            command: the command name of address requests.
+            ask: sends an address request through relays.
+            may_know: returns whether a twin may learn this gateway's address.
         """
         self._registry, self._renew, self._command, self._ask = registry, endpoint.renew_record, command, ask
         self._signers: dict[int, set[bytes]] = {}

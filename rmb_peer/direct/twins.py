@@ -1,7 +1,7 @@
-"""Twins as peers of direct links: their keys and addresses come in a request that is sealed and signed.
+"""Twins as peers of direct links. They exchange link keys and addresses in a signed, encrypted request.
 
-So nothing about them is public, and nobody can give out another one's address. The handshake proves who has a key; the
-sealed request proves which twin says that it is its own; the hello on the link that the key agrees.
+Addresses therefore stay private and cannot be forged. The QUIC handshake proves possession of a link key, the signed
+request proves that a twin claims the key, and the hello proves that the key's holder claims the twin.
 """
 
 from collections import OrderedDict
@@ -12,22 +12,22 @@ from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.protocol.errors import CommandRefused, RmbError
 
 ADDRESSES = "rmb.direct"
-"""The command of that request."""
+"""The command of the request with which twins exchange their direct-link addresses."""
 
 EXCHANGE_S = 10.0
-"""How long to wait for the other side's address."""
+"""Timeout for the address exchange with another twin."""
 
 KEYS_MAX = 4096
-"""Twins whose keys are remembered; the one that was not heard of for the longest time is forgotten."""
+"""Maximum number of twins whose link keys are cached. The least recently announced key is evicted first."""
 
 AskThroughRelays = Callable[[int, str, bytes, float], Awaitable[bytes]]
 
 
 class Twins:
-    """Who has which key; see `greeting.Peers`.
+    """Peer directory (`greeting.Peers`) that learns twins' link keys and addresses through relays.
 
     Attributes:
-        twin: our own.
+        twin: the local twin id.
     """
 
     def __init__(
@@ -38,25 +38,25 @@ class Twins:
         ask: AskThroughRelays,
         may_know: Callable[[int], bool],
     ) -> None:
-        """Begin without knowing anybody.
+        """Create an empty directory.
 
         Args:
-            twin: our own.
-            own: our address.
-            relays: iroh relays of our operator.
-            ask: carries the request.
-            may_know: whether a twin is told where we are.
+            twin: the local twin id.
+            own: returns the local address.
+            relays: the operator's iroh relays.
+            ask: sends a request through relays.
+            may_know: returns whether a twin may learn the local address.
         """
         self.twin = twin
         self._own, self._relays, self._ask, self._may_know = own, relays, ask, may_know
         self._keys: OrderedDict[int, bytes] = OrderedDict()
 
     async def find(self, peer: int) -> Address:
-        """See `greeting.Peers`."""
+        """Exchange addresses with a twin through relays, and return the twin's address."""
         return await self._exchange(peer, call_back=False)
 
     async def call_back(self, peer: int) -> bool:
-        """See `greeting.Peers`."""
+        """Ask a twin, through relays, to connect to this gateway. Return True once it has responded."""
         await self._exchange(peer, call_back=True)
         return True
 
@@ -70,11 +70,11 @@ class Twins:
         return self._remember(peer, answer, own)
 
     def told(self, twin: int, payload: bytes) -> tuple[Address, bytes]:
-        """Take the address that a twin has sent, and the answer to it.
+        """Handle a twin's address request: store its key, and return its address and the encoded local address.
 
         Raises:
-            CommandRefused: this twin gets none.
-            BadFrame: it is no address.
+            CommandRefused: this twin may not learn the local address.
+            BadFrame: the payload is not a valid address.
         """
         if not self._may_know(twin):
             raise CommandRefused("no direct link with this twin")
@@ -89,17 +89,17 @@ class Twins:
         return address.dialled_from(own.addresses, self._relays)
 
     def key_of(self, twin: int) -> bytes | None:
-        """The key that a twin has last called its own."""
+        """Return the link key that a twin last announced, or None."""
         return self._keys.get(twin)
 
     def forget(self, twin: int) -> None:
-        """Let nobody in as this twin until it names a key again."""
+        """Discard a twin's link key, so that its connections are rejected until it announces a key again."""
         self._keys.pop(twin, None)
 
     def knows(self, key: bytes) -> bool:
-        """See `greeting.Peers`."""
+        """Return whether any twin has announced this link key."""
         return key in self._keys.values()
 
     def owner(self, key: bytes, twin: int) -> int | None:
-        """See `greeting.Peers`."""
+        """Return `twin` if it has announced this link key, otherwise None."""
         return twin if self._keys.get(twin) == key else None

@@ -1,1 +1,1 @@
-"""What travels over direct links; no I/O."""
+"""The wire format, peer ids and quotas of direct links. No I/O."""

@@ -1,4 +1,4 @@
-"""Where a gateway can be dialled, and which of the addresses that another one names are dialled at all."""
+"""Direct-link addresses, and the filter that decides which of a peer's advertised addresses may be dialled."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -16,7 +16,7 @@ RELAY_CHARACTERS_MAX = 512
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Whom to dial, and where; the fields are those of `DirectAddress`."""
+    """A peer's public key and network addresses. The fields are those of the protobuf message `DirectAddress`."""
 
     key: bytes
     addresses: tuple[str, ...] = ()
@@ -24,17 +24,17 @@ class Address:
     call_back: bool = False
 
     def to_bytes(self) -> bytes:
-        """As it is sent."""
+        """Encode the address as a `DirectAddress` protobuf message."""
         return DirectAddress(
             key=self.key, addresses=self.addresses[:ADDRESSES_MAX], relay=self.relay, call_back=self.call_back
         ).SerializeToString()
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "Address":
-        """Read one.
+        """Decode a `DirectAddress` protobuf message.
 
         Raises:
-            BadFrame: it is none.
+            BadFrame: the data is not a valid address.
         """
         try:
             said = DirectAddress.FromString(data)
@@ -45,10 +45,10 @@ class Address:
         return cls(said.key, tuple(said.addresses[:ADDRESSES_MAX]), said.relay, said.call_back)
 
     def dialled_from(self, own: Sequence[str], relays: Sequence[str]) -> "Address":
-        """What of this may be dialled by somebody who has these addresses, and these relays from its operator.
+        """Return a copy with only the addresses that are safe to dial from a host with the addresses `own`.
 
-        Another twin wrote it, so it must not make us send packets to services that only this machine reaches. A relay
-        that the operator has not named is not talked to.
+        Another twin supplied this address, so it must not direct packets at services that only this machine can reach.
+        An iroh relay is kept only if the operator has listed it in `relays`.
         """
         near = any(ip is not None and ip.is_loopback for ip in map(_ip, own))
         kept = tuple(
@@ -62,7 +62,7 @@ class Address:
 
 
 def _ip(address: str) -> IPv4Address | IPv6Address | None:
-    """The IP in `IP:PORT`; nothing when it is none."""
+    """Return the IP address in an `IP:PORT` string, or None if the string is invalid."""
     host, _, port = address.rpartition(":")
     try:
         ip = ip_address(host.removeprefix("[").removesuffix("]"))

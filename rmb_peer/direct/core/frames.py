@@ -1,4 +1,4 @@
-"""Questions and answers as bytes. Each has one direction of a stream for itself, and ends with it."""
+"""The wire format of requests and responses. Each takes one direction of a QUIC stream, and ends that direction."""
 
 from dataclasses import dataclass
 from struct import Struct
@@ -9,43 +9,43 @@ from rmb_peer.protocol.errors import PeerError
 from rmb_peer.protocol.pb.direct_pb2 import DirectHello
 
 ALPN = b"rmb-direct/1"
-"""Name of this protocol in the handshake."""
+"""The ALPN identifier of the direct-link protocol."""
 
 HELLO = "direct.hello"
-"""Command of the first question on a connection; its payload is a `Hello`."""
+"""The command of the first request on a connection. Its payload is a `Hello`."""
 
 QUESTION_BYTES_MAX = 64 * 1024
-"""A larger question goes through relays."""
+"""Maximum size of a request on a direct link. Larger requests go through relays."""
 
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
-"""A larger answer is refused."""
+"""Maximum size of a response. Larger responses are rejected."""
 
 COMMAND_BYTES_MAX = 255
 TEXT_BYTES_MAX = 4096
-"""Of an error."""
+"""Maximum size of the message in an error response."""
 
 _HEAD = Struct(">HI")
 HEAD_BYTES = _HEAD.size
-"""Before an answer: the code of an error, or 0, and how many bytes follow."""
+"""Size of a response header: the error code, or 0, and the payload length."""
 
 INSTANCE_BYTES = 8
 
 
 class BadFrame(PeerError):
-    """The other side sent what this protocol does not have."""
+    """The peer sent data that violates the direct-link protocol."""
 
     code = 400
 
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """A command, and what it is about."""
+    """A request on a direct link: a command and its payload."""
 
     command: str
     payload: bytes = b""
 
     def to_bytes(self) -> bytes:
-        """Length of the command in one byte, the command, the payload."""
+        """Encode the request as a one-byte command length, the command and the payload."""
         command = self.command.encode()
         if not 0 < len(command) <= COMMAND_BYTES_MAX:
             raise ValueError(f"a command has 1 to {COMMAND_BYTES_MAX} bytes")
@@ -53,10 +53,10 @@ class Question:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "Question":
-        """Read one.
+        """Decode a request.
 
         Raises:
-            BadFrame: it is none.
+            BadFrame: the data is not a valid request.
         """
         end = 1 + data[0] if data else 0
         if end < 2 or end > len(data):
@@ -69,11 +69,11 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """An answer, or an error. Its head comes first, then the payload.
+    """A response or an error on a direct link, sent as a header followed by the payload.
 
     Attributes:
-        payload: the answer, or the text of the error.
-        code: of the error, as on relays; 0 for an answer.
+        payload: the response, or the error message.
+        code: the error code, as on relays; 0 for success.
     """
 
     payload: bytes
@@ -81,20 +81,20 @@ class Reply:
 
     @classmethod
     def error(cls, code: int, text: str) -> "Reply":
-        """An error; a long text is cut."""
+        """Create an error response, truncating the message to `TEXT_BYTES_MAX`."""
         return cls(text.encode()[:TEXT_BYTES_MAX], min(max(code, 1), 0xFFFF))
 
     @property
     def head(self) -> bytes:
-        """What comes first."""
+        """The encoded response header: the error code and the payload length."""
         return _HEAD.pack(self.code, len(self.payload))
 
     @staticmethod
     def read_head(data: bytes) -> tuple[int, int]:
-        """Code, and length of the payload.
+        """Decode a response header, and return the error code and the payload length.
 
         Raises:
-            BadFrame: that is more than an answer may have.
+            BadFrame: the length exceeds `ANSWER_BYTES_MAX`.
         """
         code, size_bytes = _HEAD.unpack(data)
         if size_bytes > ANSWER_BYTES_MAX:
@@ -103,27 +103,27 @@ class Reply:
 
     @property
     def text(self) -> str:
-        """What an error says."""
+        """The payload decoded as an error message."""
         return self.payload[:TEXT_BYTES_MAX].decode(errors="replace")
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """Who is there; the fields are those of `DirectHello`."""
+    """The handshake message that identifies a twin and its process instance (protobuf message `DirectHello`)."""
 
     twin: int
     instance: bytes
 
     def to_bytes(self) -> bytes:
-        """As it is sent."""
+        """Encode the hello as a `DirectHello` protobuf message."""
         return DirectHello(twin=self.twin, instance=self.instance).SerializeToString()
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "Hello":
-        """Read one.
+        """Decode a `DirectHello` protobuf message.
 
         Raises:
-            BadFrame: it is none.
+            BadFrame: the data is not a valid hello.
         """
         try:
             said = DirectHello.FromString(data)

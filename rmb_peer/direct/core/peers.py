@@ -1,21 +1,21 @@
-"""Peers are numbers: that of a twin, or a public key read as one where no registry numbers anybody."""
+"""Peer ids. A peer id is a twin id or, where there is no registry, a public key read as an integer."""
 
 KEY_BYTES = 32
 TWINS = 1 << 32
-"""Twins have numbers below; a public key stands above, because it is a point that nobody can choose."""
+"""Upper bound on twin ids. Ids made from public keys are larger, because a key's value cannot be chosen."""
 
 
 def peer_of_key(key: bytes) -> int:
-    """The peer who is known by its public key alone."""
+    """Return the peer id of a node that is known only by its public key."""
     return int.from_bytes(key, "big")
 
 
 def key_of_peer(peer: int) -> bytes | None:
-    """The reverse; nothing for a twin."""
+    """Return the public key that a peer id encodes, or None if the id is a twin id."""
     return None if peer < TWINS else peer.to_bytes(KEY_BYTES, "big")
 
 
 def peer_name(peer: int) -> str:
-    """How people know it."""
+    """Return a peer's display name: `twin N` or `node HEX`."""
     key = key_of_peer(peer)
     return f"twin {peer}" if key is None else f"node {key.hex()}"
