@@ -1,4 +1,4 @@
-"""Servers that come as Python wheels, run as child processes on loopback.
+"""Embedded servers (Valkey, NATS, SeaweedFS) that ship as Python wheels and run as child processes on loopback.
 
-Their clients are the same as for a server that the operator runs.
+Clients use them exactly like external servers.
 """

@@ -1,4 +1,4 @@
-"""`backup` and `restore` of both programs: reach the store, whether its program runs or not, copy, say how it went."""
+"""The `backup` and `restore` commands of gateway and relay. They work whether or not the program is running."""
 
 import argparse
 import asyncio
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
 
 EXIT_OK, EXIT_FAILED = 0, 1
 ANSWER_S_MAX = 60.0
-"""Longest wait for one answer of the store: some megabytes, and a busy disk."""
+"""Timeout for one Redis reply, which may be several megabytes from a server with a busy disk."""
 
 _PAUSE_S_MAX = 3600.0
 T = TypeVar("T")
 
 
 def add_backup_flags(parser: argparse.ArgumentParser) -> None:
-    """The file to write, and how long the store may pause."""
+    """Add the arguments of `backup` to `parser`: the output file and `--pause-s`."""
     parser.add_argument("file", metavar="FILE", type=path_type, help="the backup; replaces only an older backup")
     parser.add_argument(
         "--pause-s",
@@ -46,14 +46,14 @@ def add_backup_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def back_up_command(prog: str, kept: BackupScope, arguments: argparse.Namespace, url: str | None, folder: Path) -> int:
-    """Write the backup.
+    """Run the `backup` command and return its exit code.
 
     Args:
-        prog: the command, for messages.
-        kept: whose data.
-        arguments: from `add_backup_flags`.
-        url: of the store; `None` for that in `folder`.
-        folder: data folder of an embedded store.
+        prog: the command's name, for messages.
+        kept: the keys to back up.
+        arguments: the parsed arguments from `add_backup_flags`.
+        url: the Redis URL; `None` for the embedded server in `folder`.
+        folder: the data directory of the embedded server.
     """
 
     def copy(redis: "Redis", alone: bool) -> Copied:
@@ -79,13 +79,13 @@ def restore_command(
     *,
     work: "Callable[[Redis], tuple[Copied, list[str]]] | None" = None,
 ) -> int:
-    """Fill a store from a backup; arguments as for `back_up_command`. `advice` is printed after a success.
+    """Run the `restore` command and return its exit code. Shared arguments are as for `back_up_command`.
 
-    `work` restores instead of the plain `restore`, and also returns lines to print.
+    `advice` is printed on success. `work` replaces the plain `restore`, and also returns lines to print.
     """
 
     def copy(redis: "Redis", alone: bool) -> tuple[Copied, list[str]]:
-        if url is None:  # our own server: have it validate each value in depth
+        if url is None:  # embedded server: have it fully validate each value
             with suppress(ResponseError):  # recent versions of Valkey always do, and have no such setting
                 redis.config_set("sanitize-dump-payload", "yes")
         return work(redis) if work else (restore(redis, kept, file), [])
@@ -131,7 +131,7 @@ def _run(
 
 
 async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
-    """Work with the store of a program that runs, or else start it for as long as that takes."""
+    """Run `work` against the embedded Redis in `folder`, starting the server temporarily if it is not running."""
     if await asyncio.to_thread(_answers, url_in(folder)):
         return await asyncio.to_thread(_with_client, url_in(folder), lambda redis: work(redis, False))
     has_store = (folder / STORE_FOLDER).exists()
@@ -145,7 +145,7 @@ async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
 
 @contextmanager
 def _removed_on_failure(folder: Path) -> Iterator[None]:
-    """Remove the new store that a failed command has created, and the directories that were made for it."""
+    """If the block fails, remove the Redis data, files and directories that it created for `folder`."""
     files = [folder / name for name in (f"{EmbeddedValkey.name}.log", "lock") if not os.path.lexists(folder / name)]
     directories = [path for path in (folder, *folder.parents) if not path.exists()]
     try:

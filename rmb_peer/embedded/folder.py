@@ -1,4 +1,4 @@
-"""The data folder of an embedded server, its lock, and a free port."""
+"""Helpers for embedded servers: the data directory, its permissions and lock, and free ports."""
 
 import fcntl
 import os
@@ -9,23 +9,23 @@ from pathlib import Path
 from typing import BinaryIO
 
 OTHERS = 0o077
-"""The rights of everybody but the owner."""
+"""The permission bits of group and other users."""
 
 
 class EmbeddedServerFailed(Exception):
-    """The server did not start; the text holds its last words."""
+    """An embedded server could not be started. The message gives the reason or the end of the server's log."""
 
 
 def make_folder(folder: Path) -> Path:
-    """Make the folder if needed, readable by us alone; its absolute path."""
+    """Create the directory with mode 0700 if it is missing, and return its absolute path."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     return folder.resolve()
 
 
 def close_to_others(folder: Path, names: Iterable[str]) -> None:
-    """Take the rights of other users from files and folders that a server has left in its folder.
+    """Remove group and other permissions from the named files and directories in `folder`.
 
-    The folder itself may be one that people made, for more than this server; its rights are theirs.
+    The permissions of `folder` itself are kept, because the operator may have created it for other uses too.
     """
     for name in names:
         path = folder / name
@@ -34,11 +34,11 @@ def close_to_others(folder: Path, names: Iterable[str]) -> None:
             if mode & OTHERS:
                 path.chmod(mode & ~OTHERS)
         except OSError:
-            continue  # not there yet, or another user's: then the server cannot write it either, and says so
+            continue  # missing, or owned by another user, in which case the server reports the error
 
 
 def write_for_us(path: Path, text: str) -> None:
-    """Write a file that only we can read, also if it was there before."""
+    """Write a text file with mode 0600, also if the file already exists."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     with os.fdopen(descriptor, "w", encoding="utf-8") as file:
         os.fchmod(descriptor, 0o600)
@@ -46,10 +46,10 @@ def write_for_us(path: Path, text: str) -> None:
 
 
 def lock_folder(folder: Path) -> BinaryIO:
-    """Lock a folder until the file is closed, or this process ends.
+    """Lock a directory exclusively. Return the lock file; closing it, or exiting, releases the lock.
 
     Raises:
-        EmbeddedServerFailed: another program has the lock.
+        EmbeddedServerFailed: another program holds the lock.
     """
     file = (folder / "lock").open("ab")
     try:
@@ -63,7 +63,7 @@ def lock_folder(folder: Path) -> BinaryIO:
 
 
 def free_port() -> int:
-    """A loopback port that is free now."""
+    """Return a loopback TCP port that is currently free."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])

@@ -1,6 +1,6 @@
-"""Starts an embedded server in its folder, starts it again when it dies, and stops it.
+"""Supervision of an embedded server process: start, restart after a crash, and graceful shutdown.
 
-A lock on the folder keeps a second program out; a server that a killed program left behind is stopped first.
+A lock on the data directory excludes other programs. An orphaned server of a killed program is stopped first.
 """
 
 import asyncio
@@ -19,44 +19,46 @@ from rmb_peer.runtime.program import end_with_parent
 from rmb_peer.runtime.service_manager import extend_start
 
 START_S_MAX = 15.0
-"""Longest wait for the first answer; measured starts are 12 to 40 ms, a loaded machine needs more. A server that says
-that it reads its data has as long as that takes."""
+"""Timeout for a server's first response.
+
+Startup takes 12 to 40 ms on an idle machine. The timeout is extended while the server reports that it is loading data.
+"""
 
 LOADING_TOLD_S_FIRST, LOADING_TOLD_EVERY_S = 1.0, 10.0
-"""When the log says that a server still reads its data."""
+"""Initial delay and interval for logging the progress of a server that is loading its data."""
 
 STOP_S_MAX = 20.0
-"""Longest wait for an orderly stop, which writes everything to disk; then it is killed."""
+"""Timeout for a graceful shutdown, which flushes all data to disk. After it, the server is killed."""
 
 RESTART_DELAY_S = 0.5
-"""Pause before a dead server is started again."""
+"""Delay before a crashed server is restarted."""
 
 POLL_S = 0.01
-"""Pause between two checks of a server that starts or stops."""
+"""Polling interval while a server starts or stops."""
 
 _LOADING_POLL_S = 0.1
 
 
 def _begin(tie: Callable[[], None] | None) -> None:
-    """In the new process: what it writes is for us alone; `tie` lets it end with us."""
+    """Prepare the child process before exec: set a private umask, and call `tie` so that it exits with its parent."""
     os.umask(OTHERS)
     if tie is not None:
         tie()
 
 
 def _without_ours(variables: Mapping[str, str]) -> dict[str, str]:
-    """Without our settings, some of which are secrets."""
+    """Return the environment without the `RMB_*` variables, some of which hold secrets."""
     return {name: value for name, value in variables.items() if not name.startswith("RMB_")}
 
 
 class EmbeddedServer(ABC):
-    """One running server.
+    """Base class for a supervised server that runs as a child process. Create it with a subclass's `start`.
 
     Attributes:
-        name: what it is called in log lines, and the name of its log file.
-        start_s_max: longest wait for its first answer.
-        private: what it keeps in its folder, beside its log file.
-        folder: where its data lives.
+        name: the server's name in log messages, and the name of its log file.
+        start_s_max: the timeout for its first response.
+        private: the server's files in the directory, apart from its log file, that other users must not read.
+        folder: the data directory.
     """
 
     name: ClassVar[str]
@@ -64,23 +66,22 @@ class EmbeddedServer(ABC):
     private: ClassVar[tuple[str, ...]] = ()
 
     def __init__(self, folder: Path) -> None:
-        """Use the `start` of a subclass."""
         self.folder = folder
         self._process: asyncio.subprocess.Process | None = None
         self._lock: BinaryIO | None = None
         self._stopping = False
         self._loading: str | None = None
-        """How far it is with reading its data; kept by `_is_ready`, `None` when it does not say so."""
+        """The server's progress in loading its data, set by `_is_ready`; `None` if it reports none."""
         self._changing = asyncio.Lock()
-        """Held while the server is started again or stopped, so that these do not overlap."""
+        """Lock that keeps a restart and a shutdown of the server from overlapping."""
 
     @property
     def pid(self) -> int | None:
-        """Process id of the server that runs, or ran last."""
+        """The process id of the current or most recent server process."""
         return self._process.pid if self._process else None
 
     async def keep_running(self) -> None:
-        """Start the server again whenever it dies, until `stop` is called; run this as a task."""
+        """Restart the server whenever it exits, until `stop` is called. Run this as a task."""
         while True:
             assert self._process is not None
             code = await self._process.wait()
@@ -97,7 +98,7 @@ class EmbeddedServer(ABC):
                 self._report(f"embedded {self.name} did not start", reason=str(error))
 
     async def stop(self) -> None:
-        """Stop the server after it has written everything to disk. Stopping twice is harmless."""
+        """Shut the server down gracefully and release the directory lock. Safe to call twice."""
         self._stopping = True
         async with self._changing:
             await self._end_process()
@@ -117,10 +118,10 @@ class EmbeddedServer(ABC):
         await self._process.wait()
 
     async def _take_folder_and_start(self) -> Self:
-        """Become the owner of the folder, make room, start.
+        """Lock the data directory, stop any orphaned server, and start a new one.
 
         Raises:
-            EmbeddedServerFailed: it did not start, or another program uses the folder.
+            EmbeddedServerFailed: the server did not start, or another program uses the directory.
         """
         self._lock = lock_folder(self.folder)
         try:
@@ -133,15 +134,15 @@ class EmbeddedServer(ABC):
 
     @abstractmethod
     def _command(self) -> tuple[list[str], dict[str, str]]:
-        """Program and arguments, and environment variables beside ours; may write what the server reads."""
+        """Return the server's command line and extra environment variables. May write configuration files."""
 
     @abstractmethod
     async def _is_ready(self) -> bool:
-        """Whether the server that was started answers."""
+        """Return whether the started server is ready for clients."""
 
     @abstractmethod
     async def _stop_left_behind(self) -> None:
-        """End the server of a program that was killed; we hold the lock, so there can be no other owner."""
+        """Stop an orphaned server of a killed program. The caller holds the lock, so it has no other owner."""
 
     async def _spawn(self) -> None:
         words, variables = self._command()
@@ -152,7 +153,7 @@ class EmbeddedServer(ABC):
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.DEVNULL,
-            start_new_session=True,  # Ctrl-C is for us; we stop it in order
+            start_new_session=True,  # Ctrl-C reaches only the parent, which stops the server gracefully
             preexec_fn=partial(_begin, end_with_parent),
         )
         try:
@@ -194,7 +195,7 @@ class EmbeddedServer(ABC):
                 await process.wait()
 
     def _why_ended(self) -> str:
-        """Why the server ended instead of starting, behind its name."""
+        """Return why the server exited during startup, as a phrase that follows its name in an error message."""
         return f"ended at once: {self._last_words()}"
 
     def _last_words(self) -> str:
