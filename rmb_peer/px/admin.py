@@ -19,8 +19,8 @@ from rmb_peer.runtime.logs import event, get_logger
 
 WARN_TICKS = 10
 _RELOADED = ("certificate", "key", "roots", "peers", "warnings")
-_UNLISTED = "{0} votes, but is not in `servers`: add it there, or run px members CONFIG.json remove {0}"
-_WITHOUT_VOTE = "{0} follows without a vote; to give it one: px members CONFIG.json add {0}"
+_UNLISTED = "{0} is a voter but is not in `servers`: add it there, or run px members CONFIG.json remove {0}"
+_WITHOUT_VOTE = "{0} is a non-voting member; to make it a voter: px members CONFIG.json add {0}"
 _log = get_logger("px")
 
 
@@ -138,7 +138,7 @@ class Operating:
             if reader and ids[name] not in replica.voters():
                 return f"{name} is a reader: remove log.reader from its configuration file and `reader` from `servers`"
         if not names:
-            return "somebody must vote"
+            return "the cluster needs at least one voter"
         change = ev.Change(tuple(ids[name] for name in names))
         self._wish = change if replica.changes_need_majority else None
         self._tell(change)
@@ -146,10 +146,10 @@ class Operating:
 
     def _found_without(self, names: list[str]) -> str:
         if self._links.card.cluster:
-            return "the cluster is founded already"
+            return "the cluster is already bootstrapped"
         for name in names:
             if name not in self._links.why_not():
-                return f"{name} is not among the members that are missing"
+                return f"{name} is not one of the disconnected members"
         for name in names:
             self._tell(ev.LeftOut(name))
         return ""
@@ -172,7 +172,7 @@ class Operating:
         slot, number = self._removed_at
         if not is_majority(self._replica.voters(), {m for m, mark in self._replica.marks.items() if mark >= slot}):
             return False
-        event(_log, logging.WARNING, "this member was removed from the cluster, and ends", number=number)
+        event(_log, logging.WARNING, "this member was removed from the cluster and exits", number=number)
         return True
 
     # --- files --------------------------------------------------------------------------------------------------------
@@ -189,7 +189,7 @@ class Operating:
             new = read_settings(old.file)
             self._links.load(new)
         except (ValueError, OSError) as error:
-            event(_log, logging.ERROR, "files not reloaded, the old ones stay", reason=str(error))
+            event(_log, logging.ERROR, "reload failed; keeping the current settings", reason=str(error))
             return
         self._settings, self._ticks = replace(old, **{name: getattr(new, name) for name in _RELOADED}), 0
         self._replica.names, self._replica.readers = self._settings.founders(), self._settings.readers()

@@ -56,7 +56,7 @@ def check_name(name: str) -> None:
     if len(name) > 64 or not all(_LABEL.fullmatch(label) for label in name.split(".")):
         raise ValueError(f"{name!r} cannot be a member's name: use letters, digits, - and . (64 at most)")
     if name.lower() == "root":
-        raise ValueError("'root' cannot be a member's name: the files of the root have it")
+        raise ValueError("'root' cannot be a member's name: it is reserved for the root certificate's files")
 
 
 def make_root(name: str) -> Pair:
@@ -159,7 +159,7 @@ def read_pair(certificate: Path, key: Path) -> Pair:
     """
     loaded = _read(key, lambda data: serialization.load_pem_private_key(data, None))
     if not isinstance(loaded, ec.EllipticCurvePrivateKey):
-        raise ValueError(f"{key} was not made by this program")  # noqa: TRY004  # the file is wrong, not an argument's type
+        raise ValueError(f"{key} is not an EC key as created by `px certs`")  # noqa: TRY004  # the file is wrong, not an argument's type
     for one in read_certificates(certificate):  # a file of roots may hold several
         if one.public_key() == loaded.public_key():
             return Pair(one, loaded)
@@ -218,7 +218,7 @@ class Credentials:
         loaded = _read(key, lambda data: serialization.load_pem_private_key(data, None))
         if not isinstance(loaded, Key):
             raise ValueError(  # noqa: TRY004  # the file is wrong, not an argument's type
-                f"{key}: a key of a kind that cannot be used here; take ECDSA P-256"
+                f"{key}: unsupported key type; use ECDSA P-256"
             )
         self._key: Key = loaded
         self._roots = read_certificates(roots)
@@ -270,11 +270,11 @@ class Credentials:
                 case ed25519.Ed25519PublicKey() as key:
                     key.verify(signature, data)
                 case _:
-                    raise NotProven("its certificate has a key of a kind that is not known here")
+                    raise NotProven("its certificate has an unsupported key type")
         except _UNUSABLE as error:
             raise NotProven(f"its certificate is not accepted: {error}") from None
         except InvalidSignature:
-            raise NotProven("its signature is wrong") from None
+            raise NotProven("its signature is invalid") from None
 
 
 def _read(path: Path, load: Callable[[bytes], T]) -> T:
@@ -283,4 +283,4 @@ def _read(path: Path, load: Callable[[bytes], T]) -> T:
     except OSError as error:
         raise ValueError(f"{path}: {error.strerror}") from None
     except (ValueError, TypeError):
-        raise ValueError(f"{path} holds no PEM of the kind that is expected there") from None
+        raise ValueError(f"{path} does not contain the expected PEM certificate or key") from None

@@ -36,33 +36,33 @@ _COMMANDS = (
 OPEN_SHOWN_MAX = 20
 
 _HELP = """\
-Members of a cluster agree on one order of messages. Each takes lines from its standard input; all print the same lines
-in the same order, whatever is killed.
+px is a replicated log based on Multi-Paxos. Each member reads lines from its standard input, and all members print the
+same lines in the same order, even if some of them crash.
 
-  px CONFIG.json                 take part: lines in, agreed lines out; also --from N, --until-eof
+  px CONFIG.json                 run a member: submit input lines, print committed lines; also --from N, --until-eof
   px certs new FOLDER NAME=HOST:PORT …
-                                 make certificates and a configuration file for each member
+                                 create certificates and a configuration file for each member
   px certs add FOLDER NAME=HOST:PORT
-                                 the same for one more member
-  px certs renew FOLDER          new certificates, which are good for a year; single steps: root, node, show
-  px send CONFIG.json [LINE …]   hand in lines, or standard input, and print the number of each
-  px tail CONFIG.json [--from N] print agreed messages from a number on, now and later
-  px status CONFIG.json          who leads, and who is behind
+                                 create a certificate and a configuration file for a new member
+  px certs renew FOLDER          renew the members' certificates for a year; other actions: root, node, show
+  px send CONFIG.json [LINE …]   submit lines, or standard input, and print their message numbers
+  px tail CONFIG.json [--from N] print past and future committed messages
+  px status CONFIG.json          show the leader, and lagging or unreachable members
   px members CONFIG.json add NAME | remove NAME | replace OLD NEW | set NAME … | found --without NAME
-                                 change who votes
-  px backup CONFIG.json FILE     write state and history into one file, while the member runs
-  px restore CONFIG.json FILE    found a new cluster on a backup
-  px recover DATA [--yes]        found a new cluster on a survivor's data folder, when a majority is lost
-  px check DATA | FILE           say whether a stopped member's data folder, or a backup, is whole
+                                 change the voting members, or bootstrap the cluster without a member
+  px backup CONFIG.json FILE     write state and history to one file, while the member runs
+  px restore CONFIG.json FILE    create a new cluster from a backup
+  px recover DATA [--yes]        create a new cluster from a survivor's data directory, after losing the majority
+  px check DATA | FILE           verify the integrity of a stopped member's data directory, or of a backup
   px check-config CONFIG.json    check settings, certificates, address and files; changes nothing
-  px dev                         three members on this machine; one is killed and comes back
+  px dev                         run a failover demo with three members on this machine
 
-A configuration file whose name is one of these words: ./certs
+If a configuration file has the name of a subcommand, write it as a path, such as ./certs
 
 exit codes:
-  0  done, or stopped in order
+  0  success, or graceful shutdown
   1  failure; for `status`: no majority; for `check-config`: warnings
-  2  wrong arguments or settings
+  2  invalid arguments or settings
 """
 
 
@@ -116,46 +116,51 @@ def build_parser() -> argparse.ArgumentParser:
             command.add_argument("config", type=Path, metavar="CONFIG.json", help="configuration file of the member")
         return command
 
-    add_actions(commands.add_parser("certs", prog="px certs", description="Make and renew certificates."))
+    add_actions(commands.add_parser("certs", prog="px certs", description="Create and renew certificates."))
 
-    send = add("send", _send, "Hand in lines and print the number of each; ends when all are agreed.")
+    send = add("send", _send, "Submit lines, wait until they are committed, and print their message numbers.")
     send.add_argument("lines", nargs="*", metavar="LINE", help="a message (default: the lines of standard input)")
 
-    tail = add("tail", _tail, "Print agreed messages, now and later, one JSON object each.")
+    tail = add("tail", _tail, "Print past and future committed messages, one JSON object per line.")
     tail.add_argument(
-        "--from", type=_number, default=1, dest="first", metavar="N", help="the first number (default: 1)"
+        "--from", type=_number, default=1, dest="first", metavar="N", help="first message number (default: 1)"
     )
 
-    status = add("status", _status, "Show who leads, who is behind, who cannot be reached. Exit code 1: no majority.")
-    status.add_argument("--json", action="store_true", help="for programs")
+    status = add("status", _status, "Show the leader and lagging or unreachable members. Exit code 1: no majority.")
+    status.add_argument("--json", action="store_true", help="print the status as JSON")
 
-    members = add("members", _members, "Change who votes. A new voter catches up first.")
+    members = add("members", _members, "Change the voting members. A new voter catches up first.")
     members.add_argument("action", choices=["add", "remove", "replace", "set", "found"])
     members.add_argument(
-        "names", nargs="*", metavar="NAME", help="for `replace` the old and the new; for `set` all voters"
+        "names", nargs="*", metavar="NAME", help="member names; for `replace`, old and new; for `set`, all voters"
     )
-    members.add_argument("--without", nargs="+", default=[], metavar="NAME", help="for `found`: who is left out")
+    members.add_argument(
+        "--without", nargs="+", default=[], metavar="NAME", help="for `found`: members to bootstrap the cluster without"
+    )
 
-    backup = add("backup", _backup, "Write a member's state and history into one file, and check it.")
-    backup.add_argument("file", type=Path, metavar="FILE", help="an older backup of this name is replaced")
+    backup = add("backup", _backup, "Write a member's state and history to one file, and verify it.")
+    backup.add_argument("file", type=Path, metavar="FILE", help="the backup file; an older backup is replaced")
 
-    restore = add("restore", _restore, "Found a new cluster on a backup: at one member; the others start empty.")
-    restore.add_argument("file", type=Path, metavar="FILE", help="written by `px backup` at any member")
+    restore = add("restore", _restore, "Create a new cluster from a backup. Run on one member; the others start empty.")
+    restore.add_argument("file", type=Path, metavar="FILE", help="a file written by `px backup` on any member")
 
     recover = add(
-        "recover", _recover, "Found a new cluster on what a survivor has; the others start empty.", config=False
+        "recover",
+        _recover,
+        "Create a new cluster from a surviving member's data; the others start empty.",
+        config=False,
     )
-    recover.add_argument("folder", type=Path, metavar="DATA", help="the stopped survivor's data folder, as alpha.data")
-    recover.add_argument("--yes", action="store_true", help="do it (default: say what would be done)")
+    recover.add_argument(
+        "folder", type=Path, metavar="DATA", help="the stopped survivor's data directory, e.g. alpha.data"
+    )
+    recover.add_argument("--yes", action="store_true", help="perform the recovery (default: dry run)")
 
-    check = add(
-        "check", _check, "Read a stopped member's journal, or a backup, and say whether it is whole.", config=False
-    )
-    check.add_argument("path", type=Path, metavar="DATA", help="a data folder, as alpha.data, or a backup")
+    check = add("check", _check, "Verify the integrity of a stopped member's journal, or of a backup.", config=False)
+    check.add_argument("path", type=Path, metavar="DATA", help="a data directory, e.g. alpha.data, or a backup file")
 
     add("check-config", _check_config, "Check a configuration on this machine. Exit code 1: warnings, 2: errors.")
 
-    add("dev", _dev, "Start three members here, kill the one that leads, and compare their output.", config=False)
+    add("dev", _dev, "Start three local members, kill the leader, and compare their output.", config=False)
     return parser
 
 
@@ -163,11 +168,13 @@ def _run(arguments: list[str]) -> int:
     from rmb_peer.px.node import FolderDeleted, Node
     from rmb_peer.runtime.server import run_until_signalled
 
-    parser = DiscreetParser(prog="px", description="Take part in a cluster.", allow_abbrev=False)
+    parser = DiscreetParser(prog="px", description="Run a member of a cluster.", allow_abbrev=False)
     parser.add_argument("config", type=Path, metavar="CONFIG.json", help="configuration file of the member")
-    parser.add_argument("-d", "--debug", action="count", default=0, help="log more")
-    parser.add_argument("--from", type=_number, default=0, dest="first", metavar="N", help="print from this number on")
-    parser.add_argument("--until-eof", action="store_true", help="stop when all lines of the input are out")
+    parser.add_argument("-d", "--debug", action="count", default=0, help="increase log verbosity")
+    parser.add_argument(
+        "--from", type=_number, default=0, dest="first", metavar="N", help="start the output at message number N"
+    )
+    parser.add_argument("--until-eof", action="store_true", help="exit when all input lines are committed and printed")
     parsed = parser.parse_args(arguments)
     settings = replace(read_settings(parsed.config), first=parsed.first, until_eof=parsed.until_eof)
     if parsed.until_eof and settings.inputs != ("-",):
@@ -179,7 +186,7 @@ def _run(arguments: list[str]) -> int:
     try:
         run_until_signalled(lambda: Node(settings), "px", Node.reload)
     except FolderDeleted as deleted:
-        _complain(f"{settings.data} was deleted; begins again with what the others have", OK)
+        _complain(f"{settings.data} was deleted; restarting to fetch the log from the other members", OK)
         again = [sys.executable, "-P", "-m", "rmb_peer.px", *arguments, "--from", str(deleted.printed + 1)]
         os.execv(sys.executable, again)  # noqa: S606  # re-executes px, keeping the process id and pipes
     return OK
@@ -187,7 +194,7 @@ def _run(arguments: list[str]) -> int:
 
 def _number(text: str) -> int:
     if not text.isdecimal() or not 0 < int(text) < 1 << 63:
-        raise argparse.ArgumentTypeError("messages have the numbers 1, 2, 3 …")
+        raise argparse.ArgumentTypeError("expected a message number: 1, 2, 3 …")
     return int(text)
 
 
@@ -216,12 +223,12 @@ def _members(parsed: argparse.Namespace) -> int:
     action, words = parsed.action, parsed.names
     if action == "found" or parsed.without:
         if action != "found" or words or not parsed.without:
-            raise ValueError("write: px members CONFIG.json found --without NAME")
+            raise ValueError("usage: px members CONFIG.json found --without NAME")
         return found(read_settings(parsed.config), _names(parsed.without))
     if action == "replace" and len(words) != 2:
         raise ValueError("replace takes two names: the old one and the new one; `set` names all voters")
     if not _names(words):
-        raise ValueError(f"write: px members CONFIG.json {action} NAME")
+        raise ValueError(f"usage: px members CONFIG.json {action} NAME")
     if action == "set":
         return members(read_settings(parsed.config), None, _names(words))
     removed, added = {"add": ([], words), "remove": (words, []), "replace": (words[:1], words[1:])}[action]
@@ -240,7 +247,7 @@ def _backup(parsed: argparse.Namespace) -> int:
     number = confirmed_number(settings)
     print(f"{parsed.file}: {back_up(settings.data, parsed.file, number)}")
     if number is None:
-        _complain(f"{settings.name} does not run or reaches no majority: other members may know later messages", OK)
+        _complain(f"{settings.name} is not running or has no majority: other members may have later messages", OK)
     return OK
 
 
@@ -250,18 +257,18 @@ def _restore(parsed: argparse.Namespace) -> int:
     settings = read_settings(parsed.config)
     for warning in settings.warnings:
         _complain(f"warning: {warning}", OK)
-    _founded(settings.name, *restore(settings, parsed.file))
+    _print_new_cluster(settings.name, *restore(settings, parsed.file))
     if advice := ownership_advice(settings.data):
         print(advice)
     return OK
 
 
-def _founded(name: str, cluster: str, last: int) -> int:
+def _print_new_cluster(name: str, cluster: str, last: int) -> int:
     print(
-        f"{name} has founded the cluster {cluster} with {last} messages. Start it, and the others with empty folders."
+        f"{name} created the cluster {cluster} with {last} messages. Start it, and the others with empty directories."
     )
     print("Move their old directories aside; do not delete them, as they may hold later messages.")
-    print("Each votes when it has caught up; until then new messages are on one disk only.")
+    print("Each becomes a voter when it has caught up; until then, new messages are on one disk only.")
     return OK
 
 
@@ -272,25 +279,24 @@ def _recover(parsed: argparse.Namespace) -> int:
 
     with for_directory_owner(parsed.folder), closing(Journal(parsed.folder)) as journal:
         recovery, name = Recovery(journal), journal.identity.member
-        print(f"{name} knows {recovery.agreed} agreed messages.")
+        print(f"{name} has {recovery.agreed} committed messages.")
         if recovery.open:
-            print(f"{recovery.last - recovery.agreed} more were open. They stay, confirmed or not:")
+            print(f"{recovery.last - recovery.agreed} more were accepted and may have been committed. They are kept:")
             for line in as_json(recovery.open).splitlines()[:OPEN_SHOWN_MAX]:
                 print(f"  {line.decode()[:200]}")
-        print(f"What was agreed without {name} is missing: numbers from {recovery.agreed + 1} on are given anew.")
+        print(f"Messages committed without {name} are lost: numbers from {recovery.agreed + 1} on are reassigned.")
         if parsed.yes:
-            return _founded(name, recovery.carry_out(name, recovery.others), recovery.last)
-    print(
-        f"With --yes {name} founds a new cluster, which {', '.join(recovery.others) or 'others'} can join only empty."
-    )
-    print("Do that at one survivor only, the one that knows most. Nothing was changed.")
+            return _print_new_cluster(name, recovery.carry_out(name, recovery.others), recovery.last)
+    others = ", ".join(recovery.others) or "others"
+    print(f"With --yes, {name} creates a new cluster, which {others} can join only with empty data directories.")
+    print("Run that on one survivor only, the one with the most messages. Nothing was changed.")
     return OK
 
 
 def _check(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.commands.backup import check_backup, check_folder
 
-    print(f"{parsed.path} is whole: {(check_folder if parsed.path.is_dir() else check_backup)(parsed.path)}")
+    print(f"{parsed.path} is intact: {(check_folder if parsed.path.is_dir() else check_backup)(parsed.path)}")
     return OK
 
 

@@ -102,7 +102,7 @@ def decode_message(data: bytes | memoryview, *, trusted: bool = True) -> tuple[s
     if name == "chosen":
         return out.cluster, msg.Chosen(out.chosen.first, tuple(map(_entry, out.chosen.entries[:])))
     if name is None:
-        raise Malformed("a message of a kind that this version does not know")
+        raise Malformed("a message type that this version does not know")
     return out.cluster, out.consumed if name == "consumed" else _fields(_KINDS[name], getattr(out, name))
 
 
@@ -264,7 +264,7 @@ def _entry(data: bytes) -> Entry:
             return _configuration(entry.configuration)
         case "nothing":
             return Nothing()
-    raise Malformed("an entry of a kind that this version does not know")
+    raise Malformed("an entry type that this version does not know")
 
 
 def _configuration(item: pb.Configuration) -> Configuration:

@@ -52,7 +52,7 @@ class FolderDeleted(NodeError):
     """The data directory was deleted. The member can restart empty; `printed` is the last message that it printed."""
 
     def __init__(self, folder: Path, printed: int) -> None:
-        super().__init__(f"{folder} was deleted; started again, the member fetches everything from the others")
+        super().__init__(f"{folder} was deleted; after a restart, the member fetches the log from the others")
         self.printed = printed
 
 
@@ -69,8 +69,8 @@ class Node:
         self._application = application
         card = pb.Card(application=application.name if application is not None else "", reader=settings.reader)
         card.life = secrets.randbits(62)
-        self._links = Links(settings, card, self._heard, self._join)
-        self._gathering = Gathering(self._links.send)
+        self._links = Links(settings, card, self._on_peer_event, self._join)
+        self._coalescer = Gathering(self._links.send)
         self._journal = Journal(settings.data, settings.name, card.application)
         try:
             self._restore()
@@ -82,9 +82,9 @@ class Node:
         self._own = Lines(self._clients)
         piped = settings if application is None else _without_standard_streams(settings)
         self._pipes = Pipes(piped, self._clients, self._history)
-        self._disk = Disk(self._journal, settings, application, self._told_by_disk, self._handed_out)
+        self._disk = Disk(self._journal, settings, application, self._on_disk_event, self._delivered_number)
         self._catching_up = CatchingUp(self._journal.archive, self._links, lambda: self._journal.segment_bytes)
-        self._operating = Operating(settings, self._member.replica, self._links, self._handle, self._pipes.problems)
+        self._admin = Operating(settings, self._member.replica, self._links, self._handle, self._pipes.problems)
         self._links.trusts = self._member.admission.trusts
         self._stop = asyncio.Event()
         self._failure = ""
@@ -102,7 +102,7 @@ class Node:
             event(
                 _log,
                 logging.ERROR,
-                "the journal is damaged; keeps what is whole, and fetches the rest before it votes",
+                "the journal is damaged; keeping the intact part, and fetching the rest before voting",
                 reason=str(damaged),
             )
             keep_what_is_whole(self._journal, self._member, self._application)
@@ -175,7 +175,7 @@ class Node:
 
     def reload(self) -> None:
         """Reload certificates and `servers`. This also happens automatically when one of the files changes."""
-        self._operating.reload()
+        self._admin.reload()
 
     async def submit(self, data: bytes) -> int:
         """Append a message to the log exactly once. Return its number when this member has applied it.
@@ -184,7 +184,7 @@ class Node:
             ValueError: the message is too large.
         """
         if len(data) > self._settings.message_bytes_max:
-            raise ValueError(f"a message may have {self._settings.message_bytes_max} bytes")
+            raise ValueError(f"a message may have at most {self._settings.message_bytes_max} bytes")
         return await self._own.number_of(data)
 
     def read(self) -> asyncio.Future[int]:
@@ -192,20 +192,20 @@ class Node:
         if len(self._reads) < 2:  # one read is in flight; all later callers share the next one
             self._reads.append(asyncio.get_running_loop().create_future())
             if len(self._reads) == 1:
-                self._ask_soon()
+                self._schedule_read()
         return asyncio.shield(self._reads[-1])
 
-    def _ask_soon(self) -> None:
+    def _schedule_read(self) -> None:
         asyncio.get_running_loop().call_soon(self._handle, ev.Read(0))
 
     def status(self) -> dict[str, Any]:
         """Return this member's status and its view of the other members, as printed by `px status --json`."""
-        status = self._operating.status()
+        status = self._admin.status()
         return status | {"warnings": [*status["warnings"], *self._safeguards.warnings()]}
 
     def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
         """Handle an admin request and return the response, or None if the request is not an admin request."""
-        return self.status() if "status" in question else self._operating.answer(question)
+        return self.status() if "status" in question else self._admin.answer(question)
 
     # --- timers -------------------------------------------------------------------------------------------------------
 
@@ -221,12 +221,12 @@ class Node:
                 self._act(self._member.expire(time.monotonic()))
 
     async def _tick(self) -> None:
-        while not self._operating.may_leave():
+        while not self._admin.may_leave():
             if self._journal.is_deleted():
                 return
             self._links.tick()
             self._disk.look()
-            self._operating.tick()
+            self._admin.tick()
             self._safeguards.tick()
             await asyncio.sleep(TICK_S)
         await asyncio.sleep(TICK_S)  # let the new voters persist the change
@@ -254,9 +254,9 @@ class Node:
         self._failure = self._failure or f"{self._settings.name} {reason}"
         self._stop.set()
 
-    def _heard(self, what: ev.Event) -> None:
+    def _on_peer_event(self, what: ev.Event) -> None:
         if type(what) is ev.Received:
-            self._gathering.heard(what.member, what.message)
+            self._coalescer.heard(what.member, what.message)
             if type(what.message) is Beaten:
                 self._numbers[what.member] = what.message.number
             elif self._disk.is_behind() and type(what.message) in (Accept, Chosen, Snapshot):
@@ -265,7 +265,7 @@ class Node:
             self._numbers.pop(what.member, None)
         self._handle(what)
 
-    def _told_by_disk(self, what: ev.Event) -> None:
+    def _on_disk_event(self, what: ev.Event) -> None:
         if type(what) is ev.Synced:
             self._synced, held, self._held = what.token, self._held, []
             self._act(held)
@@ -277,7 +277,7 @@ class Node:
         for action in actions:
             if type(action) is ev.Send:
                 if action.after <= self._synced:
-                    self._gathering.send(action.member, action.message)
+                    self._coalescer.send(action.member, action.message)
                 else:
                     self._held.append(action)
             elif type(action) is ev.Write:
@@ -296,7 +296,7 @@ class Node:
             case ev.AnswerRead(_, number):
                 self._reads.pop(0).set_result(number)
                 if self._reads:
-                    self._ask_soon()
+                    self._schedule_read()
             case ev.Fetch():
                 self._catching_up.fetch(action)
             case ev.Load(snapshot):
@@ -328,7 +328,7 @@ class Node:
                 self._application.apply(number, data)
         self._history.add(deliver)
 
-    def _handed_out(self) -> int:
+    def _delivered_number(self) -> int:
         return min([self._pipes.printed(), *self._numbers.values()])
 
     def _applied(self, entry: Entry) -> None:
@@ -350,14 +350,14 @@ class Node:
         if member not in self._differ:
             self._differ.add(member)
             event(
-                _log, logging.ERROR, "another member has handed out something else", member=name_of(member), upto=number
+                _log, logging.ERROR, "another member's log differs from this one", member=name_of(member), upto=number
             )
             voters = self._member.replica.voters()
             if not is_majority(voters, set(voters) - self._differ):
                 self._fail(
                     f"differs from the others up to number {number}. Its journal may hold the only copy of confirmed "
                     f"messages: save it with `px backup` and keep {self._settings.data} under another name. Started "
-                    "without that directory, the member fetches the others' order"
+                    "without that directory, the member fetches the others' log"
                 )
 
 

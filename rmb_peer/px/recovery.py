@@ -51,7 +51,7 @@ class Recovery:
             deque(member.restore(journal.read(mend=False)), 0)
         except Damaged as damaged:
             raise JournalError(
-                f"{damaged}; take another survivor, or start this one once: it keeps what is whole"
+                f"{damaged}; use another survivor, or start this one once so that it keeps the intact part"
             ) from None
         state, acceptor = member.replica.state, member.replica.acceptor
         accepted = {report.slot: report.entry for report in acceptor.open()}

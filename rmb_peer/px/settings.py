@@ -171,7 +171,8 @@ class _Section:
         for key in self._values.keys() - set(known):
             close = get_close_matches(key, known, 1)
             raise self.error(
-                key, f"is no setting; {f'did you mean {close[0]}?' if close else 'known are ' + ', '.join(known)}"
+                key,
+                f"is not a setting; {f'did you mean {close[0]}?' if close else 'expected one of ' + ', '.join(known)}",
             )
 
     def unknown_keys(self) -> Iterable[str]:
@@ -213,7 +214,7 @@ def read_json(path: Path) -> Any:
     except (NotText, TooLarge) as error:
         raise SettingsError(f"{path} {error}") from None
     except orjson.JSONDecodeError as error:
-        raise SettingsError(f"{path} is no JSON: {error}") from None
+        raise SettingsError(f"{path} is not valid JSON: {error}") from None
 
 
 def read_settings(path: Path) -> Settings:

@@ -49,7 +49,7 @@ def redate(folder, name: str, first_day: int, last_day: int) -> list[str]:
         (lambda config: config.update(sevrers=config.pop("servers")), 2, "is 'sevrers' a misspelling"),
         (lambda config: config["log"].update(data="a.pem/data"), 2, "must be a directory"),
         (lambda config: config["log"].update(out="file:missing/out"), 2, "log.out: "),
-        (lambda config: config["log"].update({"in": ["fifo:a.pem"]}), 2, "is no FIFO"),
+        (lambda config: config["log"].update({"in": ["fifo:a.pem"]}), 2, "is not a FIFO"),
         (lambda config: config["log"].update(socket="a.pem"), 2, "is not a socket"),
     ],
 )

@@ -77,7 +77,7 @@ async def test_who_lacks_much_fetches_over_tcp_if_it_can(members, monkeypatch, t
         await until(lambda: members.words["c"].words == [str(number) for number in range(12)])
 
     def spares():
-        return [one for one in members["c"]._links._all_lines() if one.stream.carrier == "tcp"]
+        return [one for one in members["c"]._links._all_connections() if one.stream.carrier == "tcp"]
 
     await until(lambda: bool(spares()) == tcp_gets_through)
     assert {carrier for name in "abc" for carrier in members[name].status()["carriers"].values()} == {"quic"}

@@ -30,8 +30,8 @@ def test_a_member_proves_its_name(tmp_path) -> None:
     beta.verify("alpha", chain(alpha), alpha.sign(b"data"), b"data")
     for name, shown, signature, data, why in [
         ("gamma", chain(alpha), alpha.sign(b"data"), b"data", "does not have the name 'gamma'"),
-        ("alpha", chain(alpha), beta.sign(b"data"), b"data", "signature is wrong"),
-        ("alpha", chain(alpha), alpha.sign(b"data"), b"other", "signature is wrong"),
+        ("alpha", chain(alpha), beta.sign(b"data"), b"data", "signature is invalid"),
+        ("alpha", chain(alpha), alpha.sign(b"data"), b"other", "signature is invalid"),
         ("alpha", [], b"", b"", "not accepted"),
         ("alpha", [b"noise"], b"", b"", "not accepted"),
     ]:
@@ -71,7 +71,7 @@ def test_one_more_member_and_new_certificates(tmp_path) -> None:
     assert (folder / "beta.pem").read_bytes() != before
     beta = Credentials(folder / "beta.pem", folder / "beta.key", folder / "root.pem")
     assert certs.days_left(beta.chain[0]) >= certs.MEMBER_DAYS - 1
-    with pytest.raises(ValueError, match="is a member already"):
+    with pytest.raises(ValueError, match="is already a member"):
         add_member(folder, "beta=10.0.0.2:7401")
 
 

@@ -34,7 +34,7 @@ def test_help_and_usage(capsys) -> None:
     [
         (["nofile.json"], "px: nofile.json: No such file"),
         (["status", "nofile.json"], "px: nofile.json: No such file"),
-        (["certs", "new", "folder"], "px: name the members"),
+        (["certs", "new", "folder"], "px: specify the members"),
         (["members", "c.json", "replace", "a"], "px: replace takes two names"),
     ],
 )

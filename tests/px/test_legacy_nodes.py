@@ -85,7 +85,7 @@ async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog, silent
             assert (await original.hear(Ping)).content.seqnum in (1, 2)
             writer.close()
         assert [record.message for record in caplog.records].count(
-            "an original px asks for votes in its own Paxos; it gets none"
+            "ignoring the Paxos messages of an original px"
         ) == 1
         assert set(told) == {LeftOut("old")}, "a guest is no member, and founding does not wait for it"
     finally:

@@ -134,10 +134,10 @@ async def test_an_input_pipe_is_reopened_when_it_is_replaced(members) -> None:
     path.write_text("one")
     other.write_text("kept")
     other.replace(path)
-    await until(lambda: warned(members, "is no FIFO"))
+    await until(lambda: warned(members, "is not a FIFO"))
     assert path.read_text() == "kept"
     path.unlink()
-    await until(lambda: path.is_fifo() and not warned(members, "is no FIFO"))
+    await until(lambda: path.is_fifo() and not warned(members, "is not a FIFO"))
     path.write_text("two\n")
     await until(lambda: members.words["a"].words == ["one", "two"])
 

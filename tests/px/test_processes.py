@@ -108,5 +108,5 @@ def test_a_fifo_outlives_its_writers(trial: Trial) -> None:
     assert [(m["number"], m["from"], m["data"]) for m in messages] == [(1, "alpha", "one"), (2, "alpha", "two")]
     assert px("check", trial.folder / "alpha.data").stderr.endswith("is in use by another px; stop that one first\n")
     trial.end()
-    assert "is whole: 2 messages" in px("check", trial.folder / "alpha.data").stdout
+    assert "is intact: 2 messages" in px("check", trial.folder / "alpha.data").stdout
     assert px("check", trial.folder).returncode == 1

@@ -60,7 +60,7 @@ async def test_a_line_that_is_too_long_holds_up_no_other(members, capsys) -> Non
     await members["a"].read()
     assert await asyncio.to_thread(main, ["send", str(members.settings("a").file), "one", "too long", "two"]) == 1
     out, err = capsys.readouterr()
-    assert (out, "line 2 is left out" in err) == ("1\n2\n", True)
+    assert (out, "line 2 was skipped" in err) == ("1\n2\n", True)
 
 
 async def test_a_source_that_the_cluster_has_forgotten_goes_on(members, monkeypatch) -> None:

@@ -101,7 +101,7 @@ def test_a_start_reads_from_the_last_snapshot(tmp_path) -> None:
     whole = restarted(tmp_path)
     assert (reopened(tmp_path)[0].snapshot.slot, whole.state.number) == (30, 33)
     flip(tmp_path / "00000004.snapshot", -30)
-    with pytest.raises(Damaged, match=r"00000004\.snapshot has changed"):
+    with pytest.raises(Damaged, match=r"00000004\.snapshot is corrupt"):
         check(tmp_path)
     (tmp_path / "00000003.snapshot").unlink()
     again = restarted(tmp_path)
@@ -147,7 +147,7 @@ def test_history_that_is_gone_is_a_gap(tmp_path) -> None:
     assert str(check(tmp_path)).startswith("33 messages (history from 9 on)")
     flip(tmp_path / "00000003.px", 30)
     assert numbers(tmp_path, 5) == [Missing(5, 8), *range(9, 19), Missing(19, 28), *range(29, 34)]
-    with pytest.raises(Damaged, match=r"00000003\.px has changed at byte 0"):
+    with pytest.raises(Damaged, match=r"00000003\.px is corrupt at byte 0"):
         check(tmp_path)
     with closing(Journal(tmp_path)) as journal:
         journal.truncate(lambda *_: True)
@@ -206,7 +206,7 @@ def test_a_changed_byte_is_no_crash(tmp_path) -> None:
     whole = segment.read_bytes()
     for offset in range(0, whole.rindex(b"px1\n"), 7):
         segment.write_bytes(whole[:offset] + bytes([whole[offset] ^ 1]) + whole[offset + 1 :])
-        with pytest.raises(Damaged, match="has changed at byte"):
+        with pytest.raises(Damaged, match="is corrupt at byte"):
             reopened(tmp_path)
 
 

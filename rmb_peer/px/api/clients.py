@@ -32,15 +32,15 @@ class Clients:
         """
         self._waiting.setdefault((client, seq, len(data)), []).append(tell)
         if not self._new:
-            asyncio.get_running_loop().call_soon(self._hand_over)
+            asyncio.get_running_loop().call_soon(self._flush)
         self._new.append(Submission(client, seq, tuple(data), self._me))
 
     def hurry(self) -> None:
         """Flush the batch immediately if only one submission is pending. Call this when a client has no more input."""
         if len(self._waiting) == 1:
-            self._hand_over()
+            self._flush()
 
-    def _hand_over(self) -> None:
+    def _flush(self) -> None:
         """Pass the submissions collected in this event loop iteration to the core."""
         new, self._new = self._new, []
         if new:
@@ -92,14 +92,14 @@ class Lines:
         self._id = secrets.token_bytes(16)
         self._next = 1
         self._open: dict[int, tuple[Sequence[bytes], Numbered, Callable[[], None]]] = {}
-        self._refused: list[int] = []
+        self._rejected: list[int] = []
 
     def add(self, lines: Sequence[bytes], numbered: Numbered = lambda _: None) -> None:
         """Submit lines. `numbered` is called with their message numbers, once per batch, when they are committed."""
         for begin in range(0, len(lines), BATCH_MAX):
             data = lines[begin : begin + BATCH_MAX]
             self._open[self._next] = (data, numbered, self.window.open(data))
-            self._clients.submit(self._id, self._next, data, self._told)
+            self._clients.submit(self._id, self._next, data, self._on_outcome)
             self._next += len(data)
 
     async def number_of(self, data: bytes) -> int:
@@ -109,7 +109,7 @@ class Lines:
         self.add([data], numbers.set_result)
         return (await asyncio.shield(numbers))[0]
 
-    def _told(self, outcome: Outcome) -> None:
+    def _on_outcome(self, outcome: Outcome) -> None:
         if outcome.submission.client != self._id:
             return
         if isinstance(outcome, Agreed):
@@ -117,22 +117,22 @@ class Lines:
             close()
             numbered(outcome.numbers)
         elif isinstance(outcome, Gap) and outcome.expected < min(self._open):
-            self._begin_anew()
+            self._reset_client_id()
         else:
-            if not self._refused:
-                asyncio.get_running_loop().call_later(AGAIN_S, self._again)
-            self._refused.append(outcome.submission.seq)
+            if not self._rejected:
+                asyncio.get_running_loop().call_later(AGAIN_S, self._retry_rejected)
+            self._rejected.append(outcome.submission.seq)
 
-    def _begin_anew(self) -> None:
+    def _reset_client_id(self) -> None:
         """Resubmit all pending lines under a new client id, after the cluster has evicted this idle client."""
-        waiting, self._open, self._refused = self._open, {}, []
+        waiting, self._open, self._rejected = self._open, {}, []
         self._id, self._next = secrets.token_bytes(16), 1
         for data, numbered, close in waiting.values():
             close()
             self.add(data, numbered)
 
-    def _again(self) -> None:
+    def _retry_rejected(self) -> None:
         """Resubmit the rejected batches in sequence order."""
-        refused, self._refused = sorted(self._refused), []
+        refused, self._rejected = sorted(self._rejected), []
         for seq in refused:
-            self._clients.submit(self._id, seq, self._open[seq][0], self._told)
+            self._clients.submit(self._id, seq, self._open[seq][0], self._on_outcome)

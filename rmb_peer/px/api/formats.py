@@ -78,7 +78,7 @@ def as_lines(portion: Iterable[News]) -> bytes:
             for submission in news.messages:
                 lines += submission.data
         elif isinstance(news, Missing):
-            event(_log, logging.WARNING, "messages are not kept any more; the output has a gap", gap=list(news))
+            event(_log, logging.WARNING, "messages are no longer retained; the output has a gap", gap=list(news))
         else:
             event(_log, logging.WARNING, "the cluster was recovered", cluster=news.cluster, after=news.after)
     if any(map(contains, lines, repeat(ord("\n")))):
@@ -89,7 +89,7 @@ def as_lines(portion: Iterable[News]) -> bytes:
 
 @cache
 def _warn_of_line_feeds() -> None:
-    event(_log, logging.WARNING, 'messages with a line feed are printed as JSON text; better: "format": "json"')
+    event(_log, logging.WARNING, 'messages with a line feed are printed as JSON strings; consider "format": "json"')
 
 
 FORMS = {"lines": as_lines, "json": as_json}

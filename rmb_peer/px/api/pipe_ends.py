@@ -238,7 +238,7 @@ def check_fifo(path: Path) -> None:
         ValueError: the path is another kind of file.
     """
     if path.exists() and not path.is_fifo():
-        raise ValueError(f"{path} is no FIFO; remove it, or choose another path")
+        raise ValueError(f"{path} is not a FIFO; remove it, or choose another path")
 
 
 def _open_fifo(path: Path) -> int:

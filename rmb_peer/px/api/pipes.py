@@ -31,7 +31,7 @@ GATHER_S = 0.01
 
 PORTION_BYTES = 4 << 20
 PRINTED = "printed"
-_NOTE = Struct(f"<Q{CLUSTER_ID_BYTES}s")
+_POSITION = Struct(f"<Q{CLUSTER_ID_BYTES}s")
 """Layout of the output position file: the last message number printed, and the last recovered cluster id reported."""
 
 Call = Callable[[Callable[[], Any]], "asyncio.Future[Any]"]
@@ -51,7 +51,7 @@ class Pipes:
         self._history = history
         self._inputs = [(Input(way), Lines(clients)) for way in settings.inputs if way != "-" or sys.stdin]
         self._output = Output(settings.output) if settings.output and (settings.output != "-" or sys.stdout) else None
-        self._printed, self._told = read_note(settings.data)
+        self._printed, self._reported_cluster = read_note(settings.data)
         if settings.first:
             self._printed = settings.first - 1
         self._draining = False
@@ -108,7 +108,7 @@ class Pipes:
                     event(
                         _log,
                         logging.WARNING,
-                        f"a line of more than {bytes_max} bytes was left out",
+                        f"skipped a line of more than {bytes_max} bytes",
                         lines=len(whole) - len(fitting),
                     )
                 lines.add(fitting)
@@ -132,7 +132,7 @@ class Pipes:
             return
         with (
             _thread("output", output.close) as call,
-            (self._settings.data / PRINTED).open("r+b", buffering=0) as self._note_file,
+            (self._settings.data / PRINTED).open("r+b", buffering=0) as self._position_file,
         ):
             watching = asyncio.ensure_future(_watch(call, output))
             try:
@@ -148,13 +148,13 @@ class Pipes:
     async def _follow(self, call: Call, output: Output) -> None:
         async for portion in self._history.follow(self._printed + 1, portion_bytes=PORTION_BYTES):
             last, self._journal_problem = portion[-1], ""
-            if isinstance(last, Era) and last.cluster == self._told.hex():
+            if isinstance(last, Era) and last.cluster == self._reported_cluster.hex():
                 continue
             is_level = isinstance(last, Era) or last.last == self._history.last
             await self._write(call, output, portion)
             if isinstance(last, Era):
-                self._told = bytes.fromhex(last.cluster)
-            self._note(self._printed if isinstance(last, Era) else last.last)
+                self._reported_cluster = bytes.fromhex(last.cluster)
+            self._save_position(self._printed if isinstance(last, Era) else last.last)
             if is_level:
                 await asyncio.sleep(GATHER_S)
 
@@ -164,15 +164,15 @@ class Pipes:
             return
         while (delivered := await call(partial(output.write, data))) < len(data):
             is_line_per_number = all(type(news) is Deliver for news in portion)
-            self._note(before + (data.count(b"\n", 0, delivered) if is_line_per_number else 0))
+            self._save_position(before + (data.count(b"\n", 0, delivered) if is_line_per_number else 0))
             if output.problem:
                 await asyncio.sleep(RETRY_WRITE_S)
 
-    def _note(self, printed: int) -> None:
+    def _save_position(self, printed: int) -> None:
         self._printed = printed
         self._moved.set()
         try:
-            os.pwrite(self._note_file.fileno(), _NOTE.pack(printed, self._told), 0)
+            os.pwrite(self._position_file.fileno(), _POSITION.pack(printed, self._reported_cluster), 0)
         except OSError as error:
             event(_log, logging.WARNING, "cannot store the output position; a restart repeats lines", reason=str(error))
 
@@ -191,8 +191,8 @@ def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]
     """
     file = os.open(folder / PRINTED, os.O_RDWR | os.O_CREAT, 0o600)
     try:
-        printed, told = _NOTE.unpack(os.read(file, _NOTE.size).ljust(_NOTE.size, b"\0"))
-        os.pwrite(file, _NOTE.pack(min(printed, printed_max), told), 0)
+        printed, told = _POSITION.unpack(os.read(file, _POSITION.size).ljust(_POSITION.size, b"\0"))
+        os.pwrite(file, _POSITION.pack(min(printed, printed_max), told), 0)
         return min(printed, printed_max), told
     finally:
         os.close(file)

@@ -61,7 +61,7 @@ class MemberSocket:
     async def status(self) -> dict[str, Any]:
         """Return the member's status, as printed by `px status --json`."""
         self._send({"status": True})
-        return (await self._answers())[0]
+        return (await self._read_responses())[0]
 
     async def read(self) -> int:
         """Perform a linearizable read: return a message number that covers all messages committed before this call.
@@ -69,7 +69,7 @@ class MemberSocket:
         Waits for a quorum.
         """
         self._send({"read": True})
-        return int((await self._answers())[0]["number"])
+        return int((await self._read_responses())[0]["number"])
 
     async def submit(self, client: str, first_seq: int, messages: Sequence[bytes]) -> list[int | None]:
         """Submit or resubmit a client's messages, and wait until all are committed.
@@ -92,7 +92,7 @@ class MemberSocket:
             )
             expected = first_seq
             while unanswered:
-                for answer in await self._answers():
+                for answer in await self._read_responses():
                     unanswered -= 1
                     if "number" in answer:
                         numbers[answer["seq"]] = answer["number"]
@@ -110,7 +110,7 @@ class MemberSocket:
     async def followed(self) -> list[Agreed | Gap]:
         """Wait for and return the next messages and gaps of the subscription. Safe to cancel."""
         found: list[Agreed | Gap] = []
-        for line in await self._answers():
+        for line in await self._read_responses():
             if "gap" in line:
                 found.append(Gap(*line["gap"]))
             elif "number" in line:
@@ -124,7 +124,7 @@ class MemberSocket:
             raise self._gone()
         self._writer.write(b"\n".join(map(orjson.dumps, questions)) + b"\n")
 
-    async def _answers(self) -> list[dict[str, Any]]:
+    async def _read_responses(self) -> list[dict[str, Any]]:
         """Wait for at least one response line, and return all complete responses received."""
         piece = b""
         while b"\n" not in piece:
@@ -139,10 +139,10 @@ class MemberSocket:
         try:
             answers = [dict(orjson.loads(line)) for line in lines]
         except (ValueError, TypeError):
-            raise MemberUnavailable(f"what answers at {self._path} is no px member") from None
+            raise MemberUnavailable(f"the server at {self._path} is not a px member") from None
         for answer in answers:
             if "error" in answer:
-                raise MemberUnavailable(f"the px member at {self._path} refuses: {answer['error']}")
+                raise MemberUnavailable(f"the px member at {self._path} rejected the request: {answer['error']}")
         return answers
 
     def _gone(self) -> MemberUnavailable:
@@ -160,7 +160,7 @@ async def connected(path: Path) -> AsyncIterator[MemberSocket]:
         with socket_address(path) as address:
             reader, writer = await asyncio.open_unix_connection(address, limit=_READ_BYTES)
     except OSError as error:
-        raise MemberUnavailable(f"no px member answers at {path} ({error.strerror or error})") from None
+        raise MemberUnavailable(f"cannot connect to a px member at {path} ({error.strerror or error})") from None
     try:
         yield MemberSocket(path, reader, writer)
     finally:

@@ -37,7 +37,7 @@ class Operated(Protocol):
         """Perform a linearizable read: return a message number that covers all messages committed before this call."""
         ...
 
-    def operate(self, question: dict[str, Any]) -> dict[str, Any] | None:
+    def operate(self, request: dict[str, Any]) -> dict[str, Any] | None:
         """Handle an admin request and return the response, or None if the request is not an admin request."""
         ...
 
@@ -52,7 +52,7 @@ async def serve_socket(settings: Settings, clients: Clients, history: History, m
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             with suppress(OSError):  # the client disconnected
-                await _Program(writer, clients, history, member, settings.message_bytes_max).serve(reader)
+                await _ClientConnection(writer, clients, history, member, settings.message_bytes_max).serve(reader)
         finally:
             writer.close()
 
@@ -66,7 +66,7 @@ async def serve_socket(settings: Settings, clients: Clients, history: History, m
             settings.socket.unlink(missing_ok=True)
 
 
-class _Program:
+class _ClientConnection:
     """One client connection. Consecutive messages that arrive together are submitted as one batch."""
 
     def __init__(
@@ -77,7 +77,7 @@ class _Program:
         self._history = history
         self._member = member
         self._bytes_max = bytes_max
-        self._too_long = f"a message may have {bytes_max} bytes"
+        self._too_long = f"a message may have at most {bytes_max} bytes"
         self._lines = Lines(clients)
         self._client, self._seq = "", 0  # of the first message in `_collected`; "" for plain lines
         self._collected: list[bytes] = []
@@ -88,22 +88,22 @@ class _Program:
             chunk = await reader.read(READ_BYTES)
             read = b""  # all read requests in this chunk share one result
             for line in splitter.feed(chunk):
-                question = _object(line)
-                if question is None:
+                request = _object(line)
+                if request is None:
                     self._collect("", 0, line)
-                elif "seq" in question:
-                    self._take(question)
-                elif "follow" in question:
-                    self._hand_in()
-                    await self._follow(question["follow"], question.get("cluster") or "", reader)
-                elif "read" in question:
-                    self._hand_in()
+                elif "seq" in request:
+                    self._handle_submit(request)
+                elif "follow" in request:
+                    self._submit_collected()
+                    await self._follow(request["follow"], request.get("cluster") or "", reader)
+                elif "read" in request:
+                    self._submit_collected()
                     read = read or json_line({"number": await self._member.read()})
                     self._write(read)
                 else:
-                    answer = self._member.operate(question)
+                    answer = self._member.operate(request)
                     self._write(json_line({"error": _USAGE} if answer is None else answer))
-            self._hand_in()
+            self._submit_collected()
             self._clients.hurry()
             await self._writer.drain()
             await self._lines.window.wait_below()
@@ -120,7 +120,7 @@ class _Program:
             self._write(json_line({"error": 'expected {"follow": 1}, with the number of the first message'}))
             return
 
-        async def hand_out() -> None:
+        async def stream() -> None:
             try:
                 with suppress(OSError):
                     async for portion in self._history.follow(max(1, first), cluster):
@@ -129,15 +129,15 @@ class _Program:
             finally:
                 self._writer.close()
 
-        handing_out = asyncio.ensure_future(hand_out())
+        streaming = asyncio.ensure_future(stream())
         try:
             while await reader.read(READ_BYTES):
                 pass
         finally:
-            handing_out.cancel()
+            streaming.cancel()
 
-    def _take(self, question: dict[str, Any]) -> None:
-        client, seq, text = question.get("id"), question["seq"], question.get("data")
+    def _handle_submit(self, request: dict[str, Any]) -> None:
+        client, seq, text = request.get("id"), request["seq"], request.get("data")
         if not (
             type(client) is str and 0 < len(client) <= ID_CHARACTERS_MAX and type(seq) is int and 0 < seq < SEQ_MAX
         ):
@@ -146,11 +146,11 @@ class _Program:
             self._collect(client, seq, text.encode())
         else:
             try:
-                self._collect(client, seq, base64.b64decode(question["base64"], validate=True))
+                self._collect(client, seq, base64.b64decode(request["base64"], validate=True))
             except (KeyError, TypeError):
                 self._write(json_line({"seq": seq, "error": _USAGE}))
             except ValueError:
-                self._write(json_line({"seq": seq, "error": "base64 holds something else"}))
+                self._write(json_line({"seq": seq, "error": "base64 is not valid Base64"}))
 
     def _collect(self, client: str, seq: int, data: bytes) -> None:
         if len(data) > self._bytes_max:
@@ -158,25 +158,25 @@ class _Program:
             return
         count = len(self._collected)
         if not 0 < count < BATCH_MAX or client != self._client or (client and seq != self._seq + count):
-            self._hand_in()
+            self._submit_collected()
             self._client, self._seq = client, seq
         self._collected.append(data)
 
-    def _hand_in(self) -> None:
+    def _submit_collected(self) -> None:
         data, self._collected = self._collected, []
         if data and self._client:
             close = self._lines.window.open(data)
 
             def tell(outcome: Outcome) -> None:
                 close()
-                self._write(_answers(outcome))
+                self._write(_encode_outcome(outcome))
 
             self._clients.submit(self._client.encode(), self._seq, data, tell)
         elif data:
             self._lines.add(data, lambda numbers: self._write(b"ok %d\n" * len(numbers) % numbers))
 
 
-def _answers(outcome: Outcome) -> bytes:
+def _encode_outcome(outcome: Outcome) -> bytes:
     seqs = range(outcome.submission.seq, outcome.submission.last + 1)
     if isinstance(outcome, Agreed):
         lines = b"".join([b'{"seq":%d,"number":%d}\n' % pair for pair in zip(seqs, outcome.numbers, strict=True)])

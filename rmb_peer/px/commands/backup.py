@@ -42,13 +42,13 @@ def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
         raise JournalError(f"{folder} is not part of a cluster yet: there is nothing to back up")
     check_file_name(target)
     if target.exists() and not (target.is_file() and zipfile.is_zipfile(target) and _names_identity(target)):
-        raise ValueError(f"{target} exists and is no backup of px; choose another name")
+        raise ValueError(f"{target} exists and is not a px backup; choose another name")
     if target.exists() and number_min is None:
         raise JournalError(
-            f"{target} stays: a member without a majority may know less than it holds; take another name"
+            f"{target} was not replaced: a member without a majority may be behind that backup; choose another name"
         )
     if not target.parent.is_dir():
-        raise ValueError(f"there is no folder {target.parent}")
+        raise ValueError(f"the directory {target.parent} does not exist")
     with replacing(target) as new:
         for _ in range(ATTEMPTS):
             try:
@@ -59,7 +59,7 @@ def back_up(folder: Path, target: Path, number_min: int | None) -> Content:
                 return content
             time.sleep(AGAIN_S)
         raise JournalError(
-            f"{folder} does not hold message {number_min} yet: `px status` says whether its disk is full"
+            f"{folder} does not hold message {number_min} yet: `px status` shows whether its disk is full"
         )
 
 
@@ -159,7 +159,7 @@ def _opened(path: Path) -> Iterator[zipfile.ZipFile]:
             _check_sizes(path, backup.filelist)
             yield backup
     except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, UnicodeDecodeError) as error:
-        raise JournalError(f"{path} is no backup of px, or not a whole one ({error})") from None
+        raise JournalError(f"{path} is not a px backup, or is damaged ({error})") from None
 
 
 def _check_sizes(path: Path, files: list[zipfile.ZipInfo]) -> None:

@@ -25,7 +25,7 @@ from rmb_peer.px.validity import root_warning
 from rmb_peer.runtime.address import address_text, parse_address
 
 RETRY_MS = 500
-_OWN_PLACES = ("data", "in", "out", "socket", "reader")
+_PER_MEMBER_KEYS = ("data", "in", "out", "socket", "reader")
 """Per-member `log` settings, which a new member does not inherit from the existing members."""
 
 Places = dict[str, tuple[str, int]]
@@ -50,9 +50,9 @@ def make_cluster(
     """
     places: Places = {}
     for member in members:
-        _place(member, places)
+        _add_address(member, places)
     if folder.exists():
-        raise ValueError(f"{folder} exists; choose another folder, nothing is overwritten")
+        raise ValueError(f"{folder} exists; choose another directory, nothing is overwritten")
     root, root_key = _new_root(folder), root_key or folder / "root.key"
     files = pair_files(root, folder / "root.pem", root_key)
     for name in places:
@@ -101,13 +101,13 @@ def add_members(folder: Path, members: list[str], root_key: Path | None = None) 
     others = [read_settings(path) for path in sorted(folder.glob("*.json"))]
     places = {one.name: (one.host, one.port) for one in others}
     places |= {peer.name: (peer.host, peer.port) for one in others for peer in one.peers}  # prefer the public address
-    names = [_place(member, places) for member in members]
+    names = [_add_address(member, places) for member in members]
     root, files = _read_root(folder, root_key), {}
     log: dict[str, object] = {}
     for one in others:
         content = read_json(one.file)
         content["servers"] += [{"addr": address_text(*places[name]), "server_name": name} for name in names]
-        log = {key: value for key, value in content.get("log", {}).items() if key not in _OWN_PLACES}
+        log = {key: value for key, value in content.get("log", {}).items() if key not in _PER_MEMBER_KEYS}
         files[one.file] = _json(content)
     for name in names:
         files |= _member_files(folder, root, name, places, log)
@@ -126,7 +126,7 @@ def renew(folder: Path, root_key: Path | None = None) -> list[Path]:
     pairs = {file: read_pair(file, file.with_suffix(".key")) for file in files}
     members = {file: pair for file, pair in pairs.items() if names_of(pair.certificate) and file.name != "root.pem"}
     if not members:
-        raise ValueError(f"{folder} holds no member's certificate with its key; make one: px certs node FOLDER NAME")
+        raise ValueError(f"{folder} has no member certificate with its key; create one: px certs node FOLDER NAME")
     renewed = {}
     for file, (certificate, key) in members.items():
         names = names_of(certificate)
@@ -161,13 +161,13 @@ def _is_member_key(key: Path) -> bool:
         return False
 
 
-def _place(member: str, places: Places) -> str:
+def _add_address(member: str, places: Places) -> str:
     name, separator, address = member.partition("=")
     if not separator:
-        raise ValueError(f"{member!r}: write NAME=HOST:PORT, for example alpha=10.0.0.1:7401")
+        raise ValueError(f"{member!r}: expected NAME=HOST:PORT, for example alpha=10.0.0.1:7401")
     check_name(name)
     if name.lower() in map(str.lower, places):
-        raise ValueError(f"{name!r} is a member already")
+        raise ValueError(f"{name!r} is already a member")
     places[name] = parse_address(address)
     return name
 

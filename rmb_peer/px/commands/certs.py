@@ -14,35 +14,37 @@ def add_actions(parser: argparse.ArgumentParser) -> None:
     def add(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
         action = actions.add_parser(name, prog=f"px certs {name}", help=text, description=text, allow_abbrev=False)
         action.set_defaults(run=run)
-        action.add_argument("folder", type=Path, metavar="FOLDER", help="where the files of the cluster are")
+        action.add_argument("folder", type=Path, metavar="FOLDER", help="directory with the cluster's files")
         if name != "show":
             action.add_argument(
-                "--root-key", type=Path, metavar="FILE", help="the root's key (default: FOLDER/root.key)"
+                "--root-key", type=Path, metavar="FILE", help="private key of the root CA (default: FOLDER/root.key)"
             )
         if name in ("root", "node"):
-            action.add_argument("--force", action="store_true", help="overwrite the key and certificate that are there")
+            action.add_argument("--force", action="store_true", help="overwrite an existing key and certificate")
         if name in ("new", "add"):
-            action.add_argument("members", nargs="*", metavar="NAME=HOST:PORT", help="where the others reach a member")
+            action.add_argument(
+                "members", nargs="*", metavar="NAME=HOST:PORT", help="a member's name and public address"
+            )
         return action
 
-    add("new", _new, "make a root, and a certificate and a configuration file for each member")
-    add("add", _add, "make the files of one more member, and name it in those of the others")
-    add("renew", _renew, "give every member a new certificate for the key that it has")
-    add("root", _root, "make only a root")
-    node = add("node", _node, "make only a member's certificate and key")
-    node.add_argument("name", metavar="NAME[=HOST]", help="its name, and an address to put into the certificate")
-    add("show", _show, "list the certificates in a folder or a file, and when they end")
+    add("new", _new, "create a root CA, and a certificate and a configuration file for each member")
+    add("add", _add, "create the files of a new member, and add it to the others' configuration files")
+    add("renew", _renew, "issue a new certificate for each member's existing key")
+    add("root", _root, "create only a root CA")
+    node = add("node", _node, "create only a member's certificate and key")
+    node.add_argument("name", metavar="NAME[=HOST]", help="the member's name, and an address for its certificate")
+    add("show", _show, "list the certificates in a directory or file, with their expiry dates")
 
 
 def _members(parsed: argparse.Namespace) -> list[str]:
     if not parsed.members:
-        raise ValueError("name the members, for example alpha=10.0.0.1:7401")
+        raise ValueError("specify the members, for example alpha=10.0.0.1:7401")
     return list(parsed.members)
 
 
 def _keep_safe(parsed: argparse.Namespace) -> int:
     key = parsed.root_key or parsed.folder / "root.key"
-    print(f"{key} makes further certificates. No member needs it: keep it somewhere safe.")
+    print(f"{key} signs new certificates. No member needs it: keep it somewhere safe.")
     return 0
 
 
@@ -58,7 +60,7 @@ def _new(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.commands.bootstrap import make_cluster
 
     configs = make_cluster(parsed.folder, _members(parsed), root_key=parsed.root_key)
-    print("Copy to each machine root.pem and the three files with its name, and start it there:")
+    print("Copy root.pem and each member's three files to its machine, and start the member there:")
     print("\n".join(f"  px {config}" for config in configs))
     return _keep_safe(parsed)
 
@@ -69,9 +71,7 @@ def _add(parsed: argparse.Namespace) -> int:
     configs = add_members(parsed.folder, _members(parsed), parsed.root_key)
     print("Copy these to their machines, and the new member's certificate and key with root.pem:")
     print("\n".join(f"  {config}" for config in configs))
-    print(
-        "Running members read them by themselves. Start the new one, and let it vote: px members CONFIG.json add NAME"
-    )
+    print("Running members reload them. Start the new one, and make it a voter: px members CONFIG.json add NAME")
     return _warn_of_root(parsed)
 
 
@@ -79,7 +79,7 @@ def _renew(parsed: argparse.Namespace) -> int:
     from rmb_peer.px.commands.bootstrap import renew
 
     print(*renew(parsed.folder, parsed.root_key), sep="\n")
-    print("Copy each to its machine; running members read it by themselves.")
+    print("Copy each to its machine; running members reload it automatically.")
     return _warn_of_root(parsed)
 
 
@@ -103,7 +103,7 @@ def _show(parsed: argparse.Namespace) -> int:
 
     paths = sorted(parsed.folder.glob("*.pem")) if parsed.folder.is_dir() else [parsed.folder]
     if not paths:
-        raise ValueError(f"{parsed.folder} holds no file that ends in .pem")
+        raise ValueError(f"{parsed.folder} contains no .pem file")
     for path in paths:
         for one in read_certificates(path):
             names = ", ".join(names_of(one)) or one.subject.rfc4514_string()

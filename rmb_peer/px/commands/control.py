@@ -20,7 +20,7 @@ from rmb_peer.runtime.unix_socket import socket_address
 READ_BYTES = 1 << 16
 OPEN_MAX = 1000
 ASK_S = 0.1
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 """How long a command waits for a response, or for a membership change to take effect."""
 
 
@@ -31,7 +31,7 @@ class NoAnswer(Exception):
 class Talk:
     """A blocking connection to a member's Unix socket."""
 
-    def __init__(self, settings: Settings, timeout_s: float | None = PATIENCE_S) -> None:
+    def __init__(self, settings: Settings, timeout_s: float | None = TIMEOUT_S) -> None:
         """Connect to the member's socket.
 
         Raises:
@@ -45,7 +45,7 @@ class Talk:
         except OSError as error:
             self.socket.close()
             raise NoAnswer(
-                f"the member {settings.name} does not run here ({settings.socket}: {error.strerror or error}); "
+                f"the member {settings.name} is not running here ({settings.socket}: {error.strerror or error}); "
                 f"start it with `px {settings.file}`"
             ) from None
         self.socket.settimeout(timeout_s)
@@ -69,7 +69,7 @@ class Talk:
             self.socket.sendall(b"".join(map(json_line, questions)))
             answers: list[dict[str, Any]] = [orjson.loads(self.answers.readline()) for _ in questions]
         except TimeoutError:
-            raise NoAnswer(f"the member {self._name} does not answer") from None
+            raise NoAnswer(f"the member {self._name} does not respond") from None
         except (OSError, orjson.JSONDecodeError):
             raise NoAnswer(f"the member {self._name} has stopped") from None
         for answer in answers:
@@ -95,7 +95,7 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
     client, seq, count = token_hex(16), 1, 0
     with Talk(settings, None) as talk:
         if not talk.ask(status=True)["majority"]:
-            print("px: waits for a majority; `px status` says who is missing", file=sys.stderr)
+            print("px: waiting for a majority; `px status` lists the missing members", file=sys.stderr)
         for lines in portions:
             fitting = []
             for line in lines:
@@ -105,7 +105,7 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
                     seq += 1
                 else:
                     print(
-                        f"px: line {count} is left out: a message may have {settings.message_bytes_max} bytes",
+                        f"px: line {count} was skipped: a message may have at most {settings.message_bytes_max} bytes",
                         file=sys.stderr,
                     )
             for begin in range(0, len(fitting), OPEN_MAX):
@@ -120,12 +120,12 @@ def _numbers(talk: Talk, messages: list[dict[str, Any]]) -> list[int]:
             answers = talk.ask_all(messages)
         except NoAnswer as error:
             raise NoAnswer(
-                f"{error}: lines without a number may be in the order or not; `px tail` shows them"
+                f"{error}: lines without a number may or may not be committed; `px tail` shows them"
             ) from None
         if all("number" in answer for answer in answers):
             return sorted(answer["number"] or 0 for answer in answers)
         if any(answer.get("expected", messages[0]["seq"]) < messages[0]["seq"] for answer in answers):
-            raise NoAnswer("the cluster has forgotten this sender; hand in the lines without a number again")
+            raise NoAnswer("the cluster has evicted this client's session; resubmit the lines that got no number")
         time.sleep(ASK_S)
 
 
@@ -163,7 +163,7 @@ def found(settings: Settings, without: list[str]) -> int:
     """Bootstrap the cluster without waiting for the members in `without`. Return the exit code."""
     with Talk(settings) as talk:
         talk.ask(found_without=without)
-        return _wait_for_voters(talk, bool, "`px status` says who else is missing")
+        return _wait_for_voters(talk, bool, "`px status` lists the other missing members")
 
 
 def members(settings: Settings, removed: list[str] | None, added: list[str]) -> int:
@@ -171,16 +171,16 @@ def members(settings: Settings, removed: list[str] | None, added: list[str]) -> 
     with Talk(settings) as talk:
         state = talk.ask(status=True)
         if not state["voters"]:
-            raise ValueError("the cluster is not founded yet: `px status` says who is missing")
+            raise ValueError("the cluster is not bootstrapped yet: `px status` lists the missing members")
         removed = state["voters"] if removed is None else removed
         for name in removed:
             if name not in state["voters"]:
-                raise ValueError(f"{name} does not vote; these do: {', '.join(state['voters'])}")
+                raise ValueError(f"{name} is not a voter; the voters are: {', '.join(state['voters'])}")
         wanted = sorted(set(state["voters"]).difference(removed).union(added))
-        hint = "new voters and a majority have to be there and catch up first; run the same command again later"
+        hint = "new voters and a majority must be connected and caught up first; run the same command again later"
         if state["changes_need_majority"]:
             print("px: a majority of the voters has to run this command", file=sys.stderr)
-            hint = "this member keeps asking for it until the voters change, or it is stopped"
+            hint = "this member repeats the request until the voters change or it is stopped"
 
         def is_done(voters: list[str]) -> bool:
             if sorted(voters) != wanted:
@@ -191,7 +191,7 @@ def members(settings: Settings, removed: list[str] | None, added: list[str]) -> 
 
 
 def _wait_for_voters(talk: Talk, is_done: Callable[[list[str]], bool], hint: str) -> int:
-    for _ in range(int(PATIENCE_S / ASK_S)):
+    for _ in range(int(TIMEOUT_S / ASK_S)):
         if is_done(voters := talk.ask(status=True)["voters"]):
             print(f"{', '.join(voters)} vote")
             return 0
@@ -204,25 +204,29 @@ def describe(answer: dict[str, Any]) -> list[str]:
     """Format a status response as lines of human-readable text."""
     lines = [f"{answer['member']} knows {answer['number']} messages (fingerprint {answer['digest'][:8]})"]
     if answer["voters"] is None:
-        lines.append("the cluster is not founded yet: that needs every member once")
-        lines.append("to begin a new one without a member: px members CONFIG.json found --without NAME")
+        lines.append("the cluster is not bootstrapped yet: all members must be connected once")
+        lines.append("to bootstrap it without a member: px members CONFIG.json found --without NAME")
     elif not answer["majority"]:
-        lines.append("no majority can be reached: nothing is agreed until more members are back")
+        lines.append("no majority can be reached: nothing is committed until more members are back")
         if not any("certificate" in why for why in answer["not_connected"].values()):
             lines.append(
-                "if their disks are lost: stop the survivor that knows most messages, and run `px recover` there"
+                "if their disks are lost: stop the survivor with the most messages, and run `px recover` there"
             )
     else:
         lines.append(f"{answer['leader'] or 'nobody'} leads; {', '.join(answer['voters'])} vote")
         if not answer["votes"]:
-            lines.append(f"{answer['member']} follows without a vote")
+            lines.append(f"{answer['member']} is a non-voting member")
     if answer["recovered"]:
         lines.append(f"the cluster {answer['cluster']} was recovered after number {answer['recovered']['number']}")
     if answer["disk_full"]:
-        lines.append(f"the disk of {answer['member']} is full: it accepts nothing until there is room")
+        lines.append(f"the disk of {answer['member']} is full: it accepts nothing until space is freed")
     lines += [f"{name} has lost its disk; a majority lets it vote again" for name in answer["lost_disks"]]
     lines += [f"{name} is {behind} batches behind" for name, behind in answer["slots_behind"].items() if behind]
     lines += [f"{name} is not connected: {why}" for name, why in answer["not_connected"].items()]
     lines += [f"{name} answers pings within {ms} ms" for name, ms in answer["guests_ms"].items()]
     lines += [f"rejected {n} messages from {name}; see the log" for name, n in answer.get("rejected", {}).items()]
     return [*lines, *map(printable, answer["warnings"])]
+
+
+PATIENCE_S = TIMEOUT_S
+"""Deprecated alias of `TIMEOUT_S`."""

@@ -15,7 +15,7 @@ from rmb_peer.px.commands.control import NoAnswer, Talk
 from rmb_peer.px.settings import read_settings
 
 NAMES = ("alpha", "beta", "gamma")
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 class Trial:
@@ -95,7 +95,7 @@ def show() -> int:
 
 
 def _play(trial: Trial) -> int:
-    print(f"Three members start on this machine: {', '.join(NAMES)}. Each gets lines of its own.")
+    print(f"Starting three members on this machine: {', '.join(NAMES)}. Each gets its own input lines.")
     for name in NAMES:
         trial.start(name)
     for round_ in (1, 2):
@@ -110,7 +110,7 @@ def _play(trial: Trial) -> int:
     begun_s = time.monotonic()
     for name in others:
         trial.type(name, f"{name} goes on without {leader}")
-    _wait(lambda: all(len(trial.output(name)) == 8 for name in others), "nobody goes on")
+    _wait(lambda: all(len(trial.output(name)) == 8 for name in others), "no new leader took over")
     print(f"After {time.monotonic() - begun_s:.1f} s the others have agreed on the next lines. {leader} comes back.")
     trial.start(leader)
     trial.type(leader, f"{leader} is back")
@@ -125,11 +125,11 @@ def _play(trial: Trial) -> int:
     return 0 if same else 1
 
 
-def _wait(done: Callable[[], bool], trouble: str) -> None:
-    end_s = time.monotonic() + PATIENCE_S
+def _wait(done: Callable[[], bool], problem: str) -> None:
+    end_s = time.monotonic() + TIMEOUT_S
     while not done():
         if time.monotonic() > end_s:
-            raise TimeoutError(f"{trouble} after {PATIENCE_S:.0f} s")
+            raise TimeoutError(f"{problem} after {TIMEOUT_S:.0f} s")
         time.sleep(0.02)
 
 
@@ -155,3 +155,7 @@ def _free_ports(count: int) -> list[int]:
             if port not in ports:
                 ports.append(port)
     return ports
+
+
+PATIENCE_S = TIMEOUT_S
+"""Deprecated alias of `TIMEOUT_S`."""

@@ -10,7 +10,7 @@ from rmb_peer.px.core.ballot import NO_BALLOT, Ballot
 from rmb_peer.px.core.messages import Beaten
 from rmb_peer.px.core.quorum import is_majority
 
-PATIENCE = 3
+TIMEOUT_ROUNDS = 3
 """Missed heartbeat rounds after which a member counts as unreachable. A busy machine may stall a process for 0.1 s."""
 
 
@@ -46,7 +46,9 @@ class Election:
 
     def end_round(self, voters: Collection[str], willing: bool, *, abstains: bool = False) -> bool:
         """Evaluate the heartbeat responses and start the next round. Return whether this member should campaign now."""
-        answers = {member: beaten for member, beaten in self._answers.items() if beaten.round > self.round - PATIENCE}
+        answers = {
+            member: beaten for member, beaten in self._answers.items() if beaten.round > self.round - TIMEOUT_ROUNDS
+        }
         self._answers = answers.copy()
         self.round += 1
         self.heard = answers.keys()
@@ -68,3 +70,7 @@ class Election:
     def rise(self, above: Ballot) -> None:
         """Raise this member's candidate ballot above `above` for the next round."""
         self.candidate = Ballot(max(above.number, self.candidate.number) + 1, self._me)
+
+
+PATIENCE = TIMEOUT_ROUNDS
+"""Deprecated alias of `TIMEOUT_ROUNDS`."""

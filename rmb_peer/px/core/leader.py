@@ -33,7 +33,7 @@ class Leader:
         self._clock_ms = clock_ms
         self._highest_seen = NO_BALLOT
         self._membership = Membership(replica)
-        self._told_mark = 0
+        self._announced_index = 0
         replica.applied.append(self._applied)
 
     # --- first phase --------------------------------------------------------------------------------------------------
@@ -47,7 +47,7 @@ class Leader:
         election.leader = election.candidate
         self.resign()
         self.proposer = Proposer(election.candidate, self._replica.acceptor.mark)
-        self._told_mark = self._replica.acceptor.mark
+        self._announced_index = self._replica.acceptor.mark
         self._prepare(self.proposer)
 
     def _prepare(self, proposer: Proposer) -> None:
@@ -107,7 +107,7 @@ class Leader:
 
     def propose(self) -> None:
         """Propose as many entries as the rules and limits allow, and announce the commit index."""
-        while self._may_have_news() and self.leads() and not self._replica.disk_is_full:
+        while self._may_have_proposals() and self.leads() and not self._replica.disk_is_full:
             proposer, mark = self.proposer, self._replica.acceptor.mark
             assert proposer is not None
             if proposer.barrier() or mark < proposer.catch_up or len(proposer.open) >= AHEAD_MAX:
@@ -119,10 +119,10 @@ class Leader:
             if entry is None or (type(entry) is Configuration and proposer.open):
                 break  # a configuration is proposed alone: acceptors must have committed all earlier slots
             proposer.propose(slot, entry, self._replica.now_s)
-            self._send(proposer, slot, entry, self._audience())
-        self._tell_mark()
+            self._send(proposer, slot, entry, self._recipients())
+        self._announce_commit_index()
 
-    def _may_have_news(self) -> bool:
+    def _may_have_proposals(self) -> bool:
         """Return whether there may be anything to propose. This is a fast check; after most events there is nothing."""
         proposer = self.proposer
         return proposer is not None and bool(self.queue or self._membership.change or proposer.is_bound())
@@ -145,7 +145,7 @@ class Leader:
         """Return whether to delay the next batch because a disk write is in progress (group commit)."""
         return self._out.is_writing()
 
-    def _audience(self) -> dict[str, None]:
+    def _recipients(self) -> dict[str, None]:
         """Return the members that receive proposals: voters that are not far behind, and non-voters that keep up."""
         audience = dict.fromkeys(self._replica.voters())
         for member in self._replica.links:
@@ -156,18 +156,18 @@ class Leader:
         return audience
 
     def _send(self, proposer: Proposer, slot: int, entry: Entry, members: Iterable[str]) -> None:
-        self._told_mark = self._replica.acceptor.mark
-        message = msg.Accept(proposer.ballot, slot, (entry,), self._told_mark)
+        self._announced_index = self._replica.acceptor.mark
+        message = msg.Accept(proposer.ballot, slot, (entry,), self._announced_index)
         for member in members:
             self._out.tell(member, message)
 
-    def _tell_mark(self) -> None:
+    def _announce_commit_index(self) -> None:
         """Send `Decided` to the followers if no proposal has carried the current commit index."""
         mark = self._replica.acceptor.mark
-        if self.proposer is not None and mark > self._told_mark:
-            self._told_mark = mark
+        if self.proposer is not None and mark > self._announced_index:
+            self._announced_index = mark
             message = msg.Decided(self.proposer.ballot, mark)
-            for member in self._audience():
+            for member in self._recipients():
                 if member != self._replica.me:
                     self._out.tell(member, message)
 
@@ -208,7 +208,7 @@ class Leader:
 
     def hand_over(self) -> None:
         """Transfer leadership to the reachable voter with the highest commit index, and step down."""
-        self._tell_mark()
+        self._announce_commit_index()
         replica = self._replica
         others = [voter for voter in replica.voters() if voter in replica.marks and voter in replica.election.heard]
         if self.proposer is not None and others:

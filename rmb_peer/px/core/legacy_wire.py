@@ -110,7 +110,7 @@ def _fields(body: Any, *names: str) -> list[Any]:
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     body = dict(pairs)
     if len(body) < len(pairs):
-        raise NotUnderstood("a field is there twice")
+        raise NotUnderstood("a field is duplicated")
     return body
 
 

@@ -194,7 +194,7 @@ class Member:
 
     # --- leader election ----------------------------------------------------------------------------------------------
 
-    def _willing(self) -> bool:
+    def _is_eligible(self) -> bool:
         """Return whether this member may lead: it votes, its disk is healthy and its log is nearly current."""
         replica = self.replica
         stuck = replica.disk_is_full or self._out.disk_is_stuck(replica.now_s, STUCK_BEATS * self._beat_s)
@@ -205,7 +205,7 @@ class Member:
     def _beat(self) -> None:
         election = self.replica.election
         self.rejoin.beat()
-        followed, willing = election.leader, self._willing()
+        followed, willing = election.leader, self._is_eligible()
         stands = election.end_round(self.replica.voters(), willing, abstains=bool(self.rejoin.token))
         self.admission.beat()
         self._leader.resign_below(election.leader)
@@ -228,7 +228,7 @@ class Member:
 
     def _on_beat(self, sender: str, message: msg.Beat) -> None:
         election, state, mark = self.replica.election, self.replica.state, self.replica.acceptor.mark
-        able = election.reaches and self._willing()
+        able = election.reaches and self._is_eligible()
         progress = (message.round, election.candidate, able, mark, state.number, state.digest)
         beaten = msg.Beaten(*progress, self.clocks.own_ms(), *self.rejoin.seen(sender), bool(self.rejoin.token))
         self._out.tell(sender, beaten)
@@ -251,5 +251,5 @@ class Member:
             self._out.tell(sender, msg.Decided(self._leader.proposer.ballot, replica.acceptor.mark))
 
     def _on_take_over(self, sender: str, message: msg.TakeOver) -> None:
-        if self.me in self.replica.voters() and self._willing():
+        if self.me in self.replica.voters() and self._is_eligible():
             self._leader.stand()

@@ -26,7 +26,7 @@ class Membership:
         self._replica = replica
         self._marks_at_beats = (0, 0)
         self.spared: set[str] = set()
-        self._wishes: dict[str, tuple[frozenset[str], float]] = {}
+        self._requests: dict[str, tuple[frozenset[str], float]] = {}
 
     def keeps_up(self, member: str) -> bool:
         """Return whether a member's last reported commit index is close to the leader's."""
@@ -36,9 +36,9 @@ class Membership:
     def wish(self, member: str, voters: frozenset[str]) -> None:
         """Record a member's request for new voters, and plan the change if enough members have requested it."""
         replica = self._replica
-        self._wishes = {one: wish for one, wish in self._wishes.items() if replica.now_s < wish[1]}
-        self._wishes[member] = (voters, replica.now_s + WISH_S)
-        agreeing = {one for one, (wanted, _) in self._wishes.items() if wanted == voters}
+        self._requests = {one: wish for one, wish in self._requests.items() if replica.now_s < wish[1]}
+        self._requests[member] = (voters, replica.now_s + WISH_S)
+        agreeing = {one for one, (wanted, _) in self._requests.items() if wanted == voters}
         if not replica.changes_need_majority or is_majority(replica.voters(), agreeing):
             self._plan(voters)
 

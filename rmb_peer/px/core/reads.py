@@ -107,4 +107,4 @@ class Readers:
 
 
 MarkQuestions = ReadIndexRequests
-"""Deprecated alias."""
+"""Deprecated alias of `ReadIndexRequests`."""

@@ -25,7 +25,7 @@ class Service:
         self._waiting = PendingSubmissions()
         self._target = ""
         self._readers = Readers(life)
-        self._questions = ReadIndexRequests(NO_BALLOT)
+        self._read_index = ReadIndexRequests(NO_BALLOT)
         replica.applied.append(self._applied)
 
     # --- messages -----------------------------------------------------------------------------------------------------
@@ -43,14 +43,14 @@ class Service:
                 taken.append(submission)
             else:
                 self._out.act(Busy(submission))
-        self._pass_on(taken)
+        self._forward(taken)
 
     def turn_to(self, leader: str) -> None:
         """Switch to a new leader, and resend all pending submissions to it."""
         self._target = leader
-        self._pass_on(self._waiting.overdue(float("inf"), self._replica.now_s))
+        self._forward(self._waiting.overdue(float("inf"), self._replica.now_s))
 
-    def _pass_on(self, messages: list[Submission]) -> None:
+    def _forward(self, messages: list[Submission]) -> None:
         if self._target and messages:
             self._out.tell(self._target, msg.Submit(tuple(messages)))
 
@@ -102,9 +102,9 @@ class Service:
     def read(self, query: int) -> None:
         """Start a linearizable read for a local client."""
         self._readers.add(query)
-        self._ask()
+        self._request_read_index()
 
-    def _ask(self) -> None:
+    def _request_read_index(self) -> None:
         leader = self._replica.election.leader.member
         if leader and self._readers.begin():
             self._out.tell(leader, msg.AskMark(self._readers.token))
@@ -113,19 +113,19 @@ class Service:
         """Handle a ReadIndex request as the leader, by confirming the ballot with a quorum."""
         proposer = self._leader.proposer
         if proposer is not None and self._leader.is_ready():
-            if self._questions.ballot != proposer.ballot:
-                self._questions = ReadIndexRequests(proposer.ballot)
-            self._questions.ask(sender, message.token)
+            if self._read_index.ballot != proposer.ballot:
+                self._read_index = ReadIndexRequests(proposer.ballot)
+            self._read_index.ask(sender, message.token)
             self._begin()
 
     def _begin(self) -> None:
-        if self._questions.begin(self._replica.acceptor.mark):
+        if self._read_index.begin(self._replica.acceptor.mark):
             self._send_confirm()
 
     def _send_confirm(self) -> None:
-        question = msg.Confirm(self._questions.ballot, self._questions.round)
+        confirm = msg.Confirm(self._read_index.ballot, self._read_index.round)
         for voter in self._replica.voters():
-            self._out.tell(voter, question)
+            self._out.tell(voter, confirm)
 
     def on_confirm(self, sender: str, message: msg.Confirm) -> None:
         """Confirm the leader's ballot if it is the one promised, or refuse it. This needs no disk write."""
@@ -135,9 +135,9 @@ class Service:
 
     def on_confirmed(self, sender: str, message: msg.Confirmed) -> None:
         """Count a ballot confirmation, and respond to the waiting ReadIndex requests once a quorum has confirmed."""
-        if message.ballot != self._questions.ballot:
+        if message.ballot != self._read_index.ballot:
             return
-        answer = self._questions.confirmed(sender, message.round, self._replica.voters())
+        answer = self._read_index.confirmed(sender, message.round, self._replica.voters())
         if answer is not None:
             mark, asked = answer
             for member, token in asked:
@@ -147,7 +147,7 @@ class Service:
     def on_mark_is(self, sender: str, message: msg.MarkIs) -> None:
         """Record the leader's read index for the waiting reads, and send the next ReadIndex request if needed."""
         self._readers.marked(message.token, message.mark)
-        self._ask()
+        self._request_read_index()
 
     def answer_reads(self) -> None:
         """Complete the reads whose read index has been applied. Called after every event."""
@@ -160,18 +160,18 @@ class Service:
         """Retransmit overdue submissions and read requests. If the leader is unreachable, submit through all voters."""
         replica = self._replica
         now_s, leader = replica.now_s, replica.election.leader.member
-        patience_s = 0 if leader_is_new else 2 * replica.resend_s  # a round trip plus disk writes
-        overdue = self._waiting.overdue(now_s - patience_s, now_s)
+        timeout_s = 0 if leader_is_new else 2 * replica.resend_s  # a round trip plus disk writes
+        overdue = self._waiting.overdue(now_s - timeout_s, now_s)
         if leader_is_new or overdue:
             self._target = leader
-        self._pass_on(overdue)
+        self._forward(overdue)
         if overdue and leader != replica.me and leader not in replica.election.heard:
             for voter in replica.voters():
                 if voter not in (replica.me, leader):
                     self._out.tell(voter, msg.Submit(tuple(overdue)))
         if leader and self._readers.under_way():
             self._out.tell(leader, msg.AskMark(self._readers.token))
-        self._ask()  # reads queued while there was no leader
+        self._request_read_index()  # reads queued while there was no leader
         proposer = self._leader.proposer
-        if self._questions.under_way() and proposer is not None and proposer.ballot == self._questions.ballot:
+        if self._read_index.under_way() and proposer is not None and proposer.ballot == self._read_index.ballot:
             self._send_confirm()

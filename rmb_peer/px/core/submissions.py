@@ -115,4 +115,4 @@ class Queue:
 
 
 Waiting = PendingSubmissions
-"""Deprecated alias."""
+"""Deprecated alias of `PendingSubmissions`."""

@@ -93,7 +93,7 @@ class Archive:
         """
         path = self._root / IDENTITY
         if not path.is_file():
-            raise JournalError(f"{self._root} holds no journal of px")
+            raise JournalError(f"{self._root} contains no px journal")
         try:
             with path.open("rb") as file:
                 content = dict(orjson.loads(file.read(IDENTITY_BYTES_MAX)))
@@ -122,7 +122,7 @@ class Archive:
         with path.open("rb") as file:
             block = read_block(file)
         if block is None or len(block.body) != SNAPSHOT_HEAD.size:
-            raise Damaged(f"{path} has changed")
+            raise Damaged(f"{path} is corrupt")
         slot, number = SNAPSHOT_HEAD.unpack(block.body)
         return Start(segment, slot, number, block.before)
 
@@ -144,7 +144,7 @@ class Archive:
         with path.open("rb") as file:
             block = read_block(file) and read_block(file)
         if block is None:
-            raise Damaged(f"{path} has changed")
+            raise Damaged(f"{path} is corrupt")
         checkpoint = decode_checkpoint(block.body)
         if not is_valid(checkpoint.snapshot):
             raise Damaged(f"{path} holds values that are out of range")
@@ -175,7 +175,7 @@ class Archive:
                 if file.tell() > end:
                     file.seek(end)
                     if segment != last or (_is_followed(file) and not _has_grown(path, end, before)):
-                        raise Damaged(f"{path} has changed at byte {end}")
+                        raise Damaged(f"{path} is corrupt at byte {end}")
 
 
 def _is_followed(file: IO[bytes]) -> bool:

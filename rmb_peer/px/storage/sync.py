@@ -66,7 +66,7 @@ class Disk:
         self._settings = settings
         self._application = application
         self._tell = tell
-        self._handed_out = handed_out
+        self._delivered_number = handed_out
         self._writes: list[ev.Write] = []
         self._states: deque[Callable[[], bytes]] = deque()
         self._snapshots = asyncio.Queue[Callable[[], None]]()
@@ -158,8 +158,8 @@ class Disk:
             except OSError as error:
                 if error.errno not in NO_ROOM:
                     raise JournalError(
-                        f"{self._journal.folder}: the disk has failed ({error.strerror}); nobody knows what it holds. "
-                        "Start the member again when the disk is well"
+                        f"{self._journal.folder}: the disk has failed ({error.strerror}); its content is unknown. "
+                        "Restart the member when the disk is healthy"
                     ) from None
                 self._set_full(True)
                 await asyncio.sleep(LOOK_S)
@@ -182,7 +182,7 @@ class Disk:
     def _set_full(self, full: bool) -> None:
         if full != self.full:
             self.full = full
-            text = "the disk is full; accepts nothing until there is room" if full else "the disk has room again"
+            text = "the disk is full; accepting nothing until space is freed" if full else "the disk has space again"
             event(_log, logging.ERROR if full else logging.INFO, text, folder=str(self._journal.folder))
             self._tell(ev.DiskFull(full))
 
@@ -192,7 +192,7 @@ class Disk:
         """Write snapshots and truncate old history in the background, until cancelled. Consensus waits for neither."""
         while True:
             await self._persist(self._note_snapshots)
-            await self._persist(partial(self._journal.truncate, partial(self._may_go, self._handed_out())))
+            await self._persist(partial(self._journal.truncate, partial(self._may_delete, self._delivered_number())))
             try:
                 async with asyncio.timeout(min(TRUNCATE_S, self._settings.keep_s)):
                     write_snapshot = await self._snapshots.get()
@@ -210,7 +210,7 @@ class Disk:
         checkpoint = checkpoint._replace(snapshot=checkpoint.snapshot._replace(application=state()))
         self._snapshot_bytes = self._journal.write_snapshot(start, checkpoint)
 
-    def _may_go(self, handed_out: int, number: int, staying_bytes: int) -> bool:
+    def _may_delete(self, handed_out: int, number: int, staying_bytes: int) -> bool:
         """Return whether the retention limits allow deleting the history up to message `number`.
 
         The limits double for history that a slow reader still needs; more would let a stuck reader fill the disk. Age

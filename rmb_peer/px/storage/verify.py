@@ -48,7 +48,7 @@ def _check(root: Traversable, advance: Callable[[int], None]) -> Content:
         if content is not None:
             checkpoint = archive.checkpoint(start)
             if (follows or not checkpoint.installed) and checkpoint.snapshot.digest != content.digest:
-                raise Damaged(f"{root}: the messages up to {start.number} do not add up to their snapshot")
+                raise Damaged(f"{root}: the messages up to {start.number} do not match their snapshot")
         member = onlooker()
         try:
             for _ in member.restore(archive.records(start, reached)):

@@ -71,16 +71,16 @@ class Journal:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._lock = os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         self._file = -1
-        self._room_end = 0
+        self._preallocated_end = 0
         self._writing = threading.Lock()
         self._end = End(1, 0, 0, NO_HASH)
         try:
-            self.identity = self._take_folder(name, application)
+            self.identity = self._lock_directory(name, application)
         except BaseException:
             os.close(self._lock)
             raise
 
-    def _take_folder(self, name: str | None, application: str) -> Identity:
+    def _lock_directory(self, name: str | None, application: str) -> Identity:
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -109,14 +109,14 @@ class Journal:
         """Wait for any write in progress, then close the journal and release its lock."""
         with self._writing:
             with suppress(OSError):  # otherwise the next start truncates it
-                self._cut_room()
+                self._truncate_preallocation()
             self._switch_to(-1)
             os.close(self._lock)
 
     def _switch_to(self, file: int) -> None:
         if self._file >= 0:
             os.close(self._file)
-        self._file, self._room_end = file, 0
+        self._file, self._preallocated_end = file, 0
 
     @property
     def segment_bytes(self) -> int:
@@ -154,7 +154,7 @@ class Journal:
             except Damaged as damaged:
                 if not mend:
                     raise
-                event(_log, logging.ERROR, "a snapshot is damaged; reads the one before", reason=str(damaged))
+                event(_log, logging.ERROR, "a snapshot is damaged; using the previous one", reason=str(damaged))
                 self._path(segment, SNAPSHOT).replace(self._path(segment, f"{SNAPSHOT}.damaged"))
         return self.archive.records(BEGINNING, self._reach)
 
@@ -202,8 +202,8 @@ class Journal:
                     os.lseek(self._file, size, os.SEEK_SET)
                 raise
             end = size + len(block)
-            if end > self._room_end and len(block) < SMALL_BYTES and size - begin < SMALL_BYTES:
-                self._room_end = end + ROOM_BYTES
+            if end > self._preallocated_end and len(block) < SMALL_BYTES and size - begin < SMALL_BYTES:
+                self._preallocated_end = end + ROOM_BYTES
                 with suppress(OSError):  # preallocation is optional; the sync reports a failed disk
                     os.pwrite(self._file, bytes(ROOM_BYTES), end)
             self._sync()
@@ -215,9 +215,9 @@ class Journal:
         except OSError as error:  # fatal even for ENOSPC: the next sync could succeed without the data
             raise OSError(errno.EIO, error.strerror) from None
 
-    def _cut_room(self) -> bool:
+    def _truncate_preallocation(self) -> bool:
         """Truncate preallocated zeros, and return whether there were any. Only the last segment may end in zeros."""
-        had_room = self._room_end > self._end.end
+        had_room = self._preallocated_end > self._end.end
         if had_room:
             os.ftruncate(self._file, self._end.end)
         return had_room
@@ -228,7 +228,7 @@ class Journal:
         Call `write_snapshot` afterwards; for an installed checkpoint, before any other write.
         """
         with self._writing:
-            if self._cut_room():
+            if self._truncate_preallocation():
                 self._sync()
             segment = max([0, *self.archive.numbered(SEGMENT), *self.archive.numbered(SNAPSHOT)]) + 1
             self._switch_to(os.open(self._path(segment), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))

@@ -42,7 +42,7 @@ class Gathering:
         self._was_late: dict[str, bool] = {}
         self._awaits_until_s: dict[str, float] = {}
         self._decided_s = -inf
-        self._gathers = False
+        self._coalescing = False
         self._timer: asyncio.TimerHandle | None = None
 
     def heard(self, member: str, message: Message) -> None:
@@ -59,14 +59,14 @@ class Gathering:
         may_wait = now_s > self._awaits_until_s.get(member, -inf)
         if type(message) is Decided:
             self._decided_s, self._was_late[member] = now_s, self._voted.get(member, 0) < message.mark
-            if self._gathers and may_wait:
+            if self._coalescing and may_wait:
                 self._marks[member] = message
                 self._release_later()
                 return
         elif type(message) is Accept:
-            self._gathers = now_s < self._decided_s + SOON_S
+            self._coalescing = now_s < self._decided_s + SOON_S
             self._marks.pop(member, None)
-            if self._gathers and may_wait and self._was_late.get(member) and self._hold(member, message):
+            if self._coalescing and may_wait and self._was_late.get(member) and self._hold(member, message):
                 self._release_later()
                 return
         elif type(message) is TakeOver:

@@ -41,7 +41,7 @@ class Connection:
         self.opened_s = time.monotonic()
         self.sent = self.consumed = 0
         self._spare = spare
-        self._read = self._told = self._silent_ticks = self._slack_ticks = self._sent_at_tick = 0
+        self._read = self._acknowledged = self._silent_ticks = self._slack_ticks = self._sent_at_tick = 0
         self._pieces: list[bytes] = []
         self._missing_bytes = 0
 
@@ -57,18 +57,18 @@ class Connection:
             EOFError, OSError, Malformed: the connection failed. Exceptions from `take` propagate too.
         """
 
-        def came(data: bytes) -> None:
+        def on_data(data: bytes) -> None:
             for message in self._completed_by(data):
                 take(message)
 
-        await pour(self.stream.reader, came)
+        await pour(self.stream.reader, on_data)
         raise EOFError("no answer" if self._silent_ticks >= SILENT_TICKS else "it closed the connection")
 
     def _completed_by(self, data: bytes) -> list[memoryview]:
         self._read, self._silent_ticks = self._read + len(data), 0
-        if self._read >= self._told + CONSUMED_BYTES:
+        if self._read >= self._acknowledged + CONSUMED_BYTES:
             self._slack_ticks = 0
-            self._tell_consumed()
+            self._send_ack()
         if self._pieces:
             self._pieces.append(data)
             self._missing_bytes -= len(data)
@@ -99,8 +99,8 @@ class Connection:
         """Record how much the other end has read. It cannot have read what is still buffered here."""
         self.consumed = min(consumed, self.sent - self.stream.unsent())
 
-    def _tell_consumed(self) -> None:
-        self._told = self._read
+    def _send_ack(self) -> None:
+        self._acknowledged = self._read
         self.send(frame(encode_message(self._read)))
 
     def tick(self) -> None:
@@ -110,5 +110,5 @@ class Connection:
         if self._silent_ticks >= SILENT_TICKS or (self._spare and self._slack_ticks >= SPARE_TICKS):
             self.stream.close()
         elif self.sent == self._sent_at_tick:
-            self._tell_consumed()
+            self._send_ack()
         self._sent_at_tick = self.sent

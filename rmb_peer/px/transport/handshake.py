@@ -64,17 +64,17 @@ class Hellos:
         async with asyncio.timeout(HELLO_S):
             welcome = pb.Welcome.FromString(await read_frame(stream.reader, HELLO_BYTES_MAX))
         if welcome.refusal:
-            raise NotProven(f"it refuses this member: {welcome.refusal}")
+            raise NotProven(f"it rejects this member: {welcome.refusal}")
         if name_of(welcome.card.member) != name:
-            raise NotProven(f"it says that it is {name_of(welcome.card.member)!r}")
-        return self._fitting(welcome.card)
+            raise NotProven(f"it identifies itself as {name_of(welcome.card.member)!r}")
+        return self._check_compatible(welcome.card)
 
     async def welcome(self, stream: Stream) -> pb.Card:
         """Authenticate a connecting client and return its identity card. A rejected client is sent the reason."""
         async with asyncio.timeout(HELLO_S):
             hello = pb.Hello.FromString(await read_frame(stream.reader, HELLO_BYTES_MAX))
             try:
-                card = self._fitting(self._proven(hello))
+                card = self._check_compatible(self._authenticate(hello))
             except NotProven as error:
                 stream.write(frame(pb.Welcome(refusal=str(error)).SerializeToString()))
                 await asyncio.sleep(0)  # flush before the connection is closed
@@ -82,16 +82,16 @@ class Hellos:
         stream.write(frame(pb.Welcome(card=self._card).SerializeToString()))
         return card
 
-    def _proven(self, hello: pb.Hello) -> pb.Card:
+    def _authenticate(self, hello: pb.Hello) -> pb.Card:
         if hello.version != VERSION:
-            raise NotProven(f"one speaks version {hello.version}, the other {VERSION}")
+            raise NotProven(f"the client uses protocol version {hello.version}, the server {VERSION}")
         name = name_of(hello.card.member)
         self.credentials.verify(name, list(hello.certificates), hello.signature, _signed(hello, self._chain[0]))
         if name not in self._names:
             raise NotProven(f"{name!r} is not among the servers in the configuration file")
         return hello.card
 
-    def _fitting(self, card: pb.Card) -> pb.Card:
+    def _check_compatible(self, card: pb.Card) -> pb.Card:
         if not all(map(is_name, (card.member, card.cluster, card.application))):
             raise NotProven("its member id, cluster id or application name is too long or has control characters")
         ours, they, we = self._card, name_of(card.member), name_of(self._card.member)

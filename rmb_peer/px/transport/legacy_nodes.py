@@ -55,7 +55,7 @@ class Guests:
 
     async def visit(self, name: str, stream: Stream) -> None:
         """Ping an original px node over an outgoing connection, until the connection ends."""
-        event(_log, logging.INFO, "an original px is there; it cannot take part in the agreed order", member=name)
+        event(_log, logging.INFO, "connected to an original px, which cannot take part in consensus", member=name)
         self._writers[name] = stream
         self._pongs[name] = asyncio.Queue(MESSAGES_PER_S)
         pinging = asyncio.ensure_future(self._ping(name))
@@ -132,6 +132,4 @@ class Guests:
         elif isinstance(content, OwnPaxos):
             self.paxos_messages[name] += 1
             if self.paxos_messages[name] == 1:
-                event(
-                    _log, logging.WARNING, "an original px asks for votes in its own Paxos; it gets none", member=name
-                )
+                event(_log, logging.WARNING, "ignoring the Paxos messages of an original px", member=name)

@@ -54,7 +54,7 @@ LINES_MAX = 4
 REASON_CHARS_MAX = 300
 REFUSAL_LOG_S = 1.0
 
-_TROUBLES = (OSError, EOFError, DecodeError, Malformed, NotProven)
+_CONNECTION_ERRORS = (OSError, EOFError, DecodeError, Malformed, NotProven)
 _log = get_logger("px")
 
 
@@ -84,9 +84,9 @@ class Links:
         self._carriers = make_carriers(settings)
         self._tell = tell
         self._join = join
-        self._lines: dict[str, list[Connection]] = {}
+        self._connections: dict[str, list[Connection]] = {}
         self._encoded: tuple[Message | None, bytes] = (None, b"")
-        self._unproven = 0
+        self._unauthenticated = 0
         self._refusal, self._refusal_due_s = "", 0.0
         self._peers_changed = asyncio.Event()
         self._back: dict[str, asyncio.Event] = {}
@@ -97,7 +97,7 @@ class Links:
 
     def send(self, member: str, message: Message) -> None:
         """Send a message to a member. Drop it if the member is not connected or has too much unacknowledged data."""
-        lines = self._lines.get(member)
+        lines = self._connections.get(member)
         if lines:
             old = type(message) in (Chosen, Snapshot)
             line, limit = (lines[-1], OLD_IN_FLIGHT_BYTES_MAX) if old else (lines[0], IN_FLIGHT_BYTES_MAX)
@@ -108,7 +108,7 @@ class Links:
 
     def line_for_old(self, member: str) -> Connection | None:
         """Return the connection that carries catch-up data to a member, or None if the member is not connected."""
-        return self._lines[member][-1] if member in self._lines else None
+        return self._connections[member][-1] if member in self._connections else None
 
     def is_fetching(self, member: str) -> bool:
         """Return whether catch-up entries or a snapshot are still in flight to a member."""
@@ -117,7 +117,7 @@ class Links:
 
     def carriers(self) -> dict[str, str]:
         """Return the transport (`quic` or `tcp`) that carries consensus messages, for each connected member by name."""
-        return {name_of(member): lines[0].stream.carrier for member, lines in self._lines.items()}
+        return {name_of(member): lines[0].stream.carrier for member, lines in self._connections.items()}
 
     def why_not(self) -> dict[str, str]:
         """Return, for each disconnected peer by name, the reason why it is not connected."""
@@ -133,11 +133,11 @@ class Links:
 
     def tick(self) -> None:
         """Run the keepalive and timeout checks of all connections. Call this once per second."""
-        for line in self._all_lines():
+        for line in self._all_connections():
             line.tick()
 
-    def _all_lines(self) -> list[Connection]:
-        return [line for lines in self._lines.values() for line in lines]
+    def _all_connections(self) -> list[Connection]:
+        return [line for lines in self._connections.values() for line in lines]
 
     def load(self, settings: Settings) -> None:
         """Reload certificates, roots and servers, and close the affected connections so that peers authenticate again.
@@ -149,7 +149,7 @@ class Links:
         for carrier in self._carriers:
             carrier.load(settings)
         same, self.hellos = hellos.credentials.same_as(self.hellos.credentials), hellos
-        for line in self._all_lines():
+        for line in self._all_connections():
             if not same or self._peers.get(name_of(line.card.member)) not in settings.peers:
                 line.stream.close()
         self._peers.clear()
@@ -164,8 +164,11 @@ class Links:
             OSError: this member cannot listen on its address.
         """
         with ExitStack() as stack:
-            accept, keep = stack.enter_context(a_task_each(self._accept)), stack.enter_context(a_task_each(self._keep))
-            self._begin_spare = stack.enter_context(a_task_each(self._keep_spare))
+            accept, keep = (
+                stack.enter_context(a_task_each(self._accept)),
+                stack.enter_context(a_task_each(self._maintain)),
+            )
+            self._begin_spare = stack.enter_context(a_task_each(self._maintain_spare))
             try:
                 stack.callback(await self._carriers[0].listen(accept))
             except (OSError, UnicodeError) as error:
@@ -175,7 +178,7 @@ class Links:
                 try:
                     stack.callback(await carrier.listen(accept))
                 except OSError as error:
-                    event(_log, logging.WARNING, "cannot be dialled over TCP", reason=str(error))
+                    event(_log, logging.WARNING, "cannot listen on TCP", reason=str(error))
             while True:
                 for name in self._peers.keys() - self._back.keys():
                     self._back[name] = asyncio.Event()
@@ -185,7 +188,7 @@ class Links:
 
     # --- outgoing connections -----------------------------------------------------------------------------------------
 
-    async def _keep(self, name: str) -> None:
+    async def _maintain(self, name: str) -> None:
         backoff, back = Backoff(self._retry_s, 30.0, random.random), self._back[name]
         while name in self._peers:
             back.clear()
@@ -202,26 +205,26 @@ class Links:
                         backoff.reset()
                         back.clear()
                         self._why_not.pop(name, None)
-                        await self._hold(Connection(stream, card, first=self.card.member < card.member))
-            except _TROUBLES as error:
-                self._note(name, _reason(error) or "no answer")
+                        await self._run_connection(Connection(stream, card, first=self.card.member < card.member))
+            except _CONNECTION_ERRORS as error:
+                self._record_failure(name, _reason(error) or "no answer")
             with suppress(TimeoutError):
                 async with asyncio.timeout(backoff.next_s()):
                     await back.wait()
                     backoff.reset()
         del self._back[name]
 
-    async def _keep_spare(self, name: str) -> None:
+    async def _maintain_spare(self, name: str) -> None:
         if name in self._spares or name not in self._peers:
             return
         self._spares.add(name)
         try:
             with closing(await _attempt(self._carriers[-1], self._peers[name])) as stream:
                 card = await self.hellos.introduce(name, stream)
-                with suppress(*_TROUBLES):
-                    await self._hold(Connection(stream, card, first=False, spare=True))
-        except _TROUBLES as error:
-            event(_log, logging.INFO, "catches up over QUIC; TCP would be faster", member=name, reason=_reason(error))
+                with suppress(*_CONNECTION_ERRORS):
+                    await self._run_connection(Connection(stream, card, first=False, spare=True))
+        except _CONNECTION_ERRORS as error:
+            event(_log, logging.INFO, "catching up over QUIC; TCP would be faster", member=name, reason=_reason(error))
             await asyncio.sleep(SPARE_AGAIN_S)
         finally:
             self._spares.discard(name)
@@ -238,12 +241,12 @@ class Links:
             try:
                 stream = await _attempt(first, peer)  # the member is up, but may have only just started
             except TimeoutError:
-                event(_log, logging.WARNING, "QUIC does not get through; uses TCP", member=peer.name)
+                event(_log, logging.WARNING, "QUIC timed out; falling back to TCP", member=peer.name)
                 return await _attempt(last, peer)
         del self._failures[peer.name]
         return stream
 
-    def _note(self, name: str, reason: str) -> None:
+    def _record_failure(self, name: str, reason: str) -> None:
         if self._why_not.get(name) != reason and name not in self.carriers():
             self._why_not[name] = reason
             event(_log, logging.WARNING, "no connection", member=name, reason=reason)
@@ -254,60 +257,60 @@ class Links:
         try:
             if stream.guest:
                 await self.guests.serve(stream.reader)
-            elif self._unproven < UNPROVEN_MAX:
+            elif self._unauthenticated < UNPROVEN_MAX:
                 await self._serve(stream)
         except NotProven as error:
             if self._refusal != _reason(error) and time.monotonic() >= self._refusal_due_s:
                 self._refusal, self._refusal_due_s = _reason(error), time.monotonic() + REFUSAL_LOG_S
-                event(_log, logging.WARNING, "refused a connection", reason=self._refusal)
-        except _TROUBLES as error:
+                event(_log, logging.WARNING, "rejected a connection", reason=self._refusal)
+        except _CONNECTION_ERRORS as error:
             event(_log, logging.DEBUG, "a connection ended", reason=_reason(error))
         finally:
             stream.close()
 
     async def _serve(self, stream: Stream) -> None:
-        self._unproven += 1
+        self._unauthenticated += 1
         try:
             card = await self.hellos.welcome(stream)
         finally:
-            self._unproven -= 1
+            self._unauthenticated -= 1
         name = name_of(card.member)
         if name in self._back:
             self._back[name].set()  # the member is up, so skip the backoff
-        await self._hold(Connection(stream, card, first=card.member < self.card.member))
+        await self._run_connection(Connection(stream, card, first=card.member < self.card.member))
 
     # --- both directions ----------------------------------------------------------------------------------------------
 
-    async def _hold(self, line: Connection) -> None:
+    async def _run_connection(self, line: Connection) -> None:
         """Register an authenticated connection, and pass its messages to the core until it fails."""
         member, name = line.card.member, name_of(line.card.member)
         line.is_trusted = partial(self.trusts, member)
         self._close_replaced(line)
-        if member not in self._lines:
+        if member not in self._connections:
             event(_log, logging.INFO, "connected", member=name)
-        lines = self._lines.setdefault(member, [])
+        lines = self._connections.setdefault(member, [])
         lines.insert(0 if line.first else len(lines), line)
         lines.sort(key=lambda one: one.stream.carrier == "tcp")
         try:
             self._tell(ev.Linked(member, line.card.reader))
-            await line.read(partial(self._take, line, member))
+            await line.read(partial(self._on_message, line, member))
         except Malformed as error:
             self.note_rejected(member, "malformed", _reason(error))
             raise
         finally:
             lines.remove(line)
             if not lines:
-                del self._lines[member]
+                del self._connections[member]
                 self._tell(ev.Unlinked(member))
 
     def _close_replaced(self, new: Connection) -> None:
         """Close the connections to an earlier process of a member, and those above its limit."""
-        others = [line for line in self._all_lines() if name_of(line.card.member) == name_of(new.card.member)]
+        others = [line for line in self._all_connections() if name_of(line.card.member) == name_of(new.card.member)]
         for newer, other in enumerate(sorted(others, key=lambda line: -line.opened_s), 1):
             if newer >= LINES_MAX or (other.card.member, other.card.life) != (new.card.member, new.card.life):
                 other.stream.close()
 
-    def _take(self, line: Connection, member: str, data: memoryview) -> None:
+    def _on_message(self, line: Connection, member: str, data: memoryview) -> None:
         trusted = self.trusts(member)
         try:
             cluster, message = decode_message(data, trusted=trusted)
@@ -325,7 +328,11 @@ class Links:
             if not trusted:
                 return  # the id must come from a member that may also supply the log
             self._join(cluster)
-        if type(message) is Chosen and len(data) > CONSUMED_BYTES and self._lines[member][-1].stream.carrier != "tcp":
+        if (
+            type(message) is Chosen
+            and len(data) > CONSUMED_BYTES
+            and self._connections[member][-1].stream.carrier != "tcp"
+        ):
             self._begin_spare(name_of(member))
         self._tell(ev.Received(member, message))
 

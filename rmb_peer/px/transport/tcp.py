@@ -42,7 +42,7 @@ def make_carriers(settings: Settings) -> list[Carrier]:
             from rmb_peer.px.transport.quic import QuicCarrier
 
             return [QuicCarrier(settings), TcpCarrier(settings)]
-        event(_log, logging.WARNING, 'uses TCP, because QUIC needs a library: pip install "rmb-peer[px]"')
+        event(_log, logging.WARNING, 'using TCP, because QUIC needs a library: pip install "rmb-peer[px]"')
     return [TcpCarrier(settings)]
 
 

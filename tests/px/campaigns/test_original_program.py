@@ -74,7 +74,7 @@ async def test_its_paxos_gets_no_vote() -> None:
     async with cluster([*THREE, "old"]) as (*members, original), running(path, original):
         await start(members)
         async with writing(members) as writers:
-            await eventually(lambda: all("asks for votes in its own Paxos" in one.log for one in members), 120)
+            await eventually(lambda: all("ignoring the Paxos messages" in one.log for one in members), 120)
         assert findings(await outputs_of(members), set(writers.confirmed), writers.confirmed) == []
         assert original.process.returncode is None
         assert not re.search(r"ElectionReply|elected!", original.log)
