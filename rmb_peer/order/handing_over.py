@@ -56,12 +56,12 @@ class Group:
         before, self.position = self.position, position
         if position != intended and position.cluster in ("", before.cluster) and position.number < before.number:
             self.notice = (
-                f"the gateway's store went back from number {before.number} to {position.number}: later numbers are "
+                f"the gateway's Redis went back from number {before.number} to {position.number}: later numbers are "
                 "delivered again, and messages that had no receipt yet may be lost"
             )
 
 
-class _Moved(Exception):
+class _PositionMismatch(Exception):
     """Redis holds an unexpected log position, because a reply was lost or Redis was rolled back."""
 
 
@@ -97,7 +97,7 @@ class HandOver:
             async with asyncio.TaskGroup() as readers:
                 for groups in sets:
                     readers.create_task(self._read(groups, readers))
-        except* (MemberUnavailable, _Moved):
+        except* (MemberUnavailable, _PositionMismatch):
             pass
 
     async def _read(self, groups: list[Group], readers: asyncio.TaskGroup) -> None:
@@ -107,7 +107,7 @@ class HandOver:
 
         async def advance(position: Position, values: dict[str, _Values]) -> None:
             if len(groups) == 1:
-                await self._push_patiently(groups[0], position, values.get(groups[0].name, []), checksums)
+                await self._push_with_retries(groups[0], position, values.get(groups[0].name, []), checksums)
                 return
             await asyncio.gather(
                 *(self._push(group, position, values.get(group.name, []), checksums) for group in groups)
@@ -119,7 +119,9 @@ class HandOver:
         async with connected(self._socket) as line:
             position, notice = await self._resume(groups, line)
             if notices := {group.name: text for group in groups if (text := notice or group.notice)}:
-                await advance(position, {name: [_mark(name, position.number, text)] for name, text in notices.items()})
+                await advance(
+                    position, {name: [_notice_entry(name, position.number, text)] for name, text in notices.items()}
+                )
                 for group in groups:
                     if text := notices.get(group.name, ""):
                         event(_LOG, logging.WARNING, "an ordered list is interrupted", group=group.name, reason=text)
@@ -135,7 +137,7 @@ class HandOver:
                 checksums = {one.number: checksum(one) for one in found if isinstance(one, Agreed)}
                 for one in found:
                     position = Position(position.cluster, one.last if isinstance(one, Gap) else one.number)
-                    if await self._sort_in(one, values):
+                    if await self._collect(one, values):
                         await advance(position, values)
                         values = {group.name: [] for group in groups}
                 await advance(position, values)
@@ -158,7 +160,7 @@ class HandOver:
             notice += "and may now belong to other messages"
         return position._replace(number=shared), notice
 
-    async def _sort_in(self, found: Agreed | Gap, values: dict[str, _Values]) -> bool:
+    async def _collect(self, found: Agreed | Gap, values: dict[str, _Values]) -> bool:
         """Add a log message or gap to the pending list entries in `values`. Return whether its payload was split."""
         if isinstance(found, Gap):
             for name, of_group in values.items():
@@ -201,7 +203,9 @@ class HandOver:
     def _gap(self, group: str, gap: Gap) -> tuple[int, bytes]:
         self._counts["gaps"] += 1
         event(_LOG, logging.WARNING, "an ordered list lacks messages", group=group, first=gap.first, last=gap.last)
-        return _mark(group, gap.last, f"the px member no longer keeps the numbers {gap.first} to {gap.last}", gap)
+        return _notice_entry(
+            group, gap.last, f"the px member no longer keeps the numbers {gap.first} to {gap.last}", gap
+        )
 
     async def _push(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> int:
         """Push as many entries as the group's list accepts, update its position, and return the number pushed."""
@@ -210,10 +214,12 @@ class HandOver:
         group.moved(position, after)
         self._counts["handed over"] += pushed
         if not group.obstacle and group.position != after:
-            raise _Moved
+            raise _PositionMismatch
         return pushed
 
-    async def _push_patiently(self, group: Group, after: Position, values: _Values, checksums: dict[int, int]) -> None:
+    async def _push_with_retries(
+        self, group: Group, after: Position, values: _Values, checksums: dict[int, int]
+    ) -> None:
         pause_s = FULL_S_FIRST
         while True:
             pushed = await self._push(group, after, values, checksums)
@@ -231,7 +237,7 @@ def _member_name(found: Agreed) -> str | None:
     return found.member if found.member and is_name(found.member) else None
 
 
-def _mark(group: str, number: int, text: str, gap: Gap | None = None) -> tuple[int, bytes]:
+def _notice_entry(group: str, number: int, text: str, gap: Gap | None = None) -> tuple[int, bytes]:
     """Return `number` and an error entry that notifies a list's consumer of a gap or a rollback."""
     missed = None if gap is None else (gap.first, gap.last)
     return number, write_entry(OrderedEntry(None, group, number=number, error=(GONE, text), missed=missed))

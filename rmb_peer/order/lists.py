@@ -93,17 +93,17 @@ class OrderedLists:
             return []
         counts: list[Sample] = [({"event": name}, count) for name, count in self._counts.items()]
         lines = [
-            *family("rmb_gateway_order_up", "gauge", "1 while messages can be agreed.", [({}, not status["trouble"])]),
+            *family("rmb_gateway_order_up", "gauge", "1 while messages can be ordered.", [({}, not status["trouble"])]),
             *family("rmb_gateway_order_waiting", "gauge", "Messages without a number yet.", [({}, self._waiting)]),
-            *family("rmb_gateway_order_messages_total", "counter", "Ordered messages, by what happened.", counts),
+            *family("rmb_gateway_order_messages_total", "counter", "Ordered messages, by outcome.", counts),
         ]
         for name, field, text in (
             (
                 "rmb_gateway_order_behind",
                 "behind",
-                "Numbers of the log that a list has still to go through; negative if it is ahead.",
+                "Lag of a list behind the px log, in messages; negative if it is ahead.",
             ),
-            ("rmb_gateway_order_list_entries", "entries", "What waits in a list for its reader."),
+            ("rmb_gateway_order_list_entries", "entries", "Unread entries in a group's list."),
         ):
             lines += family(name, "gauge", text, [({"group": one["name"]}, one[field]) for one in status["groups"]])
         return lines

@@ -24,7 +24,7 @@ async def founded(line: MemberSocket) -> dict[str, Any]:
     """
     status = await line.status()
     if not status.get("cluster"):
-        raise MemberUnavailable("the px cluster is not founded yet: `px status` says who is missing")
+        raise MemberUnavailable("the px cluster is not bootstrapped yet: `px status` lists the missing members")
     return status
 
 
@@ -36,7 +36,7 @@ async def agreeing(line: MemberSocket) -> dict[str, Any]:
     """
     status = await founded(line)
     if not status["majority"]:
-        raise MemberUnavailable("the px member reaches no majority: `px status` says who is missing")
+        raise MemberUnavailable("the px member reaches no majority: `px status` lists the missing members")
     return status
 
 
@@ -50,7 +50,7 @@ class MemberWatch:
 
     def __init__(self, socket: Path) -> None:
         self._socket = socket
-        self.trouble: str | None = "the px member has not answered yet"
+        self.trouble: str | None = "the px member has not responded yet"
         self.number = 0
 
     async def look(self) -> None:
@@ -62,7 +62,7 @@ class MemberWatch:
         except MemberUnavailable as error:
             trouble = str(error)
         except TimeoutError:
-            trouble = f"the px member at {self._socket} is silent"
+            trouble = f"the px member at {self._socket} does not respond"
         if trouble is None and self.trouble is not None:
             event(_LOG, logging.INFO, "messages are ordered", socket=str(self._socket))
         elif trouble != self.trouble:

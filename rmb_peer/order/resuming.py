@@ -24,7 +24,9 @@ def in_cluster(position: Position, status: dict[str, Any]) -> tuple[Position, st
     kept = recovered["number"]
     if position.number <= kept:
         return Position(cluster, position.number), None
-    return Position(cluster, kept), f"the px cluster was recovered without the numbers above {kept}: it gives them anew"
+    return Position(
+        cluster, kept
+    ), f"the px cluster was recovered without the numbers above {kept}: they are reassigned"
 
 
 async def last_shared(socket: Path, number: int, last: int, trail: Sequence[Landmark]) -> int:

@@ -19,7 +19,7 @@ from rmb_peer.queues.ordered_messages import OrderedEntry, OrderedRequest, read_
 from rmb_peer.runtime.logs import event, get_logger
 
 NO_CLUSTER = (BadRequest.code, "this gateway orders nothing: start it with --order CONFIG.json")
-UNKNOWN = (NoAnswer.code, "the px cluster no longer knows whether it took this message: look for it in its list")
+UNKNOWN = (NoAnswer.code, "the px cluster no longer knows whether it committed this message: check the group's list")
 
 _LOG = get_logger("order")
 
@@ -53,9 +53,9 @@ class Submitter:
         self._twin = twin
         self._counts = counts
         self._wall_clock = wall_clock
-        self._begin_anew()
+        self._new_session()
 
-    def _begin_anew(self) -> None:
+    def _new_session(self) -> None:
         """Start a new px client session.
 
         It is kept in memory, because a Redis rollback would reuse sequence numbers.
@@ -71,7 +71,7 @@ class Submitter:
                         await self._store.until_there_is_work()
                         await self._order_batch(line, (await agreeing(line))["message_bytes_max"])
             except MemberUnavailable as error:
-                event(_LOG, logging.DEBUG, "cannot hand in", reason=str(error))
+                event(_LOG, logging.DEBUG, "cannot submit to the px member", reason=str(error))
                 await asyncio.sleep(RETRY_S)
 
     async def refuse_all(self) -> None:
@@ -95,9 +95,9 @@ class Submitter:
         if stamp == new:
             self._seq += sum(len(parts) + 1 for _, parts, _ in pieces)
         try:
-            await _hand_in(line, stamp, pieces)
+            await _submit(line, stamp, pieces)
         except Forgotten as forgotten:
-            self._begin_anew()
+            self._new_session()
             if stamp == new or forgotten.expected > 1:  # never sent before, or known not to have arrived
                 await self._store.restamp(new._replace(client=self._client, seq=self._seq))
             else:
@@ -119,7 +119,7 @@ class Submitter:
         if letters:
             await self._queues.bury(letters)
         if failed := await self._store.finish(stamp, receipts):
-            why = "the list for this receipt is full, or no list"
+            why = "the list for this receipt is full, or the key is not a list"
             await self._queues.bury([DeadLetter("received", value, why, "", name) for name, value in failed])
         self._counts.update(ordered=len(items) - len(letters), refused=len(letters))
 
@@ -141,7 +141,7 @@ def _split(items: list[_Item], stamp: Stamp) -> _Pieces:
     return pieces
 
 
-async def _hand_in(line: MemberSocket, stamp: Stamp, pieces: _Pieces) -> None:
+async def _submit(line: MemberSocket, stamp: Stamp, pieces: _Pieces) -> None:
     """Submit all payload parts and then all messages to px, and store each item's message number."""
     seq, encoded = stamp.seq, []
     for _, parts, message in pieces:

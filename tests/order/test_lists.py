@@ -239,7 +239,7 @@ async def test_a_sender_that_gives_up_knows_whether_to_send_again(place: Place) 
     """Without a member the message is taken back; one that the gateway has is not."""
     async with place.order() as order:
         async with place.gateway() as ordered:
-            await eventually(lambda: "no px member answers" in ordered.status()["trouble"])
+            await eventually(lambda: "cannot connect to a px member" in ordered.status()["trouble"])
             with pytest.raises(NotTaken):
                 await order.send(b"x", timeout_s=0.05)
         assert not await place.redis.exists(keys.ORDERED, keys.ORDER_OUTBOX)
@@ -336,11 +336,11 @@ async def test_a_reader_skips_repeats_and_reports_numbers_that_go_back(place: Pl
 async def test_the_command_says_what_is_wrong(place: Place) -> None:
     """A member that is away, a group that is not filled, a name that is none."""
     async with place.gateway() as ordered:
-        await eventually(lambda: "no px member answers" in ordered.status()["trouble"])
+        await eventually(lambda: "cannot connect to a px member" in ordered.status()["trouble"])
         await place.redis.set(keys.STATUS_LIVE, json.dumps({"state": "running", "order": ordered.status()}))
     await place.redis.client_setname(keys.GATEWAY_CLIENT_PREFIX + "test")
     for words, code, text in [
-        (["status"], 1, "no px member answers"),
+        (["status"], 1, "cannot connect to a px member"),
         (["listen", "h"], 1, "--order-groups g,h"),
         (["send", "a b", "x"], 2, "no name of a group"),
     ]:

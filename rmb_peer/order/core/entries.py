@@ -95,10 +95,10 @@ def split(message: Message, entry_bytes_max: int) -> tuple[list[bytes], Message]
     digest = blake3(data).hexdigest()
     head = message._replace(data=Large(digest, len(data), _NUMBER_MAX))
     if len(encode(head)) > entry_bytes_max:
-        raise MessageTooLarge(f"the px member takes {entry_bytes_max} bytes: raise its log.message_bytes_max")
+        raise MessageTooLarge(f"the px member accepts at most {entry_bytes_max} bytes: raise its log.message_bytes_max")
     step = entry_bytes_max - len(_part_head(digest, DATA_BYTES_MAX))
     if len(data) > (most := min(DATA_BYTES_MAX, PARTS_MAX * step)):
-        raise MessageTooLarge(f"an ordered message may have {most} bytes of data; this one has {len(data)}")
+        raise MessageTooLarge(f"an ordered message may have at most {most} bytes of data; this one has {len(data)}")
     return [_part_head(digest, at) + data[at : at + step] for at in range(0, len(data), step)], head
 
 

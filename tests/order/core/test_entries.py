@@ -45,7 +45,7 @@ def test_data_that_is_changed_or_incomplete_is_none() -> None:
 def test_the_limits() -> None:
     """The largest that passes, and the first that does not."""
     assert len(split(message(bytes(DATA_BYTES_MAX)), 1 << 20)[0]) == 17
-    with pytest.raises(MessageTooLarge, match="may have 16777216 bytes"):
+    with pytest.raises(MessageTooLarge, match="may have at most 16777216 bytes"):
         split(message(bytes(DATA_BYTES_MAX + 1)), 1 << 20)
     with pytest.raises(MessageTooLarge, match="message_bytes_max"):
         split(message(b""), 10)
