@@ -51,7 +51,7 @@ class Answering:
             reply = await self._reply(peer, Question.from_bytes(question))
             size_bytes = len(reply.payload)
             if not self._left.enter(peer, size_bytes):
-                await stream.answer(Reply.error(429, "too many answers wait to leave: try again later"))
+                await stream.answer(Reply.error(429, "too many responses are waiting to be sent: try again later"))
                 return
             try:
                 await stream.answer(reply)
@@ -60,7 +60,7 @@ class Answering:
             self.counts["answered"] += 1
         except (NoDirectLink, BadFrame) as error:
             self.counts["not answered"] += 1
-            event(_LOG, logging.DEBUG, "a question was not answered", peer=peer_name(peer), reason=str(error))
+            event(_LOG, logging.DEBUG, "cannot respond to a request", peer=peer_name(peer), reason=str(error))
 
     async def _reply(self, peer: int, question: Question) -> Reply:
         try:
@@ -72,7 +72,7 @@ class Answering:
             _LOG.exception("a handler failed", extra=about)
             return Reply.error(500, "the request could not be handled")
         if len(answer) > ANSWER_BYTES_MAX:
-            return Reply.error(413, f"the answer has {len(answer)} bytes: ask for less at a time")
+            return Reply.error(413, f"the response is too large ({len(answer)} bytes): request less at a time")
         return Reply(answer)
 
     def _handler(self, command: str) -> Handler:

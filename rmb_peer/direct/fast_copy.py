@@ -21,12 +21,12 @@ def install(ffi: Any) -> bool:
         return True
     builder.write = _write
     try:
-        held = _holds(builder)
+        passed = _self_test(builder)
     except (AttributeError, TypeError, ValueError, ctypes.ArgumentError):
-        held = False
-    if not held:
+        passed = False
+    if not passed:
         builder.write = slow
-    return held
+    return passed
 
 
 def _write(self: Any, value: bytes) -> None:
@@ -35,7 +35,7 @@ def _write(self: Any, value: bytes) -> None:
         ctypes.memmove((start or 0) + self.rbuf.len, bytes(value), len(value))
 
 
-def _holds(builder: Any) -> bool:
+def _self_test(builder: Any) -> bool:
     """Self-test the patched builder: return whether random bytes written after a prefix are read back unchanged."""
     for size in TRIED_SIZES:
         data = os.urandom(size)

@@ -80,16 +80,16 @@ class Greeter:
             BadFrame: the peer violates the protocol.
         """
         if not address.addresses and not address.relay:
-            raise NoDirectLink(f"{peer_name(peer)} names no address that can be dialled from here")
+            raise NoDirectLink(f"{peer_name(peer)} advertises no address that can be dialled from here")
         try:
             async with asyncio.timeout(DIAL_S):
                 connection = await self._socket.dial(address)
                 reply = await connection.ask(Question(HELLO, self._hello()).to_bytes())
         except TimeoutError:
             where = " ".join((*address.addresses, address.relay)).strip()
-            raise NoDirectLink(f"{peer_name(peer)} does not answer at {where}") from None
+            raise NoDirectLink(f"{peer_name(peer)} does not respond at {where}") from None
         if reply.code:
-            raise NoDirectLink(f"{peer_name(peer)} refuses a direct link: {reply.text}")
+            raise NoDirectLink(f"{peer_name(peer)} rejected the direct link: {reply.text}")
         return Greeted(peer, connection, True, Hello.from_bytes(reply.payload).instance)
 
     async def welcome(self, incoming: Incoming) -> Greeted | None:
@@ -111,6 +111,6 @@ class Greeter:
                         await stream.answer(Reply(self._hello()))
                         return Greeted(peer, connection, False, hello.instance)
         except TimeoutError:
-            raise NoDirectLink("somebody has knocked and says nothing") from None
-        connection.close("nobody known here has this key")
+            raise NoDirectLink("an incoming connection sent no hello in time") from None
+        connection.close("this key belongs to no known peer")
         return None

@@ -32,7 +32,7 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
 
-PATIENCE_S = 3.0
+LINK_TIMEOUT_S = 3.0
 """How long a request waits for a link that is being opened. After that, requests use relays until the link is up."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 1.0, 30.0
@@ -71,13 +71,13 @@ class _Link:
     Attributes:
         of: the peer and the connection.
         used_s: when a request last started or finished.
-        under_way: the number of requests in flight, in both directions.
+        in_flight: the number of requests in flight, in both directions.
         writer: the outgoing stream for `tell`.
     """
 
     of: Greeted
     used_s: float
-    under_way: int = 0
+    in_flight: int = 0
     writer: FrameWriter | None = None
 
 
@@ -139,7 +139,7 @@ class Links:
 
     async def run(self) -> None:
         """Accept incoming connections and maintain the links, until cancelled."""
-        self._tasks.create_task(self._look_after())
+        self._tasks.create_task(self._maintain())
         async for incoming in self._socket.incoming():
             self._tasks.create_task(self._welcome(incoming))
 
@@ -180,12 +180,12 @@ class Links:
             ErrorAnswer: the peer responded with an error.
             NoAnswer: the request timed out.
         """
-        question = Question(command, payload).to_bytes()
-        if len(question) > QUESTION_BYTES_MAX:
-            raise NoDirectLink(f"a question of {len(question)} bytes is too large for a direct link")
+        request = Question(command, payload).to_bytes()
+        if len(request) > QUESTION_BYTES_MAX:
+            raise NoDirectLink(f"a request of {len(request)} bytes is too large for a direct link")
         try:
             async with asyncio.timeout(timeout_s):
-                reply = await self._ask(await self._link(peer), question)
+                reply = await self._ask(await self._link(peer), request)
         except TimeoutError:
             raise NoAnswerInTime(peer, timeout_s) from None
         self.counts["asked"] += 1
@@ -212,10 +212,10 @@ class Links:
             link.writer = await link.of.connection.open_frames()
         await link.writer.write(frames)
 
-    async def _ask(self, link: _Link, question: bytes) -> Reply:
+    async def _ask(self, link: _Link, request: bytes) -> Reply:
         self._begin(link)
         try:
-            return await link.of.connection.ask(question)
+            return await link.of.connection.ask(request)
         finally:
             self._end(link)
 
@@ -226,10 +226,10 @@ class Links:
             if attempt.last_error and not self._only:
                 raise NoDirectLink(attempt.last_error)
             try:
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(LINK_TIMEOUT_S):
                     await attempt.settled.wait()
             except TimeoutError:
-                attempt.last_error = f"a direct link to {peer_name(peer)} is still being made"
+                attempt.last_error = f"a direct link to {peer_name(peer)} is still being opened"
                 raise NoDirectLink(attempt.last_error) from None
             link = self._current.get(peer)
             if link is None:
@@ -251,14 +251,14 @@ class Links:
         try:
             found = address or await self._peers.find(peer)
             try:
-                self._take(await self._greeter.dial(peer, found))
+                self._register(await self._greeter.dial(peer, found))
             except NoDirectLink:
                 if address is not None or not await self._peers.call_back(peer):
                     raise
                 async with asyncio.timeout(DIAL_S):
                     await attempt.settled.wait()
         except (RmbError, TimeoutError) as error:
-            attempt.last_error = str(error) or f"{peer_name(peer)} cannot be dialled, and does not dial us"
+            attempt.last_error = str(error) or f"{peer_name(peer)} cannot be dialled, and did not connect back"
             attempt.not_before_s = self._clock() + attempt.pauses.next_s()
             self.counts["not reached"] += 1
             event(_LOG, logging.DEBUG, "no direct link", peer=peer_name(peer), reason=attempt.last_error)
@@ -272,15 +272,15 @@ class Links:
             if self._greetings + len(self._all) > LINKS_MAX:
                 await incoming.refuse()
             elif greeted := await self._greeter.welcome(incoming):
-                self._take(greeted)
+                self._register(greeted)
             else:
                 self.counts["strangers refused"] += 1
         except (NoDirectLink, BadFrame) as error:
-            event(_LOG, logging.DEBUG, "somebody who dialled was not taken", reason=str(error))
+            event(_LOG, logging.DEBUG, "rejected an incoming connection", reason=str(error))
         finally:
             self._greetings -= 1
 
-    def _take(self, greeted: Greeted) -> None:
+    def _register(self, greeted: Greeted) -> None:
         """Register a new connection, and make it the peer's current link unless the existing one is preferred.
 
         When two peers dial each other simultaneously, both keep the connection dialled by the smaller key.
@@ -288,16 +288,16 @@ class Links:
         peer = greeted.peer
         old = self._current.get(peer)
         if old is not None and old.of.instance != greeted.instance:
-            old.of.connection.close("your program was started anew")
+            old.of.connection.close("replaced by a connection from the restarted peer")
             old = None
         link = _Link(greeted, self._clock())
-        ours_counts = self._socket.key < greeted.connection.key
-        if old is None or greeted.dialled == ours_counts or old.of.dialled == greeted.dialled:
+        prefers_outgoing = self._socket.key < greeted.connection.key
+        if old is None or greeted.dialled == prefers_outgoing or old.of.dialled == greeted.dialled:
             self._current[peer] = link
         self._all.add(link)
         self._tasks.create_task(self._serve(link))
         if self.told is not None:
-            self._tasks.create_task(self._hear(link, self.told))
+            self._tasks.create_task(self._read_frames(link, self.told))
         attempt = self._attempts.get(peer)
         if attempt is not None:
             attempt.pauses.reset()
@@ -314,10 +314,10 @@ class Links:
             while True:
                 stream = await link.of.connection.next_question()
                 try:
-                    question = await stream.read()
+                    request = await stream.read()
                 except NoDirectLink:
                     continue  # the caller gave up
-                task = self._tasks.create_task(self._answer(link, stream, question))
+                task = self._tasks.create_task(self._answer(link, stream, request))
                 answering.add(task)
                 task.add_done_callback(answering.discard)
         except NoDirectLink as error:
@@ -330,20 +330,20 @@ class Links:
             for task in answering:
                 task.cancel()
 
-    async def _hear(self, link: _Link, told: Callable[[int, bytes], None]) -> None:
+    async def _read_frames(self, link: _Link, told: Callable[[int, bytes], None]) -> None:
         with suppress(RmbError):
             async for frame in link.of.connection.frames():
                 told(link.of.peer, frame)
         link.of.connection.close()
 
-    async def _answer(self, link: _Link, stream: Stream, question: bytes) -> None:
+    async def _answer(self, link: _Link, stream: Stream, request: bytes) -> None:
         self._begin(link)
         try:
-            await self._answering.answer(link.of.peer, stream, question)
+            await self._answering.answer(link.of.peer, stream, request)
         finally:
             self._end(link)
 
-    async def _look_after(self) -> None:
+    async def _maintain(self) -> None:
         """Periodically dial the peers in `keep`, close idle links, and discard old failed attempts."""
         while True:
             for peer in self._keep:
@@ -352,7 +352,7 @@ class Links:
             now_s = self._clock()
             for link in self._all:
                 is_current = self._current.get(link.of.peer) is link
-                if not link.under_way and now_s - link.used_s > (IDLE_S if is_current else LOOK_EVERY_S):
+                if not link.in_flight and now_s - link.used_s > (IDLE_S if is_current else LOOK_EVERY_S):
                     link.of.connection.close()
             old_s = now_s - IDLE_S
             for peer in [
@@ -361,9 +361,13 @@ class Links:
                 del self._attempts[peer]
 
     def _begin(self, link: _Link) -> None:
-        link.under_way += 1
+        link.in_flight += 1
         link.used_s = self._clock()
 
     def _end(self, link: _Link) -> None:
-        link.under_way -= 1
+        link.in_flight -= 1
         link.used_s = self._clock()
+
+
+PATIENCE_S = LINK_TIMEOUT_S
+"""Deprecated alias of `LINK_TIMEOUT_S`."""

@@ -33,7 +33,7 @@ class Nodes:
         key = key_of_peer(peer)
         named = self._nodes.get(key or b"", ())
         if key is None or not (named or self._relay):
-            raise NoDirectLink(f"nobody says where {peer_name(peer)} can be dialled: add it to `nodes`")
+            raise NoDirectLink(f"no address is configured for {peer_name(peer)}: add it to `nodes`")
         found = await asyncio.gather(*(look_up(one) for one in named))
         addresses = tuple(dict.fromkeys(address for several in found for address in several))
         if not (addresses or self._relay):

@@ -167,7 +167,7 @@ class Connection:
         self._connection = connection
         self.key = bytes(connection.remote_id().to_bytes())
         self._waiting = 0
-        self._listening: asyncio.TimerHandle | None = None
+        self._liveness_timer: asyncio.TimerHandle | None = None
         connection.set_max_concurrent_bi_streams(QUESTIONS_MAX)
         connection.set_max_concurrent_uni_streams(0)
 
@@ -184,28 +184,30 @@ class Connection:
             try:
                 await send.write_all(question)
                 await send.finish()
-                if self._listening is None:
-                    self._listen()
+                if self._liveness_timer is None:
+                    self._schedule_liveness_check()
                 code, size_bytes = Reply.read_head(await receive.read_exact(HEAD_BYTES))
                 reading = _read(receive, size_bytes)
                 return Reply(await (aside(reading) if size_bytes > LARGE_BYTES else reading), code)
             finally:
                 self._waiting -= 1
 
-    def _listen(self) -> None:
+    def _schedule_liveness_check(self) -> None:
         """Schedule a liveness check in `SILENCE_S` seconds."""
-        self._listening = asyncio.get_running_loop().call_later(SILENCE_S, self._look, self._heard())
+        self._liveness_timer = asyncio.get_running_loop().call_later(
+            SILENCE_S, self._check_liveness, self._datagrams_received()
+        )
 
-    def _heard(self) -> int:
+    def _datagrams_received(self) -> int:
         """Return the number of UDP datagrams received on this connection."""
         return int(self._connection.stats().udp_rx_datagrams)
 
-    def _look(self, heard: int) -> None:
-        self._listening = None
-        if self._waiting and self._heard() == heard:
-            self.close("you have stopped answering")
+    def _check_liveness(self, received: int) -> None:
+        self._liveness_timer = None
+        if self._waiting and self._datagrams_received() == received:
+            self.close("keepalive timed out")
         elif self._waiting:
-            self._listen()
+            self._schedule_liveness_check()
             with suppress(NoDirectLink), told():
                 self._connection.send_datagram(_PACKET)
 
@@ -380,7 +382,7 @@ def sockets_for(listen: str) -> list[str]:
         host, port = parse_address(listen)
         ip = ip_address(_HERE[4] if host == "localhost" else host) if host else None
     except ValueError:
-        raise CannotListen(f"{listen!r} is no address for direct links: expected IP:PORT or :PORT") from None
+        raise CannotListen(f"{listen!r} is not a valid address for direct links: expected IP:PORT or :PORT") from None
     if ip is None or (isinstance(ip, IPv6Address) and ip.is_unspecified):
         found = {family: address_text(host, port) for family, host in _ANYWHERE.items()}
     else:
@@ -410,7 +412,7 @@ def told() -> Iterator[None]:
     except iroh.IrohError as error:
         raise NoDirectLink(f"no direct link: {_first_line(error)}") from None
     except TimeoutError:
-        raise NoDirectLink("no direct link: the other side has stopped in the middle") from None
+        raise NoDirectLink("no direct link: the peer stalled during a transfer") from None
 
 
 def _first_line(error: Any) -> str:

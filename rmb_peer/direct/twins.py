@@ -66,7 +66,7 @@ class Twins:
         try:
             answer = Address.from_bytes(await self._ask(peer, ADDRESSES, question.to_bytes(), EXCHANGE_S))
         except RmbError as error:
-            raise NoDirectLink(f"twin {peer} does not say where it can be dialled: {error}") from None
+            raise NoDirectLink(f"cannot get the direct address of twin {peer}: {error}") from None
         return self._remember(peer, answer, own)
 
     def told(self, twin: int, payload: bytes) -> tuple[Address, bytes]:

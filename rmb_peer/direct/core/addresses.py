@@ -41,7 +41,7 @@ class Address:
         except DecodeError:
             raise BadFrame("the address cannot be read") from None
         if len(said.key) != KEY_BYTES or len(said.relay) > RELAY_CHARACTERS_MAX:
-            raise BadFrame(f"an address has a key of {KEY_BYTES} bytes")
+            raise BadFrame(f"invalid address: expected a short relay URL and a key of {KEY_BYTES} bytes")
         return cls(said.key, tuple(said.addresses[:ADDRESSES_MAX]), said.relay, said.call_back)
 
     def dialled_from(self, own: Sequence[str], relays: Sequence[str]) -> "Address":

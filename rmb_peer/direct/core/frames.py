@@ -48,7 +48,7 @@ class Question:
         """Encode the request as a one-byte command length, the command and the payload."""
         command = self.command.encode()
         if not 0 < len(command) <= COMMAND_BYTES_MAX:
-            raise ValueError(f"a command has 1 to {COMMAND_BYTES_MAX} bytes")
+            raise ValueError(f"a command must have 1 to {COMMAND_BYTES_MAX} bytes")
         return b"".join((bytes((len(command),)), command, self.payload))
 
     @classmethod
@@ -60,11 +60,11 @@ class Question:
         """
         end = 1 + data[0] if data else 0
         if end < 2 or end > len(data):
-            raise BadFrame("a question begins with its command")
+            raise BadFrame("a request must begin with its command")
         try:
             return cls(data[1:end].decode(), data[end:])
         except UnicodeDecodeError:
-            raise BadFrame("a command is text in UTF-8") from None
+            raise BadFrame("a command must be valid UTF-8") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ class Reply:
         """
         code, size_bytes = _HEAD.unpack(data)
         if size_bytes > ANSWER_BYTES_MAX:
-            raise BadFrame(f"an answer of {size_bytes} bytes is too large")
+            raise BadFrame(f"a response of {size_bytes} bytes is too large")
         return code, size_bytes
 
     @property
@@ -126,9 +126,9 @@ class Hello:
             BadFrame: the data is not a valid hello.
         """
         try:
-            said = DirectHello.FromString(data)
+            decoded = DirectHello.FromString(data)
         except DecodeError:
-            raise BadFrame("the first question is no hello") from None
-        if len(said.instance) != INSTANCE_BYTES:
-            raise BadFrame(f"an instance has {INSTANCE_BYTES} bytes")
-        return cls(said.twin, said.instance)
+            raise BadFrame("the first request is not a valid hello") from None
+        if len(decoded.instance) != INSTANCE_BYTES:
+            raise BadFrame(f"an instance id must have {INSTANCE_BYTES} bytes")
+        return cls(decoded.twin, decoded.instance)

@@ -130,4 +130,4 @@ async def test_an_author_without_direct_links_is_asked_through_the_relay(cluster
             await b.until_stored("PLANT", 1)
             link = reader.status()["subscribed"][0]["direct_link"]
             assert not link["is_open"]
-            assert "does not say where it can be dialled" in link["last_error"]
+            assert "cannot get the direct address" in link["last_error"]

@@ -98,7 +98,7 @@ async def test_errors_are_those_of_the_other_side():
         assert caught.value.code == 418
         with pytest.raises(ErrorAnswer, match="could not be handled"):
             await one.links.ask(2, "break", timeout_s=10)
-        with pytest.raises(ErrorAnswer, match="ask for less at a time"):
+        with pytest.raises(ErrorAnswer, match="response is too large"):
             await one.links.ask(2, "size", str(ANSWER_BYTES_MAX + 1).encode(), timeout_s=60)
 
 
@@ -143,7 +143,7 @@ async def test_a_stranger_is_refused_at_once():
     """He knows key and address, and has not said in a sealed request who he is."""
     async with sides() as (one, two), open_socket(bytes(32), "127.0.0.1:0") as stranger:
         connection = await stranger.dial(one.socket.address())
-        with pytest.raises(NoDirectLink, match="nobody known here has this key"):
+        with pytest.raises(NoDirectLink, match="belongs to no known peer"):
             await connection.ask(b"\x04echo")
         assert one.links.counts["strangers refused"] == 1
         two.twins.twin = 3  # its key, another name: only being dialled is left
@@ -172,10 +172,10 @@ async def test_the_side_that_cannot_be_dialled_dials(monkeypatch):
 async def test_a_peer_without_direct_links_is_not_asked_each_time():
     async with sides(1) as (one,):
         for _ in range(3):
-            with pytest.raises(NoDirectLink, match="twin 5 does not say where it can be dialled"):
+            with pytest.raises(NoDirectLink, match="cannot get the direct address of twin 5"):
                 await one.links.ask(5, "echo", timeout_s=10)
         assert one.links.counts["not reached"] == 1
-        assert "does not say" in one.links.state(5).last_error
+        assert "cannot get the direct address" in one.links.state(5).last_error
 
 
 async def test_handlers_of_a_peer_that_is_gone_end():

@@ -66,9 +66,9 @@ async def test_a_node_is_asked_by_its_key_and_again_after_it_was_killed(monkeypa
 
 async def test_nobody_says_where():
     async with links_to({}) as links:
-        with pytest.raises(NoDirectLink, match=f"nobody says where node {KEY.hex()} can be dialled"):
+        with pytest.raises(NoDirectLink, match=f"no address is configured for node {KEY.hex()}"):
             await links.ask_key(KEY, "echo")
-        with pytest.raises(NoDirectLink, match="nobody says where twin 7"):
+        with pytest.raises(NoDirectLink, match="no address is configured for twin 7"):
             await links.ask(7, "echo")
 
 
