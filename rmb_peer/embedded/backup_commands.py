@@ -41,7 +41,7 @@ def add_backup_flags(parser: argparse.ArgumentParser) -> None:
         type=_seconds,
         default=PAUSE_S_DEFAULT,
         metavar="N",
-        help="how long the store may take no writes while it is copied (default %(default)g)",
+        help="maximum seconds for which Redis pauses writes during the copy (default %(default)g)",
     )
 
 
@@ -59,14 +59,14 @@ def back_up_command(prog: str, kept: BackupScope, arguments: argparse.Namespace,
     def copy(redis: "Redis", alone: bool) -> Copied:
         return back_up(redis, kept, arguments.file, pause_s=None if alone else arguments.pause_s)
 
-    def told(done: Copied) -> str:
-        paused = f", for which the store paused {done.paused_s:.2f} s" if done.paused_s else ""
-        return f"{arguments.file}: {done.keys} keys of a {kept.of}, written and read again{paused}"
+    def summarise(done: Copied) -> str:
+        paused = f", for which Redis paused {done.paused_s:.2f} s" if done.paused_s else ""
+        return f"{arguments.file}: {done.keys} keys of a {kept.of}, written and verified{paused}"
 
     if url is None and not (folder / STORE_FOLDER).is_dir():
-        sys.stderr.write(f"{prog}: there is no store in {folder}: name the {kept.of}'s data folder, or --redis\n")
+        sys.stderr.write(f"{prog}: no Redis data in {folder}: specify the {kept.of}'s data directory, or --redis\n")
         return EXIT_FAILED
-    return _run(prog, copy, told, arguments.file, url, folder)
+    return _run(prog, copy, summarise, arguments.file, url, folder)
 
 
 def restore_command(
@@ -90,20 +90,20 @@ def restore_command(
                 redis.config_set("sanitize-dump-payload", "yes")
         return work(redis) if work else (restore(redis, kept, file), [])
 
-    def told(result: tuple[Copied, list[str]]) -> str:
+    def summarise(result: tuple[Copied, list[str]]) -> str:
         done, lines = result
         expired = f"; {done.expired} more had expired" if done.expired else ""
         summary = f"restored {done.keys} keys of a {kept.of} as of {done.header.made_at}{expired}"
         owner = ownership_advice(folder) if url is None else ""
         return "\n".join(filter(None, [summary, *map(printable, lines), advice.rstrip(), printable(owner)]))
 
-    return _run(prog, copy, told, file, url, folder)
+    return _run(prog, copy, summarise, file, url, folder)
 
 
 def _run(
     prog: str,
     work: "Callable[[Redis, bool], T]",
-    told: Callable[[T], str],
+    summarise: Callable[[T], str],
     file: Path,
     url: str | None,
     folder: Path,
@@ -120,11 +120,11 @@ def _run(
     except MemoryError:
         reason = f"not enough memory for the largest key of {file}"
     except AWAY as error:
-        reason = f"the store cannot be used: {reason_of(error)}"
+        reason = f"cannot use Redis: {reason_of(error)}"
     except ValueError as error:
-        reason = f"the store cannot be used: {error}"
+        reason = f"cannot use Redis: {error}"
     else:
-        sys.stdout.write(f"{told(done)}\n")
+        sys.stdout.write(f"{summarise(done)}\n")
         return EXIT_OK
     sys.stderr.write(f"{prog}: {printable(reason)}\n")
     return EXIT_FAILED
@@ -132,7 +132,7 @@ def _run(
 
 async def _in_folder(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
     """Run `work` against the embedded Redis in `folder`, starting the server temporarily if it is not running."""
-    if await asyncio.to_thread(_answers, url_in(folder)):
+    if await asyncio.to_thread(_is_running, url_in(folder)):
         return await asyncio.to_thread(_with_client, url_in(folder), lambda redis: work(redis, False))
     has_store = (folder / STORE_FOLDER).exists()
     with for_directory_owner(folder), nullcontext() if has_store else _removed_on_failure(folder):
@@ -160,7 +160,7 @@ def _removed_on_failure(folder: Path) -> Iterator[None]:
         raise
 
 
-def _answers(url: str) -> bool:
+def _is_running(url: str) -> bool:
     try:
         return _with_client(url, lambda redis: bool(redis.ping()))
     except AWAY:

@@ -57,7 +57,7 @@ def lock_folder(folder: Path) -> BinaryIO:
     except OSError:
         file.close()
         raise EmbeddedServerFailed(
-            f"{folder} is used by another running program: stop it, or name another folder"
+            f"{folder} is used by another running program: stop it, or use another directory"
         ) from None
     return file
 

@@ -39,14 +39,14 @@ POLL_S = 0.01
 _LOADING_POLL_S = 0.1
 
 
-def _begin(tie: Callable[[], None] | None) -> None:
+def _prepare_child(tie: Callable[[], None] | None) -> None:
     """Prepare the child process before exec: set a private umask, and call `tie` so that it exits with its parent."""
     os.umask(OTHERS)
     if tie is not None:
         tie()
 
 
-def _without_ours(variables: Mapping[str, str]) -> dict[str, str]:
+def _without_rmb_variables(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the environment without the `RMB_*` variables, some of which hold secrets."""
     return {name: value for name, value in variables.items() if not name.startswith("RMB_")}
 
@@ -149,12 +149,12 @@ class EmbeddedServer(ABC):
         close_to_others(self.folder, (*self.private, self._log_file().name))
         self._process = await asyncio.create_subprocess_exec(
             *words,
-            env=_without_ours(os.environ) | variables,
+            env=_without_rmb_variables(os.environ) | variables,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.DEVNULL,
             start_new_session=True,  # Ctrl-C reaches only the parent, which stops the server gracefully
-            preexec_fn=partial(_begin, end_with_parent),
+            preexec_fn=partial(_prepare_child, end_with_parent),
         )
         try:
             await self._until_ready(self._process)
@@ -166,20 +166,20 @@ class EmbeddedServer(ABC):
         now_s = asyncio.get_running_loop().time
         tell_s = now_s() + LOADING_TOLD_S_FIRST
         try:
-            async with asyncio.timeout(self.start_s_max) as patience:
+            async with asyncio.timeout(self.start_s_max) as timeout:
                 while not await self._is_ready():
                     if process.returncode is not None:
                         raise EmbeddedServerFailed(f"{self.name} in {self.folder} {self._why_ended()}")
                     if self._loading is not None:
-                        patience.reschedule(now_s() + self.start_s_max)
+                        timeout.reschedule(now_s() + self.start_s_max)
                         extend_start()
                         if now_s() >= tell_s:
                             tell_s = now_s() + LOADING_TOLD_EVERY_S
-                            self._report(f"embedded {self.name} reads its data", logging.INFO, done=self._loading)
+                            self._report(f"embedded {self.name} is loading its data", logging.INFO, done=self._loading)
                     await asyncio.sleep(POLL_S if self._loading is None else _LOADING_POLL_S)
         except TimeoutError:
             raise EmbeddedServerFailed(
-                f"{self.name} in {self.folder} gave no answer within {self.start_s_max:g} s"
+                f"{self.name} in {self.folder} did not respond within {self.start_s_max:g} s"
             ) from None
 
     async def _end_process(self) -> None:
@@ -196,9 +196,9 @@ class EmbeddedServer(ABC):
 
     def _why_ended(self) -> str:
         """Return why the server exited during startup, as a phrase that follows its name in an error message."""
-        return f"ended at once: {self._last_words()}"
+        return f"exited during startup: {self._log_tail()}"
 
-    def _last_words(self) -> str:
+    def _log_tail(self) -> str:
         try:
             return " ".join(self._log_file().read_text(errors="replace").split("\n")[-4:]).strip()
         except OSError as error:

@@ -12,16 +12,16 @@ from tests.support.processes import run_here
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
-        (("backup", "{x}/file", "--data", "{x}/none"), "there is no store in {x}/none"),
-        (("backup", "{x}/file", "--data", "{x}"), "there is no store in {x}"),
+        (("backup", "{x}/file", "--data", "{x}/none"), "no Redis data in {x}/none"),
+        (("backup", "{x}/file", "--data", "{x}"), "no Redis data in {x}"),
         (("restore", "{x}/none", "--data", "{x}/new"), "cannot use {x}/none: No such file"),
         (("restore", "{x}/text", "--data", "{x}/new/data"), "{x}/text is no backup"),
         (("backup", "{x}/none/file", "--redis", "{store}"), "cannot use {x}/none/file: No such file"),
         (("restore", "{x}/text", "--data", "{x}"), "{x}/text is no backup"),
         (("backup", "{x}/text", "--redis", "{store}"), "{x}/text: it exists and is not a backup"),
         (("backup", "-", "--redis", "{store}"), "cannot write to standard output"),
-        (("backup", "{x}/file", "--redis", "redis://127.0.0.1:1"), "the store cannot be used: "),
-        (("backup", "{x}/file", "--redis", "http://x"), "the store cannot be used: "),
+        (("backup", "{x}/file", "--redis", "redis://127.0.0.1:1"), "cannot use Redis: "),
+        (("backup", "{x}/file", "--redis", "http://x"), "cannot use Redis: "),
     ],
 )
 @pytest.mark.parametrize("program", [peer, relay], ids=["gateway", "relay"])

@@ -128,7 +128,7 @@ async def test_a_folder_in_use_is_refused(tmp_path: Path) -> None:
 async def test_a_failing_start_says_why(tmp_path: Path) -> None:
     """A server that cannot run reports the server's own words, not a time-out."""
     (tmp_path / "appendonlydir").write_text("in the way")
-    with pytest.raises(EmbeddedServerFailed, match="ended at once"):
+    with pytest.raises(EmbeddedServerFailed, match="exited during startup"):
         await EmbeddedValkey.start(tmp_path)
 
 
@@ -167,7 +167,7 @@ async def test_a_server_has_as_long_as_it_needs_to_read_its_data(
     monkeypatch.setattr(server, "LOADING_TOLD_S_FIRST", 0.0)
     caplog.set_level(logging.INFO)
     given_up = asyncio.create_task(EmbeddedValkey.start(tmp_path))
-    while "embedded valkey reads its data" not in caplog.text:
+    while "embedded valkey is loading its data" not in caplog.text:
         assert not given_up.done()
         await asyncio.sleep(0.01)  # polls the log
     given_up.cancel()
