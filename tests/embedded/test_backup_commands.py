@@ -1,5 +1,6 @@
 """`backup` and `restore` by those who type them wrongly: one line that says what to do, and nothing is touched."""
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -20,7 +21,7 @@ from tests.support.processes import run_here
         (("restore", "{x}/text", "--data", "{x}"), "{x}/text is no backup"),
         (("backup", "{x}/text", "--redis", "{store}"), "{x}/text: it exists and is not a backup"),
         (("backup", "-", "--redis", "{store}"), "cannot write to standard output"),
-        (("backup", "{x}/file", "--redis", "redis://127.0.0.1:1"), "cannot use Redis: "),
+        (("backup", "{x}/file", "--redis", "redis://127.0.0.1:{closed}"), "cannot use Redis: "),
         (("backup", "{x}/file", "--redis", "http://x"), "cannot use Redis: "),
     ],
 )
@@ -30,8 +31,10 @@ async def test_mistakes(
 ) -> None:
     """Of folder, file and store."""
     (tmp_path / "text").write_text("no backup")
-    places = {"x": str(tmp_path), "store": store_of_worker}
-    ended = await run_here(program, *(word.format(**places) for word in words))
+    with socket.socket() as closed:  # bound but not listening, so connections are refused
+        closed.bind(("127.0.0.1", 0))
+        places = {"x": str(tmp_path), "store": store_of_worker, "closed": closed.getsockname()[1]}
+        ended = await run_here(program, *(word.format(**places) for word in words))
     assert ended.code == 1
     assert reason.format(**places) in ended.err
     assert ended.err.count("\n") == 1
