@@ -98,10 +98,7 @@ class EmbeddedValkey(EmbeddedServer):
         """Raise the default memory limit if the stored data, perhaps from a release without a limit, needs more."""
         used = _USED_BYTES.search(await self._ask(b"INFO memory") or b"")
         needed = int(used[1]) + HEADROOM_BYTES if used else 0
-        if (
-            0 < self._memory_bytes_max < needed
-            and await self._ask(b"CONFIG SET maxmemory %d" % needed) == b"+OK"
-        ):
+        if 0 < self._memory_bytes_max < needed and await self._ask(b"CONFIG SET maxmemory %d" % needed) == b"+OK":
             text = "the stored data needs more than the default memory limit, which was raised: see --redis-bytes-max"
             event(_LOG, logging.WARNING, text, default=self._memory_bytes_max, limit=needed)
             self._memory_bytes_max = needed

@@ -84,9 +84,7 @@ async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog, silent
             writer.write(encode(GuestMessage("old", "new", Pong(1, "yes"))))
             assert (await original.hear(Ping)).content.seqnum in (1, 2)
             writer.close()
-        assert [record.message for record in caplog.records].count(
-            "ignoring the Paxos messages of an original px"
-        ) == 1
+        assert [record.message for record in caplog.records].count("ignoring the Paxos messages of an original px") == 1
         assert set(told) == {LeftOut("old")}, "a guest is no member, and founding does not wait for it"
     finally:
         running.cancel()
