@@ -1,8 +1,6 @@
 """Checks a configuration against this machine, without changing a file or contacting another member."""
 
-import errno
 import os
-import socket
 from pathlib import Path
 
 from cryptography import x509
@@ -12,9 +10,9 @@ from rmb_peer.px.api.pipe_ends import check_fifo
 from rmb_peer.px.certs import Credentials, names_of
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.reader import IDENTITY, Archive, JournalError
+from rmb_peer.px.transport.bind_check import address_problem
 from rmb_peer.px.transport.handshake import Hellos
 from rmb_peer.px.validity import certificate_warnings
-from rmb_peer.runtime.address import address_text
 
 
 def check_config(settings: Settings) -> tuple[list[str], list[str]]:
@@ -37,26 +35,6 @@ def credential_warnings(settings: Settings, credentials: Credentials, peers: dic
     if not credentials.has_trusted_issuer() and not any(peer.roots for peer in settings.peers):
         warnings.append(f"{settings.certificate} is not signed by a root in {settings.roots}: px certs renew FOLDER")
     return warnings
-
-
-def address_problem(settings: Settings) -> str:
-    """Return why this machine cannot listen on the host of `me.addr`, or an empty string. The port is not tried."""
-    address = address_text(settings.host, settings.port)
-    try:
-        family, kind, _, _, local = socket.getaddrinfo(settings.host or "0.0.0.0", 0, type=socket.SOCK_DGRAM)[0]  # noqa: S104
-        with socket.socket(family, kind) as probe:
-            probe.bind(local)
-    except UnicodeError:
-        return f"me.addr is {address}, which is not a valid host name"
-    except OSError as error:
-        if error.errno != errno.EADDRNOTAVAIL:
-            return f"me.addr is {address}, which cannot be used: {error.strerror}"
-        every = address_text("::" if ":" in settings.host else "0.0.0.0", settings.port)  # noqa: S104
-        return (
-            f"me.addr is {address}, but this machine does not have that address. Behind NAT, as in most clouds, "
-            f'set me.addr to "{every}" and keep the public address in `servers` of the other members'
-        )
-    return ""
 
 
 def _file_problems(settings: Settings) -> list[str]:

@@ -28,8 +28,8 @@ from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.messages import Chosen, Message
 from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.core.validation import is_name
-from rmb_peer.px.preflight import address_problem
 from rmb_peer.px.settings import Peer, Settings
+from rmb_peer.px.transport.bind_check import address_problem
 from rmb_peer.px.transport.connection import CONSUMED_BYTES, Connection
 from rmb_peer.px.transport.handshake import Hellos, frame
 from rmb_peer.px.transport.legacy_nodes import Guests
