@@ -1,14 +1,14 @@
-"""Links to other gateways: one for each pair, made when something is asked, open as long as it is used.
+"""Direct links to other gateways: one per pair, opened on demand and closed when idle.
 
     links.on_request("clock.", tell_time)          # async def tell_time(peer, command, payload) -> bytes
     tasks.create_task(links.run())
     try:
         answer = await links.ask(7, "clock.now", timeout_s=5)
     except NoDirectLink:
-        ...                                        # the same question through relays
+        ...                                        # send the same request through relays
 
-Peers are numbers of twins. Where no registry numbers anybody, `ask_key` asks the owner of a public key. `Peers` says
-which key belongs to whom, and where it can be dialled.
+Peers are identified by twin id. Without a registry, `ask_key` addresses a peer by its public key. `Peers` maps peers to
+their keys and addresses.
 """
 
 import asyncio
@@ -32,32 +32,31 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.logs import event, get_logger
 
-PATIENCE_S = 3.0
-"""How long a question waits for a link that is being made. Then it goes through relays, as others do until the link
-stands."""
+LINK_TIMEOUT_S = 3.0
+"""How long a request waits for a link that is being opened. After that, requests use relays until the link is up."""
 
 RETRY_S_FIRST, RETRY_S_MAX = 1.0, 30.0
-"""Pauses after a peer could not be dialled."""
+"""Initial and maximum backoff after a failed attempt to dial a peer."""
 
 IDLE_S = 300.0
-"""A link that nobody uses is closed after this time."""
+"""Idle time after which a link is closed."""
 
 LOOK_EVERY_S = 5.0
-"""How often links are looked at; a second one to the same peer is closed then, as soon as it is quiet."""
+"""Interval of the idle check on links. A duplicate link to a peer is closed after being idle for this long."""
 
 LINKS_MAX = 1024
-"""Links, and handshakes under way with those who knock. Further ones are sent away."""
+"""Maximum number of links plus incoming handshakes in progress. Further connections are rejected."""
 
 _LOG = get_logger("direct")
 
 
 class LinkState(NamedTuple):
-    """How a peer is reached.
+    """The state of the direct link to a peer.
 
     Attributes:
-        is_open: whether there is a link.
-        round_trip_ms: of its path.
-        last_error: why there is none.
+        is_open: whether a link exists.
+        round_trip_ms: the round-trip time of the link's current path.
+        last_error: why there is no link.
     """
 
     is_open: bool
@@ -67,29 +66,29 @@ class LinkState(NamedTuple):
 
 @dataclass(eq=False)
 class _Link:
-    """One connection.
+    """One established connection to a peer, with its usage state.
 
     Attributes:
-        of: who is at the other end.
-        used_s: when a question last began or ended.
-        under_way: questions in both directions.
-        writer: for `tell`.
+        of: the peer and the connection.
+        used_s: when a request last started or finished.
+        in_flight: the number of requests in flight, in both directions.
+        writer: the outgoing stream for `tell`.
     """
 
     of: Greeted
     used_s: float
-    under_way: int = 0
+    in_flight: int = 0
     writer: FrameWriter | None = None
 
 
 @dataclass(eq=False)
 class _Attempt:
-    """What is done to reach a peer.
+    """The state of the attempts to connect to a peer.
 
     Attributes:
-        settled: a link has come, or it is known that none will.
-        not_before_s: when dialling again makes sense.
-        last_error: why it failed.
+        settled: set when a link is up or the attempt has failed.
+        not_before_s: the earliest time for the next attempt.
+        last_error: why the last attempt failed.
     """
 
     pauses: Backoff = field(default_factory=lambda: Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random))
@@ -100,24 +99,25 @@ class _Attempt:
 
 
 class Links:
-    """All links of one socket.
+    """Manager of all direct links of one socket: dials peers, accepts connections, and sends and serves requests.
 
     Attributes:
-        counts: questions asked and answered, and what went wrong.
-        told: set it before `run` to take what others `tell`. An `RmbError` that it raises ends the link.
+        counts: counters of requests sent and answered, and of failures.
+        told: callback for frames that peers send with `tell`; set it before `run`. An `RmbError` from it closes the
+            link.
     """
 
     def __init__(
         self, socket: Socket, peers: Peers, tasks: asyncio.TaskGroup, *, keep: Sequence[int] = (), only: bool = False
     ) -> None:
-        """Dial and be dialled.
+        """Create the manager. Call `run` to accept connections.
 
         Args:
-            socket: where.
-            peers: who has which key.
-            tasks: owner of what runs.
-            keep: peers who are dialled without being asked anything, because they may have questions.
-            only: there are no relays, so each question waits for a link that is being made.
+            socket: the QUIC socket for dialling and listening.
+            peers: the directory of peers' keys and addresses.
+            tasks: the task group for background tasks.
+            keep: peers to stay connected to even without outgoing requests, because they may send requests.
+            only: there are no relays, so every request waits for a link that is being opened.
         """
         self._socket = socket
         self._peers = peers
@@ -134,28 +134,28 @@ class Links:
         self.counts: Counter[str] = self._answering.counts
 
     def on_request(self, prefix: str, handler: Handler) -> None:
-        """Hand questions to `handler` whose command begins with `prefix`; of several prefixes the longest counts."""
+        """Register `handler` for commands that start with `prefix`. The longest matching prefix wins."""
         self._answering.on_request(prefix, handler)
 
     async def run(self) -> None:
-        """Take those who dial us, and look after the links, until cancelled."""
-        self._tasks.create_task(self._look_after())
+        """Accept incoming connections and maintain the links, until cancelled."""
+        self._tasks.create_task(self._maintain())
         async for incoming in self._socket.incoming():
             self._tasks.create_task(self._welcome(incoming))
 
     def is_open(self, peer: int) -> bool:
-        """Whether there is a link to a peer."""
+        """Return whether a direct link to the peer is open."""
         return peer in self._current
 
     def close(self, peer: int) -> None:
-        """End all links to a peer."""
+        """Close all links to a peer."""
         self._current.pop(peer, None)
         for link in self._all:
             if link.of.peer == peer:
                 link.of.connection.close()
 
     def close_unless(self, is_valid: Callable[[int, bytes], bool]) -> None:
-        """Close each link whose peer and link key fail the test."""
+        """Close each link for which `is_valid(peer, link key)` is false."""
         for link in self._all:
             if not is_valid(link.of.peer, link.of.connection.key):
                 if self._current.get(link.of.peer) is link:
@@ -163,29 +163,29 @@ class Links:
                 link.of.connection.close()
 
     def state(self, peer: int) -> LinkState:
-        """How a peer is reached now."""
+        """Return the current state of the direct link to a peer."""
         link = self._current.get(peer)
         if link is not None:
             return LinkState(True, link.of.connection.round_trip_ms())
         attempt = self._attempts.get(peer)
         return LinkState(False, last_error="" if attempt is None else attempt.last_error)
 
-    # --- asking -------------------------------------------------------------------------------------------------------
+    # --- outgoing requests --------------------------------------------------------------------------------------------
 
     async def ask(self, peer: int, command: str, payload: bytes = b"", timeout_s: float = 30) -> bytes:
-        """Ask a peer over its link, which is made when there is none.
+        """Send a request to a peer and return the response payload. Open a direct link first if there is none.
 
         Raises:
-            NoDirectLink: there is none, or it broke: ask through relays.
-            ErrorAnswer: the other side answered with an error.
-            NoAnswer: nothing came in time.
+            NoDirectLink: there is no link, or it broke; retry through relays.
+            ErrorAnswer: the peer responded with an error.
+            NoAnswer: the request timed out.
         """
-        question = Question(command, payload).to_bytes()
-        if len(question) > QUESTION_BYTES_MAX:
-            raise NoDirectLink(f"a question of {len(question)} bytes is too large for a direct link")
+        request = Question(command, payload).to_bytes()
+        if len(request) > QUESTION_BYTES_MAX:
+            raise NoDirectLink(f"a request of {len(request)} bytes is too large for a direct link")
         try:
             async with asyncio.timeout(timeout_s):
-                reply = await self._ask(await self._link(peer), question)
+                reply = await self._ask(await self._link(peer), request)
         except TimeoutError:
             raise NoAnswerInTime(peer, timeout_s) from None
         self.counts["asked"] += 1
@@ -194,16 +194,16 @@ class Links:
         return reply.payload
 
     async def ask_key(self, key: bytes, command: str, payload: bytes = b"", timeout_s: float = 30) -> bytes:
-        """As `ask`, for a peer who is known by its public key."""
+        """Send a request to the peer with this public key, and return the response payload. See `ask` for errors."""
         return await self.ask(peer_of_key(key), command, payload, timeout_s)
 
     async def tell(self, peer: int, frames: Sequence[bytes]) -> None:
-        """Send frames that nobody answers, far cheaper than questions. One call at a time for each peer.
+        """Send one-way frames to a peer, which is much cheaper than requests. Only one call per peer at a time.
 
-        Only a question shows that a link has died, and keeps it from being closed as unused.
+        Only requests detect a dead link and keep a link from being closed as idle.
 
         Raises:
-            NoDirectLink: there is none, or it broke.
+            NoDirectLink: there is no link, or it broke.
         """
         link = self._current.get(peer)
         if link is None:
@@ -212,10 +212,10 @@ class Links:
             link.writer = await link.of.connection.open_frames()
         await link.writer.write(frames)
 
-    async def _ask(self, link: _Link, question: bytes) -> Reply:
+    async def _ask(self, link: _Link, request: bytes) -> Reply:
         self._begin(link)
         try:
-            return await link.of.connection.ask(question)
+            return await link.of.connection.ask(request)
         finally:
             self._end(link)
 
@@ -226,20 +226,20 @@ class Links:
             if attempt.last_error and not self._only:
                 raise NoDirectLink(attempt.last_error)
             try:
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(LINK_TIMEOUT_S):
                     await attempt.settled.wait()
             except TimeoutError:
-                attempt.last_error = f"a direct link to {peer_name(peer)} is still being made"
+                attempt.last_error = f"a direct link to {peer_name(peer)} is still being opened"
                 raise NoDirectLink(attempt.last_error) from None
             link = self._current.get(peer)
             if link is None:
                 raise NoDirectLink(attempt.last_error or f"the direct link to {peer_name(peer)} was closed")
         return link
 
-    # --- making links -------------------------------------------------------------------------------------------------
+    # --- opening links ------------------------------------------------------------------------------------------------
 
     def reach(self, peer: int, address: Address | None = None) -> _Attempt:
-        """Begin to dial a peer, unless that is under way or has just failed."""
+        """Start dialling a peer in the background, unless it is connected, being dialled or in backoff."""
         attempt = self._attempts.setdefault(peer, _Attempt())
         if not attempt.is_running and peer not in self._current and self._clock() >= attempt.not_before_s:
             attempt.is_running = True
@@ -251,14 +251,14 @@ class Links:
         try:
             found = address or await self._peers.find(peer)
             try:
-                self._take(await self._greeter.dial(peer, found))
+                self._register(await self._greeter.dial(peer, found))
             except NoDirectLink:
                 if address is not None or not await self._peers.call_back(peer):
                     raise
                 async with asyncio.timeout(DIAL_S):
                     await attempt.settled.wait()
         except (RmbError, TimeoutError) as error:
-            attempt.last_error = str(error) or f"{peer_name(peer)} cannot be dialled, and does not dial us"
+            attempt.last_error = str(error) or f"{peer_name(peer)} cannot be dialled, and did not connect back"
             attempt.not_before_s = self._clock() + attempt.pauses.next_s()
             self.counts["not reached"] += 1
             event(_LOG, logging.DEBUG, "no direct link", peer=peer_name(peer), reason=attempt.last_error)
@@ -272,32 +272,32 @@ class Links:
             if self._greetings + len(self._all) > LINKS_MAX:
                 await incoming.refuse()
             elif greeted := await self._greeter.welcome(incoming):
-                self._take(greeted)
+                self._register(greeted)
             else:
                 self.counts["strangers refused"] += 1
         except (NoDirectLink, BadFrame) as error:
-            event(_LOG, logging.DEBUG, "somebody who dialled was not taken", reason=str(error))
+            event(_LOG, logging.DEBUG, "rejected an incoming connection", reason=str(error))
         finally:
             self._greetings -= 1
 
-    def _take(self, greeted: Greeted) -> None:
-        """Use a connection from now on, unless there is a better one.
+    def _register(self, greeted: Greeted) -> None:
+        """Register a new connection, and make it the peer's current link unless the existing one is preferred.
 
-        When two dial each other at the same time, both keep the connection that the smaller key has dialled.
+        When two peers dial each other simultaneously, both keep the connection dialled by the smaller key.
         """
         peer = greeted.peer
         old = self._current.get(peer)
         if old is not None and old.of.instance != greeted.instance:
-            old.of.connection.close("your program was started anew")
+            old.of.connection.close("replaced by a connection from the restarted peer")
             old = None
         link = _Link(greeted, self._clock())
-        ours_counts = self._socket.key < greeted.connection.key
-        if old is None or greeted.dialled == ours_counts or old.of.dialled == greeted.dialled:
+        prefers_outgoing = self._socket.key < greeted.connection.key
+        if old is None or greeted.dialled == prefers_outgoing or old.of.dialled == greeted.dialled:
             self._current[peer] = link
         self._all.add(link)
         self._tasks.create_task(self._serve(link))
         if self.told is not None:
-            self._tasks.create_task(self._hear(link, self.told))
+            self._tasks.create_task(self._read_frames(link, self.told))
         attempt = self._attempts.get(peer)
         if attempt is not None:
             attempt.pauses.reset()
@@ -305,19 +305,19 @@ class Links:
             attempt.settled.set()
         event(_LOG, logging.INFO, "direct link", peer=peer_name(peer), dialled=greeted.dialled)
 
-    # --- what runs on them --------------------------------------------------------------------------------------------
+    # --- serving links ------------------------------------------------------------------------------------------------
 
     async def _serve(self, link: _Link) -> None:
-        """Answer what comes over a link, until it ends. Questions are read one by one, so handlers begin in order."""
+        """Serve requests on a link until it closes. Requests are read one by one, so handlers start in order."""
         answering: set[asyncio.Task[None]] = set()
         try:
             while True:
                 stream = await link.of.connection.next_question()
                 try:
-                    question = await stream.read()
+                    request = await stream.read()
                 except NoDirectLink:
-                    continue  # the asker has given up
-                task = self._tasks.create_task(self._answer(link, stream, question))
+                    continue  # the caller gave up
+                task = self._tasks.create_task(self._answer(link, stream, request))
                 answering.add(task)
                 task.add_done_callback(answering.discard)
         except NoDirectLink as error:
@@ -330,21 +330,21 @@ class Links:
             for task in answering:
                 task.cancel()
 
-    async def _hear(self, link: _Link, told: Callable[[int, bytes], None]) -> None:
+    async def _read_frames(self, link: _Link, told: Callable[[int, bytes], None]) -> None:
         with suppress(RmbError):
             async for frame in link.of.connection.frames():
                 told(link.of.peer, frame)
         link.of.connection.close()
 
-    async def _answer(self, link: _Link, stream: Stream, question: bytes) -> None:
+    async def _answer(self, link: _Link, stream: Stream, request: bytes) -> None:
         self._begin(link)
         try:
-            await self._answering.answer(link.of.peer, stream, question)
+            await self._answering.answer(link.of.peer, stream, request)
         finally:
             self._end(link)
 
-    async def _look_after(self) -> None:
-        """Make links that are kept, close those that nobody uses, forget why others could not be made."""
+    async def _maintain(self) -> None:
+        """Periodically dial the peers in `keep`, close idle links, and discard old failed attempts."""
         while True:
             for peer in self._keep:
                 self.reach(peer)
@@ -352,7 +352,7 @@ class Links:
             now_s = self._clock()
             for link in self._all:
                 is_current = self._current.get(link.of.peer) is link
-                if not link.under_way and now_s - link.used_s > (IDLE_S if is_current else LOOK_EVERY_S):
+                if not link.in_flight and now_s - link.used_s > (IDLE_S if is_current else LOOK_EVERY_S):
                     link.of.connection.close()
             old_s = now_s - IDLE_S
             for peer in [
@@ -361,9 +361,13 @@ class Links:
                 del self._attempts[peer]
 
     def _begin(self, link: _Link) -> None:
-        link.under_way += 1
+        link.in_flight += 1
         link.used_s = self._clock()
 
     def _end(self, link: _Link) -> None:
-        link.under_way -= 1
+        link.in_flight -= 1
         link.used_s = self._clock()
+
+
+PATIENCE_S = LINK_TIMEOUT_S
+"""Deprecated alias of `LINK_TIMEOUT_S`."""

@@ -1,5 +1,6 @@
 """`backup` and `restore` by those who type them wrongly: one line that says what to do, and nothing is touched."""
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -12,16 +13,16 @@ from tests.support.processes import run_here
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
-        (("backup", "{x}/file", "--data", "{x}/none"), "there is no store in {x}/none"),
-        (("backup", "{x}/file", "--data", "{x}"), "there is no store in {x}"),
+        (("backup", "{x}/file", "--data", "{x}/none"), "no Redis data in {x}/none"),
+        (("backup", "{x}/file", "--data", "{x}"), "no Redis data in {x}"),
         (("restore", "{x}/none", "--data", "{x}/new"), "cannot use {x}/none: No such file"),
         (("restore", "{x}/text", "--data", "{x}/new/data"), "{x}/text is no backup"),
         (("backup", "{x}/none/file", "--redis", "{store}"), "cannot use {x}/none/file: No such file"),
         (("restore", "{x}/text", "--data", "{x}"), "{x}/text is no backup"),
         (("backup", "{x}/text", "--redis", "{store}"), "{x}/text: it exists and is not a backup"),
         (("backup", "-", "--redis", "{store}"), "cannot write to standard output"),
-        (("backup", "{x}/file", "--redis", "redis://127.0.0.1:1"), "the store cannot be used: "),
-        (("backup", "{x}/file", "--redis", "http://x"), "the store cannot be used: "),
+        (("backup", "{x}/file", "--redis", "redis://127.0.0.1:{closed}"), "cannot use Redis: "),
+        (("backup", "{x}/file", "--redis", "http://x"), "cannot use Redis: "),
     ],
 )
 @pytest.mark.parametrize("program", [peer, relay], ids=["gateway", "relay"])
@@ -30,8 +31,10 @@ async def test_mistakes(
 ) -> None:
     """Of folder, file and store."""
     (tmp_path / "text").write_text("no backup")
-    places = {"x": str(tmp_path), "store": store_of_worker}
-    ended = await run_here(program, *(word.format(**places) for word in words))
+    with socket.socket() as closed:  # bound but not listening, so connections are refused
+        closed.bind(("127.0.0.1", 0))
+        places = {"x": str(tmp_path), "store": store_of_worker, "closed": closed.getsockname()[1]}
+        ended = await run_here(program, *(word.format(**places) for word in words))
     assert ended.code == 1
     assert reason.format(**places) in ended.err
     assert ended.err.count("\n") == 1

@@ -1,4 +1,4 @@
-"""Commands that speak to a running member through its socket."""
+"""Subcommands that control a running member through its Unix socket: `send`, `tail`, `status` and `members`."""
 
 import os
 import socket
@@ -20,22 +20,22 @@ from rmb_peer.runtime.unix_socket import socket_address
 READ_BYTES = 1 << 16
 OPEN_MAX = 1000
 ASK_S = 0.1
-PATIENCE_S = 30.0
-"""So long a command waits for an answer, or for a change."""
+TIMEOUT_S = 30.0
+"""How long a command waits for a response, or for a membership change to take effect."""
 
 
 class NoAnswer(Exception):
-    """The member does not run, has stopped or says nothing."""
+    """The member is not running, has stopped, or does not respond."""
 
 
 class Talk:
-    """A connection to the member's socket."""
+    """A blocking connection to a member's Unix socket."""
 
-    def __init__(self, settings: Settings, timeout_s: float | None = PATIENCE_S) -> None:
-        """Connect.
+    def __init__(self, settings: Settings, timeout_s: float | None = TIMEOUT_S) -> None:
+        """Connect to the member's socket.
 
         Raises:
-            NoAnswer: the member does not run.
+            NoAnswer: the member is not running.
         """
         self._name = settings.name
         self.socket = socket.socket(socket.AF_UNIX)
@@ -45,7 +45,7 @@ class Talk:
         except OSError as error:
             self.socket.close()
             raise NoAnswer(
-                f"the member {settings.name} does not run here ({settings.socket}: {error.strerror or error}); "
+                f"the member {settings.name} is not running here ({settings.socket}: {error.strerror or error}); "
                 f"start it with `px {settings.file}`"
             ) from None
         self.socket.settimeout(timeout_s)
@@ -59,17 +59,17 @@ class Talk:
         self.socket.close()
 
     def ask_all(self, questions: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """One answer for each; so few that they fit into the socket.
+        """Send pipelined requests and return one response for each. The batch must fit into the socket buffer.
 
         Raises:
-            NoAnswer: not all have come.
-            ValueError: the member says that one is wrong.
+            NoAnswer: the member stopped or timed out.
+            ValueError: the member rejected a request.
         """
         try:
             self.socket.sendall(b"".join(map(json_line, questions)))
             answers: list[dict[str, Any]] = [orjson.loads(self.answers.readline()) for _ in questions]
         except TimeoutError:
-            raise NoAnswer(f"the member {self._name} does not answer") from None
+            raise NoAnswer(f"the member {self._name} does not respond") from None
         except (OSError, orjson.JSONDecodeError):
             raise NoAnswer(f"the member {self._name} has stopped") from None
         for answer in answers:
@@ -78,12 +78,12 @@ class Talk:
         return answers
 
     def ask(self, **question: Any) -> dict[str, Any]:
-        """See `ask_all`."""
+        """Send one request, given as keyword arguments, and return the response."""
         return self.ask_all([question])[0]
 
 
 def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
-    """The lines of standard input, as many at a time as are there."""
+    """Yield the lines of standard input in batches, as they become available."""
     splitter, chunk = LineSplitter(bytes_max), b"begin"
     while chunk and sys.stdin is not None:
         chunk = os.read(sys.stdin.fileno(), READ_BYTES)
@@ -91,11 +91,11 @@ def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
 
 
 def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
-    """Hand in lines and print their numbers in order. Returns the exit code."""
+    """Submit lines and print their message numbers in order. Return the exit code."""
     client, seq, count = token_hex(16), 1, 0
     with Talk(settings, None) as talk:
         if not talk.ask(status=True)["majority"]:
-            print("px: waits for a majority; `px status` says who is missing", file=sys.stderr)
+            print("px: waiting for a majority; `px status` lists the missing members", file=sys.stderr)
         for lines in portions:
             fitting = []
             for line in lines:
@@ -105,7 +105,7 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
                     seq += 1
                 else:
                     print(
-                        f"px: line {count} is left out: a message may have {settings.message_bytes_max} bytes",
+                        f"px: line {count} was skipped: a message may have at most {settings.message_bytes_max} bytes",
                         file=sys.stderr,
                     )
             for begin in range(0, len(fitting), OPEN_MAX):
@@ -114,23 +114,23 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
 
 
 def _numbers(talk: Talk, messages: list[dict[str, Any]]) -> list[int]:
-    """Handing all in again does no harm: each counts once."""
+    """Submit messages until all are committed, and return their numbers. The cluster deduplicates the retries."""
     while True:
         try:
             answers = talk.ask_all(messages)
         except NoAnswer as error:
             raise NoAnswer(
-                f"{error}: lines without a number may be in the order or not; `px tail` shows them"
+                f"{error}: lines without a number may or may not be committed; `px tail` shows them"
             ) from None
         if all("number" in answer for answer in answers):
             return sorted(answer["number"] or 0 for answer in answers)
         if any(answer.get("expected", messages[0]["seq"]) < messages[0]["seq"] for answer in answers):
-            raise NoAnswer("the cluster has forgotten this sender; hand in the lines without a number again")
+            raise NoAnswer("the cluster has evicted this client's session; resubmit the lines that got no number")
         time.sleep(ASK_S)
 
 
 def tail(settings: Settings, first: int) -> int:
-    """Print messages until interrupted.
+    """Print committed messages from number `first` on, until interrupted.
 
     Raises:
         NoAnswer: the member has stopped.
@@ -144,7 +144,7 @@ def tail(settings: Settings, first: int) -> int:
 
 
 def status(settings: Settings, *, as_json: bool) -> int:
-    """Print how the member is doing. Returns 1 when it reaches no majority."""
+    """Print the member's status. Return the exit code: 1 if the member has no quorum, otherwise 0."""
     with Talk(settings) as talk:
         answer = talk.ask(status=True)
     print(orjson.dumps(answer).decode() if as_json else "\n".join(describe(answer)))
@@ -152,7 +152,7 @@ def status(settings: Settings, *, as_json: bool) -> int:
 
 
 def confirmed_number(settings: Settings) -> int | None:
-    """The last number that was confirmed anywhere; None if the member does not run or reaches no majority."""
+    """Return the cluster's last committed message number; None if the member is not running or has no quorum."""
     with suppress(NoAnswer), Talk(settings) as talk:
         if talk.ask(status=True)["majority"]:
             return int(talk.ask(read=True)["number"])
@@ -160,27 +160,27 @@ def confirmed_number(settings: Settings) -> int | None:
 
 
 def found(settings: Settings, without: list[str]) -> int:
-    """Found the cluster although these members are missing. Returns the exit code."""
+    """Bootstrap the cluster without waiting for the members in `without`. Return the exit code."""
     with Talk(settings) as talk:
         talk.ask(found_without=without)
-        return _wait_for_voters(talk, bool, "`px status` says who else is missing")
+        return _wait_for_voters(talk, bool, "`px status` lists the other missing members")
 
 
 def members(settings: Settings, removed: list[str] | None, added: list[str]) -> int:
-    """Change who votes, and wait until it is so; None removes all that are not added. Returns the exit code."""
+    """Change the voters, wait for the change, and return the exit code. If `removed` is None, `added` replaces all."""
     with Talk(settings) as talk:
         state = talk.ask(status=True)
         if not state["voters"]:
-            raise ValueError("the cluster is not founded yet: `px status` says who is missing")
+            raise ValueError("the cluster is not bootstrapped yet: `px status` lists the missing members")
         removed = state["voters"] if removed is None else removed
         for name in removed:
             if name not in state["voters"]:
-                raise ValueError(f"{name} does not vote; these do: {', '.join(state['voters'])}")
+                raise ValueError(f"{name} is not a voter; the voters are: {', '.join(state['voters'])}")
         wanted = sorted(set(state["voters"]).difference(removed).union(added))
-        hint = "new voters and a majority have to be there and catch up first; run the same command again later"
+        hint = "new voters and a majority must be connected and caught up first; run the same command again later"
         if state["changes_need_majority"]:
             print("px: a majority of the voters has to run this command", file=sys.stderr)
-            hint = "this member keeps asking for it until the voters change, or it is stopped"
+            hint = "this member repeats the request until the voters change or it is stopped"
 
         def is_done(voters: list[str]) -> bool:
             if sorted(voters) != wanted:
@@ -191,7 +191,7 @@ def members(settings: Settings, removed: list[str] | None, added: list[str]) -> 
 
 
 def _wait_for_voters(talk: Talk, is_done: Callable[[list[str]], bool], hint: str) -> int:
-    for _ in range(int(PATIENCE_S / ASK_S)):
+    for _ in range(int(TIMEOUT_S / ASK_S)):
         if is_done(voters := talk.ask(status=True)["voters"]):
             print(f"{', '.join(voters)} vote")
             return 0
@@ -201,28 +201,32 @@ def _wait_for_voters(talk: Talk, is_done: Callable[[list[str]], bool], hint: str
 
 
 def describe(answer: dict[str, Any]) -> list[str]:
-    """The status in sentences."""
+    """Format a status response as lines of human-readable text."""
     lines = [f"{answer['member']} knows {answer['number']} messages (fingerprint {answer['digest'][:8]})"]
     if answer["voters"] is None:
-        lines.append("the cluster is not founded yet: that needs every member once")
-        lines.append("to begin a new one without a member: px members CONFIG.json found --without NAME")
+        lines.append("the cluster is not bootstrapped yet: all members must be connected once")
+        lines.append("to bootstrap it without a member: px members CONFIG.json found --without NAME")
     elif not answer["majority"]:
-        lines.append("no majority can be reached: nothing is agreed until more members are back")
+        lines.append("no majority can be reached: nothing is committed until more members are back")
         if not any("certificate" in why for why in answer["not_connected"].values()):
             lines.append(
-                "if their disks are lost: stop the survivor that knows most messages, and run `px recover` there"
+                "if their disks are lost: stop the survivor with the most messages, and run `px recover` there"
             )
     else:
         lines.append(f"{answer['leader'] or 'nobody'} leads; {', '.join(answer['voters'])} vote")
         if not answer["votes"]:
-            lines.append(f"{answer['member']} follows without a vote")
+            lines.append(f"{answer['member']} is a non-voting member")
     if answer["recovered"]:
         lines.append(f"the cluster {answer['cluster']} was recovered after number {answer['recovered']['number']}")
     if answer["disk_full"]:
-        lines.append(f"the disk of {answer['member']} is full: it accepts nothing until there is room")
+        lines.append(f"the disk of {answer['member']} is full: it accepts nothing until space is freed")
     lines += [f"{name} has lost its disk; a majority lets it vote again" for name in answer["lost_disks"]]
     lines += [f"{name} is {behind} batches behind" for name, behind in answer["slots_behind"].items() if behind]
     lines += [f"{name} is not connected: {why}" for name, why in answer["not_connected"].items()]
     lines += [f"{name} answers pings within {ms} ms" for name, ms in answer["guests_ms"].items()]
     lines += [f"rejected {n} messages from {name}; see the log" for name, n in answer.get("rejected", {}).items()]
     return [*lines, *map(printable, answer["warnings"])]
+
+
+PATIENCE_S = TIMEOUT_S
+"""Deprecated alias of `TIMEOUT_S`."""

@@ -1,4 +1,4 @@
-"""`px dev`: three members on this machine, one killed on the way."""
+"""`px dev`: a failover demo that runs three members on this machine and kills the leader."""
 
 import socket
 import subprocess
@@ -15,11 +15,11 @@ from rmb_peer.px.commands.control import NoAnswer, Talk
 from rmb_peer.px.settings import read_settings
 
 NAMES = ("alpha", "beta", "gamma")
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 class Trial:
-    """Three processes and their files, which go at the end."""
+    """A local demo cluster of three member processes, with their files in a temporary directory."""
 
     def __init__(self, folder: Path, **log: object) -> None:
         members = [f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, _free_ports(len(NAMES)), strict=True)]
@@ -28,7 +28,7 @@ class Trial:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, *flags: str) -> None:
-        """Start a member; its output is added to what it has printed before."""
+        """Start a member process. Its output is appended to that of its earlier runs."""
         with (self.folder / f"{name}.out").open("ab") as out, (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(  # noqa: S603 - this program
                 [sys.executable, "-P", "-m", "rmb_peer.px", str(self.config(name)), *flags],
@@ -38,28 +38,28 @@ class Trial:
             )
 
     def config(self, name: str) -> Path:
-        """The configuration file of a member."""
+        """Return the path of a member's configuration file."""
         return self.folder / f"{name}.json"
 
     def type(self, name: str, line: str) -> None:
-        """Give a line to a member."""
+        """Write a line to a member's standard input."""
         pipe = self.processes[name].stdin
         assert pipe is not None
         pipe.write(line.encode() + b"\n")
         pipe.flush()
 
     def output(self, name: str) -> list[str]:
-        """What a member has printed."""
+        """Return the lines that a member has printed."""
         return (self.folder / f"{name}.out").read_text().splitlines()
 
     def status(self, name: str) -> dict[str, Any]:
-        """How a member is doing; empty if it does not answer."""
+        """Return a member's status, or an empty dict if the member does not respond."""
         with suppress(NoAnswer), Talk(read_settings(self.config(name))) as talk:
             return talk.ask(status=True)
         return {}
 
     def leader(self) -> str | None:
-        """Who leads, as the first member says that knows."""
+        """Return the leader's name as reported by the first member with a quorum, or None."""
         for name in self.processes:
             status = self.status(name)
             if status.get("majority") and status["voters"] and status["leader"]:
@@ -67,13 +67,13 @@ class Trial:
         return None
 
     def kill(self, name: str) -> None:
-        """End a member without a warning."""
+        """Kill a member with SIGKILL."""
         process = self.processes.pop(name)
         process.kill()
         process.communicate()
 
     def end(self) -> None:
-        """Stop all in order."""
+        """Shut all members down gracefully."""
         for process in self.processes.values():
             process.terminate()
         for process in self.processes.values():
@@ -82,7 +82,7 @@ class Trial:
 
 
 def show() -> int:
-    """Play it and say what happens. Returns the exit code."""
+    """Run the failover demo and print each step. Return the exit code."""
     with tempfile.TemporaryDirectory(prefix="px-") as folder:
         trial = Trial(Path(folder))
         try:
@@ -95,7 +95,7 @@ def show() -> int:
 
 
 def _play(trial: Trial) -> int:
-    print(f"Three members start on this machine: {', '.join(NAMES)}. Each gets lines of its own.")
+    print(f"Starting three members on this machine: {', '.join(NAMES)}. Each gets its own input lines.")
     for name in NAMES:
         trial.start(name)
     for round_ in (1, 2):
@@ -110,7 +110,7 @@ def _play(trial: Trial) -> int:
     begun_s = time.monotonic()
     for name in others:
         trial.type(name, f"{name} goes on without {leader}")
-    _wait(lambda: all(len(trial.output(name)) == 8 for name in others), "nobody goes on")
+    _wait(lambda: all(len(trial.output(name)) == 8 for name in others), "no new leader took over")
     print(f"After {time.monotonic() - begun_s:.1f} s the others have agreed on the next lines. {leader} comes back.")
     trial.start(leader)
     trial.type(leader, f"{leader} is back")
@@ -125,11 +125,11 @@ def _play(trial: Trial) -> int:
     return 0 if same else 1
 
 
-def _wait(done: Callable[[], bool], trouble: str) -> None:
-    end_s = time.monotonic() + PATIENCE_S
+def _wait(done: Callable[[], bool], problem: str) -> None:
+    end_s = time.monotonic() + TIMEOUT_S
     while not done():
         if time.monotonic() > end_s:
-            raise TimeoutError(f"{trouble} after {PATIENCE_S:.0f} s")
+            raise TimeoutError(f"{problem} after {TIMEOUT_S:.0f} s")
         time.sleep(0.02)
 
 
@@ -142,7 +142,7 @@ def _carrier() -> str:
 
 
 def _free_ports(count: int) -> list[int]:
-    """Ports that nobody uses, neither for TCP nor for UDP."""
+    """Return `count` loopback ports that are free for both TCP and UDP."""
     ports: list[int] = []
     while len(ports) < count:
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
@@ -155,3 +155,7 @@ def _free_ports(count: int) -> list[int]:
             if port not in ports:
                 ports.append(port)
     return ports
+
+
+PATIENCE_S = TIMEOUT_S
+"""Deprecated alias of `TIMEOUT_S`."""

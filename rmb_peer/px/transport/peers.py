@@ -1,9 +1,10 @@
-"""Connections to the other members. Each member dials every other one, so each pair has two lines, both two-way.
+"""Connections to the other members. Each member dials every other one, so each pair has two bidirectional connections.
 
-The line that the lower name has dialled carries the agreement, the other one old entries and snapshots, which so delay
-no vote. One line is enough: a member that nobody can dial takes part, too.
+The connection dialled by the lower name carries consensus messages. The other carries catch-up entries and snapshots,
+so that they delay no vote. One connection is enough, so a member that cannot be dialled can still participate.
 
-Who lacks much dials a spare line over TCP for a while: by QUIC old entries cost their sender twice the processor time.
+A member that is far behind temporarily dials a spare TCP connection, because catch-up over QUIC costs the sender twice
+the CPU time.
 """
 
 import asyncio
@@ -27,8 +28,8 @@ from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.messages import Chosen, Message
 from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.core.validation import is_name
-from rmb_peer.px.preflight import address_problem
 from rmb_peer.px.settings import Peer, Settings
+from rmb_peer.px.transport.bind_check import address_problem
 from rmb_peer.px.transport.connection import CONSUMED_BYTES, Connection
 from rmb_peer.px.transport.handshake import Hellos, frame
 from rmb_peer.px.transport.legacy_nodes import Guests
@@ -41,28 +42,28 @@ from rmb_peer.runtime.printable import printable
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3
 SPARE_AGAIN_S = 60.0
-"""After so long a spare line is tried again where TCP did not get through."""
+"""Delay before retrying a spare TCP connection for catch-up after it has failed."""
 
 IN_FLIGHT_BYTES_MAX = 32 << 20
 OLD_IN_FLIGHT_BYTES_MAX = 8 << 20
-"""What a member has not read yet. More is dropped: the core repeats what matters."""
+"""Limit on unacknowledged catch-up bytes per connection. Further messages are dropped; the core retransmits."""
 
 LINES_MAX = 4
-"""Connections of one member: one in each direction and a spare one in each. A further one replaces the oldest."""
+"""Maximum connections per member: a regular and a spare one in each direction. A further one replaces the oldest."""
 
 REASON_CHARS_MAX = 300
 REFUSAL_LOG_S = 1.0
 
-_TROUBLES = (OSError, EOFError, DecodeError, Malformed, NotProven)
+_CONNECTION_ERRORS = (OSError, EOFError, DecodeError, Malformed, NotProven)
 _log = get_logger("px")
 
 
 class Links:
-    """All connections of one member.
+    """Manager of a member's connections to all its peers.
 
     Attributes:
-        card: what this member says about itself.
-        certificates: those that others have shown last, by name.
+        card: the identity that this member presents in the handshake.
+        certificates: the last certificate that each peer presented, by name.
         rejected: the number of rejected messages, by the sender's name.
         trusts: see `Admission.trusts`.
     """
@@ -70,7 +71,7 @@ class Links:
     def __init__(
         self, settings: Settings, card: pb.Card, tell: Callable[[ev.Event], None], join: Callable[[str], None]
     ) -> None:
-        """`tell` reaches the core; `join` hears the first cluster id that comes, and writes it on the card."""
+        """Load the credentials. `tell` passes events to the core; `join` must store the first cluster id in `card`."""
         self.card = card
         self._settings = settings
         self.hellos = Hellos(settings, card)
@@ -83,9 +84,9 @@ class Links:
         self._carriers = make_carriers(settings)
         self._tell = tell
         self._join = join
-        self._lines: dict[str, list[Connection]] = {}
+        self._connections: dict[str, list[Connection]] = {}
         self._encoded: tuple[Message | None, bytes] = (None, b"")
-        self._unproven = 0
+        self._unauthenticated = 0
         self._refusal, self._refusal_due_s = "", 0.0
         self._peers_changed = asyncio.Event()
         self._back: dict[str, asyncio.Event] = {}
@@ -95,31 +96,31 @@ class Links:
         self._why_not: dict[str, str] = {}
 
     def send(self, member: str, message: Message) -> None:
-        """Send to a member; nothing happens when there is no connection, or when it reads too slowly."""
-        lines = self._lines.get(member)
+        """Send a message to a member. Drop it if the member is not connected or has too much unacknowledged data."""
+        lines = self._connections.get(member)
         if lines:
             old = type(message) in (Chosen, Snapshot)
             line, limit = (lines[-1], OLD_IN_FLIGHT_BYTES_MAX) if old else (lines[0], IN_FLIGHT_BYTES_MAX)
             if line.sent - line.consumed < limit:
-                if message is not self._encoded[0]:  # the same message often goes to everybody
+                if message is not self._encoded[0]:  # the same message often goes to all members
                     self._encoded = (message, frame(encode_message(message, self.card.cluster)))
                 line.send(self._encoded[1])
 
     def line_for_old(self, member: str) -> Connection | None:
-        """What carries old entries to a member now."""
-        return self._lines[member][-1] if member in self._lines else None
+        """Return the connection that carries catch-up data to a member, or None if the member is not connected."""
+        return self._connections[member][-1] if member in self._connections else None
 
     def is_fetching(self, member: str) -> bool:
-        """Whether old entries or a snapshot are still on their way to a member."""
+        """Return whether catch-up entries or a snapshot are still in flight to a member."""
         line = self.line_for_old(member)
         return line is not None and line.sent - line.consumed > 2 * CONSUMED_BYTES
 
     def carriers(self) -> dict[str, str]:
-        """What carries the agreement to each member that is connected."""
-        return {name_of(member): lines[0].stream.carrier for member, lines in self._lines.items()}
+        """Return the transport (`quic` or `tcp`) that carries consensus messages, for each connected member by name."""
+        return {name_of(member): lines[0].stream.carrier for member, lines in self._connections.items()}
 
     def why_not(self) -> dict[str, str]:
-        """Why each of the others is not."""
+        """Return, for each disconnected peer by name, the reason why it is not connected."""
         connected = self.carriers()
         return {name: self._why_not.get(name, "no answer yet") for name in self._peers if name not in connected}
 
@@ -131,24 +132,24 @@ class Links:
             event(_log, logging.WARNING, "rejected a message", member=name, kind=kind, reason=reason, total=total)
 
     def tick(self) -> None:
-        """To be called every second."""
-        for line in self._all_lines():
+        """Run the keepalive and timeout checks of all connections. Call this once per second."""
+        for line in self._all_connections():
             line.tick()
 
-    def _all_lines(self) -> list[Connection]:
-        return [line for lines in self._lines.values() for line in lines]
+    def _all_connections(self) -> list[Connection]:
+        return [line for lines in self._connections.values() for line in lines]
 
     def load(self, settings: Settings) -> None:
-        """Take over other certificates, roots and servers. Everybody proves anew who it is.
+        """Reload certificates, roots and servers, and close the affected connections so that peers authenticate again.
 
         Raises:
-            ValueError, OSError: a file cannot be used.
+            ValueError, OSError: a file is unreadable or invalid.
         """
         hellos = Hellos(settings, self.card)
         for carrier in self._carriers:
             carrier.load(settings)
         same, self.hellos = hellos.credentials.same_as(self.hellos.credentials), hellos
-        for line in self._all_lines():
+        for line in self._all_connections():
             if not same or self._peers.get(name_of(line.card.member)) not in settings.peers:
                 line.stream.close()
         self._peers.clear()
@@ -157,14 +158,17 @@ class Links:
             waiting.set()
 
     async def run(self) -> None:
-        """Listen, and keep a line to everybody.
+        """Accept connections, and maintain an outgoing connection to every peer, until cancelled.
 
         Raises:
-            OSError: the port cannot be used.
+            OSError: this member cannot listen on its address.
         """
         with ExitStack() as stack:
-            accept, keep = stack.enter_context(a_task_each(self._accept)), stack.enter_context(a_task_each(self._keep))
-            self._begin_spare = stack.enter_context(a_task_each(self._keep_spare))
+            accept, keep = (
+                stack.enter_context(a_task_each(self._accept)),
+                stack.enter_context(a_task_each(self._maintain)),
+            )
+            self._begin_spare = stack.enter_context(a_task_each(self._maintain_spare))
             try:
                 stack.callback(await self._carriers[0].listen(accept))
             except (OSError, UnicodeError) as error:
@@ -174,7 +178,7 @@ class Links:
                 try:
                     stack.callback(await carrier.listen(accept))
                 except OSError as error:
-                    event(_log, logging.WARNING, "cannot be dialled over TCP", reason=str(error))
+                    event(_log, logging.WARNING, "cannot listen on TCP", reason=str(error))
             while True:
                 for name in self._peers.keys() - self._back.keys():
                     self._back[name] = asyncio.Event()
@@ -182,9 +186,9 @@ class Links:
                 await self._peers_changed.wait()
                 self._peers_changed.clear()
 
-    # --- as dialler ---------------------------------------------------------------------------------------------------
+    # --- outgoing connections -----------------------------------------------------------------------------------------
 
-    async def _keep(self, name: str) -> None:
+    async def _maintain(self, name: str) -> None:
         backoff, back = Backoff(self._retry_s, 30.0, random.random), self._back[name]
         while name in self._peers:
             back.clear()
@@ -201,26 +205,26 @@ class Links:
                         backoff.reset()
                         back.clear()
                         self._why_not.pop(name, None)
-                        await self._hold(Connection(stream, card, first=self.card.member < card.member))
-            except _TROUBLES as error:
-                self._note(name, _reason(error) or "no answer")
+                        await self._run_connection(Connection(stream, card, first=self.card.member < card.member))
+            except _CONNECTION_ERRORS as error:
+                self._record_failure(name, _reason(error) or "no answer")
             with suppress(TimeoutError):
                 async with asyncio.timeout(backoff.next_s()):
                     await back.wait()
                     backoff.reset()
         del self._back[name]
 
-    async def _keep_spare(self, name: str) -> None:
+    async def _maintain_spare(self, name: str) -> None:
         if name in self._spares or name not in self._peers:
             return
         self._spares.add(name)
         try:
             with closing(await _attempt(self._carriers[-1], self._peers[name])) as stream:
                 card = await self.hellos.introduce(name, stream)
-                with suppress(*_TROUBLES):
-                    await self._hold(Connection(stream, card, first=False, spare=True))
-        except _TROUBLES as error:
-            event(_log, logging.INFO, "catches up over QUIC; TCP would be faster", member=name, reason=_reason(error))
+                with suppress(*_CONNECTION_ERRORS):
+                    await self._run_connection(Connection(stream, card, first=False, spare=True))
+        except _CONNECTION_ERRORS as error:
+            event(_log, logging.INFO, "catching up over QUIC; TCP would be faster", member=name, reason=_reason(error))
             await asyncio.sleep(SPARE_AGAIN_S)
         finally:
             self._spares.discard(name)
@@ -235,78 +239,78 @@ class Links:
                 raise
             (await _attempt(last, peer)).close()
             try:
-                stream = await _attempt(first, peer)  # the member is there, but may only just have come
+                stream = await _attempt(first, peer)  # the member is up, but may have only just started
             except TimeoutError:
-                event(_log, logging.WARNING, "QUIC does not get through; uses TCP", member=peer.name)
+                event(_log, logging.WARNING, "QUIC timed out; falling back to TCP", member=peer.name)
                 return await _attempt(last, peer)
         del self._failures[peer.name]
         return stream
 
-    def _note(self, name: str, reason: str) -> None:
+    def _record_failure(self, name: str, reason: str) -> None:
         if self._why_not.get(name) != reason and name not in self.carriers():
             self._why_not[name] = reason
             event(_log, logging.WARNING, "no connection", member=name, reason=reason)
 
-    # --- as server ----------------------------------------------------------------------------------------------------
+    # --- incoming connections -----------------------------------------------------------------------------------------
 
     async def _accept(self, stream: Stream) -> None:
         try:
             if stream.guest:
                 await self.guests.serve(stream.reader)
-            elif self._unproven < UNPROVEN_MAX:
+            elif self._unauthenticated < UNPROVEN_MAX:
                 await self._serve(stream)
         except NotProven as error:
             if self._refusal != _reason(error) and time.monotonic() >= self._refusal_due_s:
                 self._refusal, self._refusal_due_s = _reason(error), time.monotonic() + REFUSAL_LOG_S
-                event(_log, logging.WARNING, "refused a connection", reason=self._refusal)
-        except _TROUBLES as error:
+                event(_log, logging.WARNING, "rejected a connection", reason=self._refusal)
+        except _CONNECTION_ERRORS as error:
             event(_log, logging.DEBUG, "a connection ended", reason=_reason(error))
         finally:
             stream.close()
 
     async def _serve(self, stream: Stream) -> None:
-        self._unproven += 1
+        self._unauthenticated += 1
         try:
             card = await self.hellos.welcome(stream)
         finally:
-            self._unproven -= 1
+            self._unauthenticated -= 1
         name = name_of(card.member)
         if name in self._back:
-            self._back[name].set()  # who has just dialled us can be dialled
-        await self._hold(Connection(stream, card, first=card.member < self.card.member))
+            self._back[name].set()  # the member is up, so skip the backoff
+        await self._run_connection(Connection(stream, card, first=card.member < self.card.member))
 
-    # --- either -------------------------------------------------------------------------------------------------------
+    # --- both directions ----------------------------------------------------------------------------------------------
 
-    async def _hold(self, line: Connection) -> None:
-        """Messages come and go until the line breaks."""
+    async def _run_connection(self, line: Connection) -> None:
+        """Register an authenticated connection, and pass its messages to the core until it fails."""
         member, name = line.card.member, name_of(line.card.member)
         line.is_trusted = partial(self.trusts, member)
         self._close_replaced(line)
-        if member not in self._lines:
+        if member not in self._connections:
             event(_log, logging.INFO, "connected", member=name)
-        lines = self._lines.setdefault(member, [])
+        lines = self._connections.setdefault(member, [])
         lines.insert(0 if line.first else len(lines), line)
         lines.sort(key=lambda one: one.stream.carrier == "tcp")
         try:
             self._tell(ev.Linked(member, line.card.reader))
-            await line.read(partial(self._take, line, member))
+            await line.read(partial(self._on_message, line, member))
         except Malformed as error:
             self.note_rejected(member, "malformed", _reason(error))
             raise
         finally:
             lines.remove(line)
             if not lines:
-                del self._lines[member]
+                del self._connections[member]
                 self._tell(ev.Unlinked(member))
 
     def _close_replaced(self, new: Connection) -> None:
         """Close the connections to an earlier process of a member, and those above its limit."""
-        others = [line for line in self._all_lines() if name_of(line.card.member) == name_of(new.card.member)]
+        others = [line for line in self._all_connections() if name_of(line.card.member) == name_of(new.card.member)]
         for newer, other in enumerate(sorted(others, key=lambda line: -line.opened_s), 1):
             if newer >= LINES_MAX or (other.card.member, other.card.life) != (new.card.member, new.card.life):
                 other.stream.close()
 
-    def _take(self, line: Connection, member: str, data: memoryview) -> None:
+    def _on_message(self, line: Connection, member: str, data: memoryview) -> None:
         trusted = self.trusts(member)
         try:
             cluster, message = decode_message(data, trusted=trusted)
@@ -324,7 +328,11 @@ class Links:
             if not trusted:
                 return  # the id must come from a member that may also supply the log
             self._join(cluster)
-        if type(message) is Chosen and len(data) > CONSUMED_BYTES and self._lines[member][-1].stream.carrier != "tcp":
+        if (
+            type(message) is Chosen
+            and len(data) > CONSUMED_BYTES
+            and self._connections[member][-1].stream.carrier != "tcp"
+        ):
             self._begin_spare(name_of(member))
         self._tell(ev.Received(member, message))
 
