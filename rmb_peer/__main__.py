@@ -1,4 +1,4 @@
-"""`python -m rmb_peer` is `rmb-peer`."""
+"""Entry point of `python -m rmb_peer`, which is equivalent to `rmb-peer`."""
 
 import sys
 

@@ -1,1 +1,1 @@
-"""What every program here needs: log lines, event loop, signals, tasks, an LRU cache."""
+"""Process-level utilities shared by all programs: logging, event loop, signals, tasks, settings, an LRU cache."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 FAILED = 1
 INTERRUPTED, NO_READER = 130, 141
-"""Exit codes as shells expect: 128 and the number of SIGINT, or of SIGPIPE."""
+"""Shell convention for exit codes: 128 plus the number of SIGINT or SIGPIPE."""
 
 _NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _STDOUT = 1

@@ -1,7 +1,7 @@
-"""Parses text that people copy from a page, a chat or a word processor.
+"""Lenient parsing of text pasted from a web page, a chat or a word processor.
 
-Typographic quotes around a value, hard blanks around keys and values and the fences of Markdown come with it. They are
-read as what they stand for where the text cannot be parsed otherwise; what stands in ordinary quotes is never touched.
+If the text does not parse as it is, typographic quotes, non-breaking spaces and Markdown code fences are normalized and
+parsing is retried. Strings in ordinary quotes are never changed.
 """
 
 import re
@@ -21,12 +21,12 @@ _TOKEN = re.compile(
 
 
 def parse_copied(parse: Callable[[str], T], text: str, error: type[Exception] = ValueError) -> T:
-    """What `parse` makes of a text.
+    """Parse pasted text; on failure, retry with typographic quotes, special spaces and code fences normalized.
 
     Args:
-        parse: raises `error` for what it cannot read.
-        text: as it was copied.
-        error: is raised for the text as it is, if nothing helps.
+        parse: the parser.
+        text: the text as pasted.
+        error: the exception type that `parse` raises. If the retry fails too, the first error is raised.
     """
     try:
         return parse(text)
@@ -38,14 +38,14 @@ def parse_copied(parse: Callable[[str], T], text: str, error: type[Exception] = 
 
 
 def parse_toml(text: str) -> dict[str, Any]:
-    """The TOML document in a text.
+    """Parse a TOML document, tolerating copy-and-paste artifacts.
 
     Raises:
-        ValueError: it is not TOML; the text names the line.
+        ValueError: the TOML is invalid; the message names the line.
     """
     try:
         return parse_copied(tomllib.loads, text)
-    except ValueError as error:  # of tomllib, and of numbers and dates that Python cannot hold
+    except ValueError as error:  # from tomllib, or for a number or date that Python cannot represent
         raise ValueError(str(error)) from None
     except RecursionError:
         raise ValueError("it is nested too deeply") from None

@@ -1,11 +1,11 @@
-"""Keeps keys out of core dumps."""
+"""Suppression of core dumps, which would contain keys."""
 
 import resource
 
 
 def write_no_core_dumps() -> None:
-    """A crash of this process, and of those that it starts, leaves no copy of its memory on disk.
+    """Disable core dumps for this process and its children.
 
-    The hard limit stays: a program that we start can raise its own limit again, with `ulimit -S -c`.
+    Only the soft limit is lowered, so a child can enable them again with `ulimit -S -c`.
     """
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))

@@ -1,8 +1,8 @@
-"""Lengths of time as people read them."""
+"""Human-readable formatting of durations."""
 
 
 def span_text(seconds: float | None) -> str:
-    """A length of time for people: `850 ms`, `12 s`, `5 min`, `3 h`, `2 d`."""
+    """Format a duration as `850 ms`, `12 s`, `5 min`, `3 h` or `2 d`; return `-` for None."""
     if seconds is None:
         return "-"
     for limit, size, unit in ((1, 0.001, "ms"), (120, 1, "s"), (7200, 60, "min"), (172_800, 3600, "h")):

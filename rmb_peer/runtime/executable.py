@@ -1,4 +1,4 @@
-"""Why a file that exists cannot be started: the system's own error speaks of a missing file in most of these cases."""
+"""Diagnosis of why an existing file cannot be executed. The OS mostly reports a misleading "file not found"."""
 
 import os
 import shutil
@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 HEAD_BYTES = 4096
-"""How much of a file is looked at: Linux reads 256 bytes for the first line, macOS 512."""
+"""Bytes inspected at the start of a file. Linux reads 256 bytes of a shebang line, macOS 512."""
 
 _BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 _ELF = b"\x7fELF"
@@ -15,11 +15,11 @@ _ELF_MACHINE = slice(18, 20)
 
 
 def obstacle(name: str, search: str | None = None) -> str:
-    """What keeps a program from being started, as the end of a sentence; empty when nothing is known.
+    """Return the reason why a program cannot be executed, as a clause for an error message; empty if unknown.
 
     Args:
-        name: as on a command line; without a slash it is searched.
-        search: where, in the form of `PATH`; `None`: in ours.
+        name: the program as typed on a command line; looked up in `search` if it has no slash.
+        search: directories in the format of `PATH`; None for this process's `PATH`.
     """
     found = shutil.which(name, path=search) or shutil.which(name, os.F_OK, path=search)
     if found is None:
@@ -30,7 +30,7 @@ def obstacle(name: str, search: str | None = None) -> str:
         with Path(found).open("rb") as file:
             head = file.read(HEAD_BYTES)
     except OSError:
-        return ""  # it may be executed without being read
+        return ""  # a file can be executable without being readable
     if head.startswith(b"#!"):
         return _script_obstacle(head.split(b"\n", 1)[0][2:])
     if head.startswith(_BYTE_ORDER_MARKS):
@@ -44,7 +44,9 @@ def _script_obstacle(first_line: bytes) -> str:
     words = [os.fsdecode(word) for word in first_line.split()] or [""]
     interpreter = words[0]
     searched = words[-1] if len(words) == (2 if Path(interpreter).name == "env" else 1) else ""
-    if searched and first_line.endswith(b"\r"):  # behind an argument it is part of that, which some interpreters accept
+    if searched and first_line.endswith(
+        b"\r"
+    ):  # after an argument, the CR is part of it; some interpreters accept that
         return f"its lines end as on Windows, so {searched}\\r is looked for: save it with Unix line ends"
     if not interpreter:
         return "its first line names no interpreter behind #!"
@@ -56,7 +58,7 @@ def _script_obstacle(first_line: bytes) -> str:
 
 
 def _machine_obstacle(head: bytes) -> str:
-    """A program in the format of Linux: for another processor, or its loader is missing."""
+    """Return why an ELF binary cannot run here (wrong OS or processor, missing loader); empty if unknown."""
     try:
         with Path(sys.executable).open("rb") as file:
             ours = file.read(HEAD_BYTES)

@@ -11,7 +11,7 @@ _OF_ANOTHER_TIME = {9: "is not valid yet", 10: "has expired"}
 def why_unreachable(error: BaseException) -> str:
     """Describe a connection error; mention the local clock if a certificate is expired or not yet valid."""
     cause: BaseException | None = error
-    while cause is not None and not hasattr(cause, "verify_code"):  # aiohttp wraps it in a kind of its own without one
+    while cause is not None and not hasattr(cause, "verify_code"):  # aiohttp's wrapper exception has no `verify_code`
         cause = cause.__cause__
     if isinstance(cause, ssl.SSLCertVerificationError) and (wrong := _OF_ANOTHER_TIME.get(cause.verify_code)):
         now = datetime.fromtimestamp(time.time(), UTC)

@@ -1,10 +1,10 @@
-"""Modules, functions and classes under the names that they had before they moved: programs that use those keep working.
+"""Backward-compatible aliases for modules, functions and classes that were moved or renamed.
 
-`former_names.txt` is the list: a former name and today's on each line, with a colon between a module and what is in it.
-A name that is not listed is in the module that took the place of its own.
+Each line of `former_names.txt` has an old and a current name, as `module` or `module:attribute`. An attribute that is
+not listed is looked up in the module that replaced its old module.
 
-`rmb_peer/__init__.py` lets Python ask here for modules that it does not find. A module that is still there, and that
-some names have left, calls `keep_former_names`.
+`rmb_peer/__init__.py` installs the import hook for modules that no longer exist. A module that still exists but has
+lost some names calls `keep_former_names`.
 """
 
 import sys
@@ -17,7 +17,7 @@ from typing import Any
 
 
 def find_former(name: str) -> ModuleSpec | None:
-    """What the import system needs for a module that has another name today; `None` if there was none."""
+    """Return an import spec that aliases the old module name `name` to its replacement, or None if there is none."""
     places = _places()
     if name not in places:
         return None
@@ -32,14 +32,14 @@ def find_former(name: str) -> ModuleSpec | None:
 
 
 def keep_former_names(module: str) -> None:
-    """Let a module answer for the names that have left it, or that it never had."""
+    """Install a module-level `__getattr__` that resolves the module's moved or renamed attributes."""
     vars(sys.modules[module])["__getattr__"] = partial(_find, module)
 
 
 @cache
 def _places() -> dict[str, str]:
-    """Former names, and today's."""
-    from pkgutil import get_data  # others that import this module need none of it
+    """Return the mapping from old to current names in `former_names.txt`."""
+    from pkgutil import get_data  # imported lazily: most importers of this module never need it
 
     text = get_data(__package__, "former_names.txt")
     assert text is not None
@@ -47,7 +47,7 @@ def _places() -> dict[str, str]:
 
 
 def _find(module: str, name: str) -> Any:
-    """What was in a module under this name."""
+    """Resolve the old attribute `module.name` to the current object, or raise AttributeError."""
     places = _places()
     if (place := places.get(f"{module}:{name}")) is not None:
         from pkgutil import resolve_name
@@ -62,35 +62,35 @@ def _find(module: str, name: str) -> Any:
 
 
 def _names(module: str) -> list[str]:
-    """What a former module had."""
+    """Return the names that the alias of a moved module exports."""
     places, here = _places(), f"{module}:"
     listed = {former.removeprefix(here) for former in places if former.startswith(here)}
     return sorted(listed | {name for name in dir(import_module(places[module])) if not name.startswith("_")})
 
 
 def _warn(former: str, today: str) -> None:
-    """Name the new place. The warning shows the line that uses the former one: frames of the import do not count."""
+    """Emit a DeprecationWarning with the current name, attributed to the line that uses the old one."""
     warnings.warn(f"{former} is {today} now", DeprecationWarning, stacklevel=3)
 
 
 class _Loader:
-    """Loads a module that stands in for another."""
+    """An import loader that creates an alias module for a moved module."""
 
     def __init__(self, today: ModuleSpec) -> None:
         self._today = today
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """An ordinary one will do."""
+        """Return None, so that Python creates a default module object."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Hand out what is elsewhere."""
+        """Make the alias module forward attribute lookups, and emit a DeprecationWarning."""
         name = module.__name__
         keep_former_names(name)
         vars(module)["__dir__"] = partial(_names, name)
         _warn(name, self._today.name)
 
     def get_code(self, name: str) -> CodeType | None:
-        """What `python -m` runs."""
+        """Return the code of the replacement module, for `python -m`."""
         loader: Any = self._today.loader
         code: CodeType | None = loader.get_code(self._today.name)
         return code

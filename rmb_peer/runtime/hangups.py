@@ -1,4 +1,4 @@
-"""SIGHUP: it comes when a terminal is closed, and as the usual word for "read your settings again"."""
+"""Handling of SIGHUP, which means either "the terminal was closed" or "reload the configuration"."""
 
 import os
 import signal
@@ -9,26 +9,25 @@ _STDERR = 2
 
 
 class Terminal:
-    """The terminal that a program was started from, if any.
+    """A detector for the closing of the terminal from which the program was started.
 
-    Closing it sends SIGHUP, too: then a program in the foreground is to end, as its user expects, and not to reload.
+    Closing the terminal sends SIGHUP. A foreground program must then exit instead of reloading.
     """
 
     def __init__(self, fd: int = _STDERR) -> None:
-        """Look now whether there is one."""
         self._fd = fd
         self._was = os.isatty(fd)
 
     @property
     def gone(self) -> bool:
-        """Whether there was one and is none any more."""
+        """Whether the program was started on a terminal that has since been closed."""
         return self._was and not os.isatty(self._fd)
 
 
 def outlive_hangups() -> None:
-    """Outside an event loop: SIGHUP ends this process only when its terminal was closed.
+    """Ignore SIGHUP unless the terminal was closed. For use outside an event loop.
 
-    In a thread other than the main one this does nothing: signals do not arrive there.
+    Does nothing outside the main thread, or if a handler is already installed.
     """
     started_from = Terminal()
 
@@ -41,6 +40,6 @@ def outlive_hangups() -> None:
 
 
 def end_at_once(number: int) -> None:
-    """End this process by a signal, with its default effect."""
+    """Terminate this process with the default action of signal `number`."""
     signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)

@@ -1,8 +1,8 @@
-"""What a container expects of its first process.
+"""A minimal init process for containers.
 
-The kernel ignores signals to process 1 that have no handler, and makes it the parent of every orphan. So when a program
-of ours is started as process 1, as `docker run` without `--init` and Kubernetes do, it goes on as process 2, and
-process 1 only passes signals on and buries the dead.
+The kernel ignores unhandled signals to PID 1 and makes it the parent of every orphan. A program started as PID 1 (by
+Kubernetes, or `docker run` without `--init`) therefore forks and continues in the child, while PID 1 only forwards
+signals and reaps zombies.
 """
 
 import os
@@ -16,13 +16,13 @@ _STDIN = 0
 
 
 def leave_process_1() -> None:
-    """Go on in a child if this is the first process of a container. To be called before there are threads."""
+    """Fork and continue in the child if this process is PID 1. Call it before starting any thread."""
     if os.getpid() == 1:
         fork_below_init()
 
 
 def fork_below_init() -> None:
-    """Return in a child only; this process ends when the child does, with its exit code."""
+    """Fork and return only in the child. The parent acts as init and exits with the child's exit code."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {*_PASSED_ON, signal.SIGCHLD})
     child = os.fork()
     if child:
@@ -32,14 +32,14 @@ def fork_below_init() -> None:
 
 
 def _take_terminal() -> None:
-    """Become a process group of our own, in the foreground: then Ctrl-C does not come through process 1, too."""
+    """Start a new foreground process group, so that Ctrl-C does not arrive a second time through PID 1."""
     os.setpgid(0, 0)
     if os.isatty(_STDIN):
-        before = signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # the kernel stops who does this from the background
+        before = signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # tcsetpgrp would stop a background process
         try:
             os.tcsetpgrp(_STDIN, os.getpgrp())
         except OSError:
-            pass  # it is not the terminal of our session
+            pass  # not our controlling terminal
         finally:
             signal.signal(signal.SIGTTOU, before)
 
@@ -48,7 +48,7 @@ def _look_after(child: int) -> int:
     while True:
         number = signal.sigwait({*_PASSED_ON, signal.SIGCHLD})
         if number != signal.SIGCHLD:
-            os.kill(child, number)  # it is there at least as a zombie until we have waited for it
+            os.kill(child, number)  # the PID stays valid, at least as a zombie, until it is reaped
             continue
         while True:
             ended, status = os.waitpid(-1, os.WNOHANG)

@@ -14,7 +14,7 @@ PACKAGES = str(Path(__file__).parents[2])
 
 
 def with_own_packages(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return a copy in which a child imports the same code as this process, also from a checkout."""
+    """Return a copy of `environment` with which a child imports the same code as this process, even a checkout."""
     if PACKAGES in site.getsitepackages():  # found anyway; on PYTHONPATH it would shadow the standard library
         return dict(environment)
     return {**environment, "PYTHONPATH": os.pathsep.join(filter(None, [PACKAGES, environment.get("PYTHONPATH")]))}

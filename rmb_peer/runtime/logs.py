@@ -1,7 +1,7 @@
-"""Log lines: JSON in a pipe, readable on a terminal. Shared by gateway and relay.
+"""Structured logging for gateway and relay: JSON to a pipe, readable text to a terminal.
 
-An *event* is a short fixed text plus fields, so that a machine can group and a person can read. Payloads, secrets and
-tokens are never fields.
+An *event* is a short constant message plus fields, so that tools can group events. Payloads, secrets and tokens are
+never logged.
 """
 
 import logging
@@ -17,7 +17,7 @@ from rmb_peer.runtime.printable import printable
 
 LogFormat = Literal["auto", "json", "text"]
 TRACE = 5
-"""Below DEBUG: what `-dd` shows."""
+"""Log level below DEBUG, enabled by `-dd`."""
 
 _COLOURS = {"WARNING": "33", "ERROR": "31", "CRITICAL": "31;1", "DEBUG": "2", "TRACE": "2"}
 
@@ -39,17 +39,17 @@ def setup_logging(debug: int, log_format: LogFormat = "auto", stream: TextIO | N
     handler.setFormatter(_TextFormatter(colours) if as_text else _JsonFormatter())
     root = logging.getLogger()
     root.handlers[:] = [handler]
-    root.setLevel(logging.WARNING)  # libraries speak only when something is wrong
+    root.setLevel(logging.WARNING)  # libraries log only warnings and errors
     logging.getLogger("rmb").setLevel((logging.INFO, logging.DEBUG, TRACE)[min(debug, 2)])
 
 
 def get_logger(name: str) -> logging.Logger:
-    """The logger of one part; `name` without the common prefix."""
+    """Return the logger `rmb.<name>`."""
     return logging.getLogger(f"rmb.{name}")
 
 
 def event(log: logging.Logger, level: int, text: str, **fields: Any) -> None:
-    """Log `text` with fields. Costs next to nothing when the level is off."""
+    """Log the message `text` with structured fields. Nearly free when the level is disabled."""
     if log.isEnabledFor(level):
         log.log(level, text, extra={"fields": fields})
 
@@ -69,7 +69,7 @@ class _JsonFormatter(logging.Formatter):
 
 
 class _TextFormatter(logging.Formatter):
-    """Lines for people. What others have sent can neither steer the terminal nor begin a line of its own."""
+    """A formatter for human-readable lines. Escapes control characters to prevent terminal and log injection."""
 
     def __init__(self, colours: bool) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""How the C library hands out memory to a program that moves large pieces."""
+"""Tuning of glibc's malloc for programs that handle large buffers."""
 
 import ctypes
 
@@ -10,17 +10,17 @@ KEPT_BYTES = 24 * 1024 * 1024
 
 
 def give_memory_back() -> None:
-    """Let all threads share one heap, and return what is large as soon as it is free.
+    """Limit malloc to one arena for all threads, and return large blocks to the OS as soon as they are freed.
 
-    By default each thread keeps a heap of its own: a bridge grew to 200 MB that way and needs 130. Other C libraries
-    than that of GNU have no such setting, and need none.
+    With the default of one arena per thread, a bridge that needs 130 MB grew to 200 MB. C libraries other than glibc
+    have no such setting and need none.
     """
     _set(_ARENA_MAX, ARENAS)
     reuse_memory()
 
 
 def reuse_memory() -> None:
-    """Keep some free memory. By default the buffers of each payload above 64 KiB go back to the system."""
+    """Make malloc keep freed memory for reuse. By default, payload buffers above 64 KiB go back to the OS."""
     _set(_MMAP_THRESHOLD, LARGE_BYTES)
     _set(_TRIM_THRESHOLD, KEPT_BYTES)
 

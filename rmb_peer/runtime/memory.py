@@ -1,14 +1,14 @@
-"""How much memory this machine, or the container around us, has."""
+"""Detection of the memory size of the machine or container."""
 
 import os
 from pathlib import Path
 
 CGROUP_LIMITS = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
-"""Of cgroups of version 2 and 1. Without a limit they say "max", or a number beyond every machine."""
+"""Memory limit files of cgroup v2 and v1. Without a limit they contain "max" or a huge number."""
 
 
 def memory_bytes() -> int:
-    """Memory of the machine, or the limit of the container if that is lower; 0 where the system does not say."""
+    """Return the machine's memory in bytes, or the container's limit if lower; 0 if unknown."""
     try:
         found = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     except (OSError, ValueError):

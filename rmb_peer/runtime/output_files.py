@@ -1,4 +1,4 @@
-"""Writes the files of commands: completely or not at all, never over a file of another kind, and for the right user."""
+"""Safe output files for commands: atomic writes, no overwriting of unrelated files, correct ownership."""
 
 import os
 import secrets
@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 _NAME_CHARS_KEPT = 40
-"""Of a file's name in the name of its temporary file, which must fit into 255 bytes."""
+"""Characters of the target's name kept in the temporary file's name, which must fit into 255 bytes."""
 
 
 class WrongFile(OSError):
@@ -22,10 +22,10 @@ class WrongFile(OSError):
 
 
 def check_file_name(path: Path) -> None:
-    """Reject `-`, which means standard output to those who type it.
+    """Reject `-` as an output path, because the user would expect it to mean standard output.
 
     Raises:
-        WrongFile: it is `-`.
+        WrongFile: the path is `-`.
     """
     if str(path) == "-":
         raise WrongFile(path, "this command cannot write to standard output; give a file name")
@@ -51,12 +51,12 @@ def check_output(path: Path, kind: str, is_kind: Callable[[Path], bool]) -> None
 
 @contextmanager
 def replacing(path: Path, mode: int = 0o600) -> Iterator[Path]:
-    """An empty temporary file, which is synced and replaces `path` if the block succeeds.
+    """Yield an empty temporary file that is synced and atomically replaces `path` if the block succeeds.
 
-    A symbolic link stays, and its target is replaced. Run as root, the new file keeps the owner of the old one.
+    If `path` is a symbolic link, its target is replaced. When run as root, the new file keeps the old one's owner.
 
     Raises:
-        OSError: it cannot be written.
+        OSError: the file cannot be written.
     """
     old = _status(path)  # the kernel follows the link first, so that fs.protected_symlinks applies
     target = Path(os.path.realpath(path))
@@ -80,9 +80,10 @@ def replacing(path: Path, mode: int = 0o600) -> Iterator[Path]:
 
 @contextmanager
 def for_directory_owner(directory: Path) -> Iterator[None]:
-    """Run as root, give what the block creates in a directory to the directory's owner, also if the block fails.
+    """When running as root, chown the files that the block creates in `directory` to the directory's owner.
 
-    A directory that the block creates goes to the owner of its nearest existing parent. Links are not followed.
+    This also happens if the block fails. A directory that the block creates goes to the owner of its nearest existing
+    parent. Links are not followed.
 
     Raises:
         OSError: the owner cannot be changed.
@@ -104,14 +105,17 @@ def for_directory_owner(directory: Path) -> Iterator[None]:
 
 
 def ownership_advice(directory: Path) -> str:
-    """A line for the user if root has filled a directory that belongs to root; otherwise empty."""
+    """Return a `chown` hint if this process runs as root and root owns `directory`; otherwise an empty string."""
     if os.geteuid() != 0 or directory.stat().st_uid != 0:
         return ""
     return f"The files belong to root. If the service runs as another user: chown -R USER: {directory}"
 
 
 def _files_of_root(top: Path) -> Iterator[tuple[tuple[int, int], str, int]]:
-    """Device and inode, name, and the open parent directory. A file with several hard links may be anyone's."""
+    """Yield ((device, inode), name, parent descriptor) for each file and directory under `top` that root owns.
+
+    Files with several hard links are skipped, because they may be linked from anywhere.
+    """
     if not top.is_dir():
         return
     for _, _, names, parent in os.fwalk(top, topdown=False):

@@ -1,8 +1,8 @@
-"""Makes text of strangers safe to show."""
+"""Escaping of untrusted text for display."""
 
 
 def printable(text: str) -> str:
-    """Text on one line, with escapes for control and formatting characters."""
+    """Return `text` on one line, with control and formatting characters escaped."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

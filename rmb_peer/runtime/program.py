@@ -1,4 +1,4 @@
-"""Runs programs in process groups of their own, hands on what they write, and leaves nothing of them behind."""
+"""Execution of subprocesses in their own process groups, with output forwarding and cleanup of their children."""
 
 import asyncio
 import contextlib
@@ -12,21 +12,21 @@ from typing import Any, cast
 
 AnyPath = str | bytes
 Write = Callable[[bytes], object]
-"""Takes what a program has written."""
+"""Callback that receives a chunk of a subprocess's output."""
 
 PIPE_GRACE_S = 0.5
-"""How long the output of a killed program is waited for: a child that left its process group may hold the pipe."""
+"""Seconds to wait for a killed program's output to close: a child that left its process group may hold the pipe."""
 REAP_S_MAX = 2.0
-"""How long a killed program is waited for: it may hang in the kernel. Estimate."""
+"""Seconds to wait for a killed program to exit: it may hang in the kernel. Estimate."""
 
 _PR_SET_PDEATHSIG = 1  # prctl(2), Linux
 _STDIN, _STDOUT, _STDERR = 0, 1, 2
 
 
 def end_with_parent(number: int = signal.SIGTERM) -> None:
-    """For `preexec_fn`: ask the kernel to send a signal to this child when its parent dies, even by SIGKILL.
+    """Make the kernel signal this child when its parent dies, even by SIGKILL. For use as `preexec_fn`.
 
-    Elsewhere than on Linux this does nothing; there a server left behind is found again by its socket.
+    Does nothing outside Linux; there, an orphaned server is found again through its socket.
     """
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)
@@ -34,7 +34,7 @@ def end_with_parent(number: int = signal.SIGTERM) -> None:
 
 def kill_group(leader: int, number: int = signal.SIGKILL) -> None:
     """Send a signal to everything in the process group of a session leader."""
-    with contextlib.suppress(ProcessLookupError, PermissionError):  # gone already; macOS says EPERM for zombies
+    with contextlib.suppress(ProcessLookupError, PermissionError):  # already exited; macOS gives EPERM for zombies
         os.killpg(leader, number)
 
 
@@ -50,26 +50,26 @@ async def run(
     ends_with_us: bool = False,
     may_leave_children: bool = False,
 ) -> int:
-    """Run a program once, without a shell. Cancelling kills it and everything it started.
+    """Run a program once, without a shell. Cancelling kills the program and its process group.
 
     Args:
-        program: file and arguments.
-        environment: all that it sees.
-        output: gets its standard output.
-        errors: gets its standard error; `None`: `output` gets both, in the order of writing.
-        stop: when set, the program and everything it started is killed.
-        payload: its standard input, which it need not read; `None` for none.
-        executable: the file, if it is not to be searched in `PATH` of `environment`.
-        ends_with_us: the program ends when this process dies.
-        may_leave_children: the run is over when nobody holds the output any more. Otherwise what the program left in
-            its process group is killed when it has ended.
+        program: the command and its arguments.
+        environment: the program's complete environment.
+        output: receives standard output.
+        errors: receives standard error; if None, `output` receives both, in the order written.
+        stop: when set, the program and its process group are killed.
+        payload: standard input, which the program need not read; None for no input.
+        executable: the file to run, instead of searching the `PATH` of `environment`.
+        ends_with_us: terminate the program when this process dies.
+        may_leave_children: let children outlive the program, and return once all have closed the output pipes.
+            Otherwise the process group is killed when the program exits.
 
     Returns:
-        the exit code, or the negative number of the signal that ended it.
+        the exit code, or the negated number of the signal that terminated the program.
 
     Raises:
-        OSError: it cannot be started.
-        ValueError: an argument or variable holds a NUL.
+        OSError: the program cannot be started.
+        ValueError: an argument or variable contains a NUL.
     """
     transport, watcher = await asyncio.get_running_loop().subprocess_exec(
         partial(_Watcher, output, errors, may_leave_children),
@@ -103,7 +103,7 @@ async def run(
 
 
 class _Watcher(asyncio.SubprocessProtocol):
-    """`exited` is set when the program has ended, `over` when its output is closed, too."""
+    """A subprocess protocol that forwards output. Sets `exited` on exit, and `over` once the pipes are closed too."""
 
     def __init__(self, output: Write, errors: Write | None, may_leave_children: bool) -> None:
         self._writes = {_STDOUT: output} | ({} if errors is None else {_STDERR: errors})
@@ -119,7 +119,7 @@ class _Watcher(asyncio.SubprocessProtocol):
     def feed(self, payload: bytes) -> None:
         stdin = cast(asyncio.WriteTransport, self._transport.get_pipe_transport(_STDIN))
         stdin.write(payload)
-        stdin.close()  # after what was written; a pipe that the program has closed ends by itself
+        stdin.close()  # flushes first; harmless if the program has closed the pipe
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
         self._writes[fd](data)

@@ -7,15 +7,15 @@ from contextlib import contextmanager
 
 @contextmanager
 def progress(label: str, total_bytes: int | None, wanted: bool) -> Iterator[Callable[[int], None]]:
-    """Show how far the work is, how fast it goes, and how long it will take.
+    """Show a progress bar with transfer speed and remaining time while the block runs.
 
     Args:
-        label: what is done.
-        total_bytes: `None` if nobody knows: a size that is only claimed is not shown as a fact.
-        wanted: whether to show anything at all.
+        label: name of the operation.
+        total_bytes: None if the size is unknown or unverified.
+        wanted: whether to show the bar.
 
     Yields:
-        a function that is told about further bytes; it does nothing without a terminal.
+        a function that advances the bar by a number of bytes; a no-op without a terminal.
     """
     if not wanted or not sys.stderr.isatty():
         yield lambda _: None

@@ -1,6 +1,6 @@
-"""Which proxy the environment names, as for other programs: `http_proxy`, `https_proxy`, `socks_proxy`, `no_proxy`.
+"""Proxy selection from the usual variables: `http_proxy`, `https_proxy`, `socks_proxy`, `no_proxy`.
 
-Links to relays and registries ask here, so that both go the same way.
+Relay and registry connections both use this module, so that they take the same route.
 """
 
 from base64 import b64encode
@@ -10,25 +10,25 @@ from urllib.parse import quote, unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
 SOCKS_PACKAGE = "aiohttp-socks"
-"""What has to be installed for a SOCKS proxy."""
+"""The package required for SOCKS proxies."""
 
 _PORTS = {"http": 80, "https": 443, "socks4": 1080, "socks4a": 1080, "socks5": 1080, "socks5h": 1080}
 _HERE = frozenset({"localhost", "127.0.0.1", "::1"})
-"""A proxy elsewhere cannot reach what runs on this machine."""
+"""Hosts that are never proxied: a remote proxy cannot reach this machine's loopback interface."""
 
 
 class ProxyFailed(OSError):
-    """The proxy does not connect us."""
+    """The proxy setting is invalid, or the proxy did not establish the connection."""
 
 
 @dataclass(frozen=True, slots=True)
 class Proxy:
-    """A proxy.
+    """An HTTP or SOCKS proxy.
 
     Attributes:
-        scheme: `http` or `https`, or a kind of SOCKS.
-        host, port: where it is.
-        user, password: for the proxy; both `None` when it wants none.
+        scheme: `http`, `https`, or a SOCKS variant.
+        host, port: the proxy's address.
+        user, password: the proxy's credentials; both None if it needs none.
     """
 
     scheme: str
@@ -39,10 +39,10 @@ class Proxy:
 
     @classmethod
     def parse(cls, url: str) -> Self:
-        """Read the URL of a proxy; one without a scheme is `http`.
+        """Parse a proxy URL; the scheme defaults to `http`.
 
         Raises:
-            ProxyFailed: it is none. The text does not repeat it, since it may hold a password.
+            ProxyFailed: the URL is invalid. The message omits it, since it may contain a password.
         """
         expected = ProxyFailed(
             "the proxy in the environment has no URL such as http://HOST:PORT or socks5h://HOST:PORT"
@@ -52,7 +52,7 @@ class Proxy:
             port = parts.port
         except ValueError:
             raise expected from None
-        scheme = "socks5" if parts.scheme == "socks" else parts.scheme  # as desktops write it
+        scheme = "socks5" if parts.scheme == "socks" else parts.scheme  # the spelling in desktop proxy settings
         if scheme not in _PORTS or not parts.hostname:
             raise expected
         login = (None, None) if parts.username is None else (unquote(parts.username), unquote(parts.password or ""))
@@ -60,12 +60,12 @@ class Proxy:
 
     @property
     def address(self) -> str:
-        """Its URL without the login."""
+        """The proxy's URL without credentials."""
         return f"{self.scheme}://{f'[{self.host}]' if ':' in self.host else self.host}:{self.port}"
 
     @property
     def url(self) -> str:
-        """All of it, also the password."""
+        """The proxy's full URL, including the password."""
         if self.user is None:
             return self.address
         login = f"{quote(self.user, safe='')}:{quote(self.password or '', safe='')}"
@@ -73,7 +73,7 @@ class Proxy:
 
     @property
     def login(self) -> str | None:
-        """The header `Proxy-Authorization` for an HTTP proxy, if it wants a login (RFC 7617)."""
+        """The `Proxy-Authorization` header value (RFC 7617), or None without credentials."""
         if self.user is None:
             return None
         pair = f"{self.user}:{self.password or ''}"
@@ -81,30 +81,29 @@ class Proxy:
 
     @property
     def is_socks(self) -> bool:
-        """Whether it speaks SOCKS and not HTTP."""
+        """Whether this is a SOCKS proxy rather than an HTTP proxy."""
         return self.scheme.startswith("socks")
 
     @property
     def socks_version(self) -> int:
-        """4 or 5."""
+        """The SOCKS protocol version: 4 or 5."""
         return 4 if self.scheme.startswith("socks4") else 5
 
     @property
     def resolves_names(self) -> bool:
-        """Whether a SOCKS proxy gets the name of a host, and not its address."""
+        """Whether the SOCKS proxy resolves host names itself (remote DNS)."""
         return self.scheme in ("socks4a", "socks5h")
 
 
 def proxy_for(host: str, port: int, *, secure: bool) -> Proxy | None:
-    """The proxy on the way to a relay or its registry; `None` for a direct connection.
+    """Return the proxy to use for a relay or registry, or None for a direct connection.
 
     Args:
-        host: that is to be reached.
-        port: of it.
-        secure: whether TLS is spoken with it.
+        host, port: the destination.
+        secure: whether the connection uses TLS.
 
     Raises:
-        ProxyFailed: the environment names something that is no proxy.
+        ProxyFailed: the proxy URL in the environment is invalid.
     """
     if host.lower() in _HERE or proxy_bypass(f"{host}:{port}"):
         return None

@@ -1,4 +1,4 @@
-"""Reads relays as people write them in settings: a URL where a name is meant, and the other way round."""
+"""Lenient parsing of relays in settings: a URL is accepted where a name is expected, and vice versa."""
 
 import re
 from collections.abc import Iterable
@@ -12,10 +12,10 @@ _WEBSOCKET = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
 
 
 def relay_name(text: str) -> str:
-    """The name of a relay, also from its URL; see `normalize_relay`.
+    """Return the normalized name of a relay, given its name or URL; see `normalize_relay`.
 
     Raises:
-        BadRequest: it is neither.
+        BadRequest: `text` is neither a relay name nor a relay URL.
     """
     name = plain(text)
     scheme, separator, rest = name.partition("://")
@@ -25,10 +25,10 @@ def relay_name(text: str) -> str:
 
 
 def relay_url(text: str) -> str:
-    """The URL of a relay, also from its `https://` URL or, if it has a domain and no port, its name.
+    """Return a relay's WebSocket URL, given that URL, its `https://` URL, or a domain name with no port but 443.
 
-    `http://` is not translated: most servers forward it to `https://`, which a WebSocket does not follow. What cannot
-    be a relay is returned as it is, for `relay_of_url` to refuse.
+    `http://` is not translated: most servers redirect it to `https://`, which a WebSocket does not follow. Any other
+    input is returned unchanged, for `relay_of_url` to reject.
     """
     url = plain(text)
     if url.lower().startswith("https://"):

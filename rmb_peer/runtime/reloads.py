@@ -1,9 +1,9 @@
-"""Applies a changed configuration while a relay or gateway runs.
+"""Live reloading of the configuration of a relay or gateway.
 
-Old and new values are compared field by field. A part that can apply a new value registers with `on_change`, or with
-`on_changes` for several that only make sense together. A field without such a part needs a restart, and the log names
-it. Fields that are dataclasses are compared by their own fields, named `outer.inner`, unless a part takes them whole.
-Files whose content changes while their name does not, such as certificates, are read again with `on_reload`.
+Old and new values are compared field by field. A component that can apply a new value registers with `on_change`, or
+with `on_changes` for fields that must change together. A field without a handler needs a restart, which is logged.
+Nested dataclasses are compared by their own fields, named `outer.inner`, unless a handler is registered for `outer`.
+Files whose content changes under the same name, such as certificates, are reread through `on_reload`.
 """
 
 import logging
@@ -19,17 +19,17 @@ Apply = Callable[[Any], None]
 
 
 class NeedsRestart(Exception):
-    """Raised by a part that cannot apply a value: it takes effect after a restart."""
+    """Raised by a reload handler when the new value can only take effect after a restart."""
 
 
 @dataclass(slots=True)
 class Reloaded:
-    """What a reload did.
+    """The result of a configuration reload.
 
     Attributes:
-        applied: fields that were taken over.
+        applied: fields whose new value was applied.
         restart: fields that need a restart.
-        refused: fields whose new value cannot be used, and why; the old one stays.
+        refused: the reason for each field whose new value was rejected; the old value stays in effect.
     """
 
     applied: list[str] = field(default_factory=list)
@@ -38,14 +38,14 @@ class Reloaded:
 
 
 class Reloads(Generic[Config]):
-    """The parts that can apply fields.
+    """A registry of handlers that apply configuration changes at run time.
 
     Attributes:
-        config: the values in force: those of the start, and those that were applied since.
+        config: the effective configuration: the initial one plus all changes applied since.
     """
 
     def __init__(self, config: Config, log_name: str = "relay") -> None:
-        """Begin with the configuration of the start, a frozen dataclass; `log_name` is whose log tells of changes."""
+        """Start from the initial configuration, a frozen dataclass. Changes are logged to the logger `log_name`."""
         self.config = config
         self._log = get_logger(log_name)
         self._appliers: dict[str, Apply] = {}
@@ -53,36 +53,36 @@ class Reloads(Generic[Config]):
         self._always: dict[str, Callable[[], None]] = {}
 
     def on_change(self, name: str, apply: Apply) -> None:
-        """Let `apply` take a new value over.
+        """Register a handler for changes of one field.
 
         Args:
-            name: of a field, or `outer.inner`.
-            apply: gets the new value. `LocalError`, `OSError` or `ValueError` mean that it cannot be used, and the old
-                one has to be in force still; `NeedsRestart` that it counts after a restart.
+            name: the field's name, or `outer.inner`.
+            apply: receives the new value. It raises `LocalError`, `OSError` or `ValueError` to reject the value, and
+                must then leave the old one in effect; or `NeedsRestart` to defer it.
         """
         self._appliers[name] = apply
 
     def on_changes(self, names: Collection[str], apply: Callable[[Config], None]) -> None:
-        """Let `apply` take several fields over together; called once, with the whole new configuration.
+        """Register one handler for a group of fields that must change together.
 
         Args:
-            names: of the fields, as in `on_change`.
-            apply: as in `on_change`.
+            names: the fields' names, as in `on_change`.
+            apply: called once per reload with the whole new configuration; may raise as in `on_change`.
         """
         self._groups.append((frozenset(names), apply))
 
     def on_reload(self, name: str, again: Callable[[], None]) -> None:
-        """Call `again` at every reload; it may raise as in `on_change`, and `name` is for the log."""
+        """Register `again` to run at every reload. It may raise as in `on_change`; `name` identifies it in the log."""
         self._always[name] = again
 
     def reload(self, read: Callable[[], Config]) -> Reloaded | None:
-        """Read the configuration again and take over what can be.
+        """Reread the configuration and apply every change that has a handler.
 
         Args:
-            read: gives the new configuration; it raises `LocalError` if there is none that can be used.
+            read: returns the new configuration, or raises `LocalError` if it is invalid.
 
         Returns:
-            what was done; `None` if the new configuration is broken, so that the old one stays as it is.
+            the result, or None if the new configuration is invalid and nothing was changed.
         """
         try:
             new = read()

@@ -1,4 +1,4 @@
-"""How a server runs: its event loop, its garbage collector, and the signals that stop it."""
+"""The main loop of a server: event loop choice, garbage collector tuning and shutdown on signals."""
 
 import asyncio
 import gc
@@ -11,7 +11,7 @@ from rmb_peer.runtime.service_manager import kept_alive
 from rmb_peer.runtime.signals import watch_signals
 
 GARBAGE_OBJECTS = 20_000
-"""Objects made and kept that start a search for garbage. Estimate: a batch of envelopes makes some thousand."""
+"""Net allocations that trigger a garbage collection. Estimate: a batch of envelopes allocates a few thousand."""
 
 
 class Stoppable(Protocol):
@@ -22,7 +22,7 @@ class Stoppable(Protocol):
         ...
 
     def stop(self) -> None:
-        """Ask to stop in order."""
+        """Request a graceful shutdown."""
         ...
 
 
@@ -36,8 +36,8 @@ def run_until_signalled(make: Callable[[], S], log_name: str, reload: Callable[[
 
     Args:
         make: builds the server; called inside the loop.
-        log_name: whose log tells of signals.
-        reload: has the server read its settings again, on SIGHUP; without it that does nothing.
+        log_name: the logger for received signals.
+        reload: reloads the server's settings on SIGHUP; if None, SIGHUP is ignored.
     """
 
     async def serve() -> None:
@@ -53,7 +53,7 @@ def run_until_signalled(make: Callable[[], S], log_name: str, reload: Callable[[
 
 
 def event_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop where it is installed: it carries more messages, and is never required."""
+    """Return uvloop's faster event loop factory, or None if that optional package is not installed."""
     try:
         import uvloop
     except ImportError:
@@ -63,10 +63,10 @@ def event_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 def collect_seldom() -> None:
-    """Look for garbage in cycles less often, and not among what is there now: to be called when a server has started.
+    """Freeze all existing objects and make cyclic garbage collection less frequent. Call it after startup.
 
-    Messages make none, but 700 of the objects that they are carried in start a search, and every hundredth of those
-    goes through all there is.
+    Messages create no cycles, but by default every 700 allocations trigger a collection, and every hundredth collection
+    scans all objects.
     """
     gc.collect()
     gc.freeze()

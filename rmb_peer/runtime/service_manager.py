@@ -1,6 +1,6 @@
-"""What a program tells systemd: that it is ready, that it stops, and every few seconds that its event loop turns.
+"""Notifications to systemd (sd_notify): readiness, shutdown, status and watchdog keepalives.
 
-Without systemd, which names its socket in NOTIFY_SOCKET, nothing is told.
+Nothing is sent unless NOTIFY_SOCKET is set.
 """
 
 import asyncio
@@ -10,13 +10,13 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 
 READY, STOPPING, ALIVE = "READY=1", "STOPPING=1", "WATCHDOG=1"
-"""See sd_notify(3)."""
+"""State notifications defined by sd_notify(3)."""
 
 WATCHDOG_SHARE = 3
-"""How often within the allowed time we say that we live."""
+"""Number of keepalives sent per watchdog timeout."""
 
 START_S = 90
-"""Start timeout of a unit; it begins again whenever the store reports that it is loading."""
+"""Start timeout of a unit in seconds; it is reset whenever Redis reports that it is still loading."""
 
 REGISTRY_WAIT_S = 5.0
 """How long readiness waits for the registry. A rejection within this time makes `systemctl start` fail."""
@@ -25,7 +25,7 @@ STATUS_POLL_S = 1.0
 
 
 def tell(state: str) -> None:
-    """Send one message to the service manager, if there is one. One that has gone is no reason to fail."""
+    """Send one notification to systemd, if present. Socket errors are ignored."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if path[:1] not in ("/", "@"):
         return
@@ -52,7 +52,7 @@ def waiting_for_registry() -> Iterator[None]:
 
 
 async def report_running(twin: int | None, has_relay: Callable[[], bool | None]) -> None:
-    """Report readiness, then keep the line in `systemctl status` current. `has_relay` is `None` without relays."""
+    """Report readiness, then keep the line in `systemctl status` current. `has_relay` returns None without relays."""
     texts = {True: "connected to a relay", False: "no relay is connected", None: "direct links only"}
     reported = ""
     while "NOTIFY_SOCKET" in os.environ:
@@ -66,7 +66,7 @@ async def report_running(twin: int | None, has_relay: Callable[[], bool | None])
 
 
 def watchdog_s() -> float | None:
-    """How often we have to say that we live; `None` when nobody asks."""
+    """Return the interval between watchdog keepalives in seconds, or None if systemd's watchdog is off."""
     ours = os.environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
     allowed = os.environ.get("WATCHDOG_USEC", "")
     return int(allowed) / 1e6 / WATCHDOG_SHARE if ours and allowed.isdecimal() and int(allowed) else None
@@ -74,7 +74,7 @@ def watchdog_s() -> float | None:
 
 @asynccontextmanager
 async def kept_alive() -> AsyncIterator[None]:
-    """Say that the event loop turns, until the block ends."""
+    """Send systemd watchdog keepalives from the event loop while the block runs."""
     period_s = watchdog_s()
 
     async def say_so(period_s: float) -> None:

@@ -1,8 +1,8 @@
-"""Reads single values of settings as people write them in flags, variables and files.
+"""Lenient parsers for single setting values from flags, environment variables and files.
 
-What has one clear meaning is taken: quotes that `docker run --env-file` keeps, blanks around a value, numbers as text,
-letter case where it cannot matter, `~`, several values in one text. Anything else is a `ValueError`; code reading the
-setting adds its name and place.
+Unambiguous variants are accepted: quotes that `docker run --env-file` keeps, surrounding whitespace, numbers as
+strings, any letter case where it cannot matter, `~`, several values in one string. Anything else raises `ValueError`;
+the caller adds the setting's name and origin.
 """
 
 import os
@@ -17,15 +17,17 @@ from rmb_peer.runtime.address import parse_address
 _BLANKS = (
     string.whitespace
     + "\x1c\x1d\x1e\x1f\x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000"
-    + "".join(map(chr, range(0x2000, 0x200E)))  # from spaces of several widths to marks without any
+    + "".join(map(chr, range(0x2000, 0x200E)))  # Unicode spaces and zero-width characters
     + "\u2060\ufeff"
 )
 _QUOTES = ('"\u201c\u201d\u201e\u00ab\u00bb', "'\u2018\u2019\u201a`")
 _BETWEEN_VALUES = re.compile(r"[,;]*\s[,;\s]*|[,;]+")
-_BETWEEN_URLS = re.compile(r"\s*[,;]+\s[,;\s]*|[,;\s]+(?=[\"']?[^/,;\s]*://|$)")  # others may belong to a password
+_BETWEEN_URLS = re.compile(
+    r"\s*[,;]+\s[,;\s]*|[,;\s]+(?=[\"']?[^/,;\s]*://|$)"
+)  # other separators may be in a password
 _FIRST_FIELD = re.compile(r"([^\s,;]*)(?:[,;]|\s|$)(.*)", re.DOTALL)
 _AROUND_EQUALS = re.compile(r"\s*=\s*")  # `a = b` is one value
-_BETWEEN_WORDS = re.compile(r"[^\w/]+|\b[0-9]{1,2}\b")  # a `/` stays: `mini_secret` refuses derivation paths by name
+_BETWEEN_WORDS = re.compile(r"[^\w/]+|\b[0-9]{1,2}\b")  # keeps `/`, so `mini_secret` can reject derivation paths
 _SEED = re.compile(r"[0-9a-fA-F]{64}")
 _SWITCH = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 _SCHEMES = ("http", "https", "ws", "wss")
@@ -33,7 +35,7 @@ _DIGITS_MAX = 18  # fits into 64 bits
 
 
 def plain(text: str) -> str:
-    """The text without blanks and a pair of quotes around it."""
+    """Strip surrounding whitespace and enclosing quotes from `text`."""
     text = text.strip(_BLANKS)
     for quotes in _QUOTES:
         if len(text) > 1 and text[0] in quotes and text[-1] in quotes and not set(quotes) & set(text[1:-1]):
@@ -42,36 +44,34 @@ def plain(text: str) -> str:
 
 
 def variable(name: str) -> str | None:
-    """An environment variable; an empty one counts as not set."""
+    """Return an environment variable without surrounding whitespace and quotes, or None if it is unset or empty."""
     return plain(os.environ.get(name, "")) or None
 
 
 def keyword(text: str) -> str:
-    """A word out of a few, which differ in more than letter case."""
+    """Normalize a case-insensitive choice: strip whitespace and quotes, and convert to lowercase."""
     return plain(text).lower()
 
 
 def several(value: str | Iterable[str]) -> tuple[str, ...]:
-    """The values of a text that separates them by commas, semicolons or blanks, or of a list of such texts."""
+    """Split one or more strings into values at commas, semicolons and whitespace."""
     texts = (_AROUND_EQUALS.sub("=", plain(text)) for text in ([value] if isinstance(value, str) else value))
     parts = (part for text in texts for part in (_BETWEEN_URLS if "://" in text else _BETWEEN_VALUES).split(text))
     return tuple(filter(None, map(plain, parts)))
 
 
 def first_field(line: str) -> tuple[str, str]:
-    """The first value in a line of a list, and the rest; without quotes, and with a comma, semicolon or blank between
-    them, as people and spreadsheets write it.
-    """
+    """Split a line at the first comma, semicolon or whitespace; return the first field and the rest, unquoted."""
     match = _FIRST_FIELD.match(plain(line))
     assert match is not None
     return plain(match[1]), plain(match[2])
 
 
 def whole_number(value: Any) -> int:
-    """A whole number, 0 or more, or its digits; `7.0` is one, as spreadsheets and JavaScript write it.
+    """Parse a non-negative integer from a number or string. `7.0` is accepted, as spreadsheets write it.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the value is not a non-negative integer.
     """
     if isinstance(value, str):
         digits = plain(value).removesuffix(".0")
@@ -83,10 +83,10 @@ def whole_number(value: Any) -> int:
 
 
 def switch(value: Any) -> bool:
-    """True or false, or one of the words for it.
+    """Parse a boolean from a bool or from true/false, yes/no or on/off.
 
     Raises:
-        ValueError: it is neither.
+        ValueError: the value is none of these.
     """
     if isinstance(value, str):
         value = _SWITCH.get(keyword(value))
@@ -96,10 +96,10 @@ def switch(value: Any) -> bool:
 
 
 def file_path(value: str | Path) -> Path:
-    """A path; `~` is the home folder, unless there is something that is really called so.
+    """Parse a path, expanding `~` unless a file with that literal name exists.
 
     Raises:
-        ValueError: no file can have this name.
+        ValueError: the path contains a NUL.
     """
     text = str(value)
     if "\0" in text:
@@ -108,10 +108,10 @@ def file_path(value: str | Path) -> Path:
 
 
 def listen_address(text: str) -> tuple[str, int]:
-    """Host and port of an address to listen on: what `parse_address` takes, a port alone, or a URL.
+    """Parse a listen address into host and port. Accepts `host:port`, a bare port, or a URL.
 
     Raises:
-        ValueError: it is none of these.
+        ValueError: the address has none of these forms.
     """
     address = plain(text)
     scheme, separator, rest = address.partition("://")
@@ -121,7 +121,10 @@ def listen_address(text: str) -> tuple[str, int]:
 
 
 def secret_text(text: str) -> str:
-    """A mnemonic without the quotes, commas and numbers of a list, or a seed with its `0x`; `mini_secret` checks it."""
+    """Normalize a secret: strip quotes, commas and list numbers from a mnemonic, or prefix a hex seed with `0x`.
+
+    Validation is left to `mini_secret`.
+    """
     secret = plain(text)
     if secret[:2].lower() == "0x":
         return f"0x{secret[2:]}"

@@ -1,6 +1,6 @@
-"""Settings in layers: defaults, a file, the environment, flags; the later wins. Shared by gateway and relay.
+"""Layered settings for gateway and relay: defaults, file, environment, flags. Later layers win.
 
-Only the layering and the reading of a TOML file are here: which settings exist, and of which kind, says the caller.
+This module only merges layers and reads TOML; the caller defines the settings and their types.
 """
 
 import argparse
@@ -17,7 +17,7 @@ from rmb_peer.runtime.text_file import NotText, read_text_file
 Value = TypeVar("Value")
 
 CONFIG_BYTES_MAX = 1024 * 1024
-"""A larger file is no configuration, but a wrong path."""
+"""Maximum size of a configuration file; a larger file indicates a wrong path."""
 
 DEFAULT = "default"
 """Origin of a setting that no layer sets."""
@@ -29,11 +29,11 @@ _DIGITS_MAX = 18  # fits into 64 bits
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The settings that hold.
+    """The effective settings and their origins.
 
     Attributes:
-        values: by name, as attributes.
-        origins: the layer that each comes from, or `DEFAULT`.
+        values: one attribute per setting.
+        origins: the layer that each setting comes from, or `DEFAULT`.
     """
 
     values: argparse.Namespace
@@ -45,13 +45,13 @@ def merge_layers(
     layers: Iterable[tuple[str, Mapping[str, Any]]],
     either_or: Collection[tuple[str, str]] = (),
 ) -> Settings:
-    """Lay settings over each other.
+    """Merge layers of settings over the defaults.
 
     Args:
         defaults: the value of each setting that no layer sets.
-        layers: name of each layer, and what it sets; a later layer wins.
-        either_or: pairs of settings that exclude each other. A layer that sets one of them voids what earlier layers
-            say about the other; whether one layer may set both is for the caller to check.
+        layers: the name and values of each layer; later layers win.
+        either_or: pairs of mutually exclusive settings. A layer that sets one resets the other to its default. The
+            caller must check whether one layer sets both.
     """
     values, origins = dict(defaults), dict.fromkeys(defaults, DEFAULT)
     for name, layer in layers:
@@ -65,9 +65,9 @@ def merge_layers(
 
 
 def flag_type(read: Callable[[str], Value]) -> Callable[[str], Value]:
-    """A type for argparse that shows the error text of `read`, a `LocalError` or `ValueError`.
+    """Wrap the parser `read` as an argparse type that shows the message of its `LocalError` or `ValueError`.
 
-    `read` gets the text without blanks and quotes around it.
+    Surrounding whitespace and quotes are stripped before `read` is called.
     """
 
     def convert(text: str) -> Value:
@@ -80,12 +80,12 @@ def flag_type(read: Callable[[str], Value]) -> Callable[[str], Value]:
 
 
 def list_type(read: Callable[[str], Value]) -> Callable[[str], tuple[Value, ...]]:
-    """The same for a flag with the action `Several`: one value, or several with commas or blanks between them."""
+    """Wrap `read` as an argparse type for comma- or space-separated values; use it with the action `Several`."""
     return flag_type(lambda text: tuple(map(read, several(text) or ("",))))
 
 
 def path_type(text: str) -> Path:
-    """A type for argparse: a path, see `file_path`."""
+    """Parse a path argument for argparse, expanding `~` as `file_path` does."""
     try:
         return file_path(text)
     except ValueError as error:
@@ -93,7 +93,7 @@ def path_type(text: str) -> Path:
 
 
 class Several(argparse.Action):
-    """Collects the values of a flag that may be repeated and has a `list_type`."""
+    """An argparse action that collects the values of a repeatable `list_type` flag into one flat list."""
 
     def __call__(
         self,
@@ -102,16 +102,16 @@ class Several(argparse.Action):
         values: Any,
         option_string: str | None = None,
     ) -> None:
-        """Add what the flag was given once more."""
+        """Append the values from one occurrence of the flag."""
         found = [item for group in (values if self.nargs else [values]) for item in group]
         setattr(namespace, self.dest, [*(getattr(namespace, self.dest) or ()), *found])
 
 
 def read_positive(text: str) -> int:
-    """A whole number above 0.
+    """Parse a positive integer.
 
     Raises:
-        ValueError: it is none.
+        ValueError: `text` is not a positive integer.
     """
     if not (text.isascii() and text.isdigit()) or len(text) > _DIGITS_MAX or int(text) < 1:
         raise ValueError(f"{text[:20]!r} is no whole number above 0")
@@ -119,10 +119,10 @@ def read_positive(text: str) -> int:
 
 
 def read_seconds(text: str, most_s: float) -> float:
-    """Seconds from 0 to `most_s`.
+    """Parse a number of seconds from 0 to `most_s`.
 
     Raises:
-        ValueError: it is no such number.
+        ValueError: `text` is not a number in that range.
     """
     try:
         seconds = float(text)
@@ -134,10 +134,12 @@ def read_seconds(text: str, most_s: float) -> float:
 
 
 def read_flags(parser: argparse.ArgumentParser, argv: Sequence[str] | None) -> dict[str, Any]:
-    """What a command line sets, without the parser's defaults. `None` can be a value, except for flags that add up.
+    """Return only the settings given on the command line, without the parser's defaults.
+
+    None is a valid value, except for flags that accumulate.
 
     Args:
-        parser: knows the flags; its ways to complain are this function's.
+        parser: defines the flags and reports usage errors.
         argv: arguments without the program name; those of the process by default.
     """
     blank = {action.dest: None if type(action).__name__ in _ADDING_UP else _UNSET for action in parser._actions}
@@ -146,11 +148,11 @@ def read_flags(parser: argparse.ArgumentParser, argv: Sequence[str] | None) -> d
 
 
 def read_toml(path: Path) -> dict[str, Any]:
-    """The keys and values of a configuration file.
+    """Read a TOML configuration file.
 
     Raises:
-        OSError: it cannot be read.
-        ValueError: it is too large, or not TOML; the text says so and begins with "is".
+        OSError: the file cannot be read.
+        ValueError: the file is too large or not TOML; the message starts with "is", to follow the file name.
     """
     try:
         text = read_text_file(path, CONFIG_BYTES_MAX)

@@ -1,4 +1,4 @@
-"""Shows settings as the configuration file that says the same, without secrets."""
+"""Rendering of the effective settings as a TOML file, with secrets masked."""
 
 import argparse
 import json
@@ -11,7 +11,7 @@ from rmb_peer.runtime.settings import DEFAULT, Settings
 MASK = "***"
 
 NONE = "none"
-"""The word by which flags are turned off."""
+"""The value that turns a setting off."""
 
 _SECRET_ENDINGS = ("secret", "password", "ticket", "tickets", "token", "tokens")
 _LOGIN = re.compile(r"(://[^:@]*):.*@", re.DOTALL)  # up to the last @: a password may hold any character
@@ -20,11 +20,11 @@ _NOT_SHOWN = frozenset({"config", "help", "version"})
 
 
 def lines_of(parser: argparse.ArgumentParser, settings: Settings) -> list[str]:
-    """The settings as lines of TOML, each with its origin; those without a value begin with `#`.
+    """Return the settings as lines of TOML, each with its origin. Unset ones are commented out.
 
     Args:
-        parser: has a flag for each setting, and perhaps others, which are left out.
-        settings: what holds.
+        parser: defines a flag for each setting; its other flags are skipped.
+        settings: the effective settings.
     """
     lines = []
     for action in parser._actions:
@@ -38,7 +38,7 @@ def lines_of(parser: argparse.ArgumentParser, settings: Settings) -> list[str]:
 
 
 def masked(text: str) -> str:
-    """A text without the passwords of a URL."""
+    """Mask the passwords in `text` if it is a URL."""
     return _PASSWORD.sub(rf"\1{MASK}", _LOGIN.sub(rf"\1:{MASK}@", text)) if "://" in text else text
 
 

@@ -1,4 +1,4 @@
-"""Signals of programs that run for long: SIGTERM and SIGINT stop them in order, SIGHUP reloads or does nothing."""
+"""Signal handling for servers: SIGTERM and SIGINT shut down gracefully; SIGHUP reloads or is ignored."""
 
 import asyncio
 import logging
@@ -14,9 +14,9 @@ STOPPING = (signal.SIGTERM, signal.SIGINT)
 
 
 def stop_or_give_up(stop: asyncio.Event, started: asyncio.Event) -> Callable[[], None]:
-    """For `watch_signals`: sets `stop`, and cancels the current task if `started` is not set yet.
+    """Return a callback for `watch_signals` that sets `stop`, and cancels the current task unless `started` is set.
 
-    A start can take long, as when Redis loads its data, and no work in progress needs a graceful shutdown.
+    Startup can take long, as when Redis loads its data, and has no work in progress that needs a graceful shutdown.
     """
     starting = asyncio.current_task()
     assert starting is not None
@@ -37,15 +37,15 @@ def watch_signals(
     hurry: Callable[[], None] | None = None,
     terminal: Terminal | None = None,
 ) -> None:
-    """Have the signals of this process answered in its event loop.
+    """Install handlers for SIGTERM, SIGINT and SIGHUP in the running event loop.
 
     Args:
-        log_name: whose log says what comes.
-        stop: begins an orderly stop; called once.
-        reload: called for each SIGHUP. Without it that does nothing, unless the program has a handler of its own.
-        hurry: called for each further signal to stop. By default it ends the process: an embedded store is told by the
-            kernel to stop, and clients keep what was not confirmed.
-        terminal: what standard error is, by default.
+        log_name: the logger for received signals.
+        stop: starts a graceful shutdown; called once.
+        reload: called for each SIGHUP. If None, SIGHUP is ignored unless the program has its own handler.
+        hurry: called for each further stop signal. By default the process exits at once: the kernel stops an embedded
+            Redis, and clients keep their unacknowledged messages.
+        terminal: the terminal whose closing stops the program; standard error by default.
     """
     loop, log = asyncio.get_running_loop(), get_logger(log_name)
     started_from = terminal or Terminal()

@@ -1,24 +1,24 @@
-"""An event that one task waits for. `asyncio.Event` keeps a queue of waiters, 800 bytes, and a session has several."""
+"""A lightweight event for one waiter. The queue of an `asyncio.Event` takes 800 bytes, and a session has several."""
 
 import asyncio
 
 
 class SingleWaiterEvent:
-    """Like `asyncio.Event`, for a single waiting task."""
+    """A smaller `asyncio.Event` that supports only one waiting task."""
 
     __slots__ = ("_rung", "_waiter")
 
     def __init__(self, rung: bool = False) -> None:
-        """Begin set, or not."""
+        """Create the event, already set if `rung` is true."""
         self._rung = rung
         self._waiter: asyncio.Future[None] | None = None
 
     def is_set(self) -> bool:
-        """Whether `wait` would return at once."""
+        """Return whether the event is set."""
         return self._rung
 
     def set(self) -> None:
-        """Set the event: the waiting task goes on, and `wait` returns at once until `clear`."""
+        """Set the event and wake the waiting task. `wait` returns immediately until `clear` is called."""
         self._rung = True
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)

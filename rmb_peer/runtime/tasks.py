@@ -1,4 +1,4 @@
-"""Cancels tasks until they have ended; a task group that can be stopped without raising."""
+"""Reliable task cancellation, and a task group that can be stopped without an error."""
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterable
@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 AGAIN_S = 0.1
-"""Pause before a task is cancelled once more. Estimate."""
+"""Seconds before a task that is still running is cancelled again. Estimate."""
 
 
 async def end_tasks(tasks: Iterable["asyncio.Task[Any]"]) -> None:
@@ -25,11 +25,11 @@ async def end_tasks(tasks: Iterable["asyncio.Task[Any]"]) -> None:
 
 
 class Stopped(Exception):
-    """Leaves the body of `until_stopped` and ends all tasks of the group."""
+    """Raised in the body of `until_stopped` to leave it and cancel all tasks of the group."""
 
 
 class _Tasks(asyncio.TaskGroup):
-    """A task group that can be emptied while it still takes tasks."""
+    """A task group that can cancel all its tasks while still accepting new ones."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -42,18 +42,18 @@ class _Tasks(asyncio.TaskGroup):
         return task
 
     async def end_all(self) -> None:
-        """Cancel all tasks, also those that begin meanwhile."""
+        """Cancel all tasks, including those started during the cancellation."""
         while self._running:
             await end_tasks(self._running)
-            await asyncio.sleep(0)  # the callbacks that take ended tasks out of the set
+            await asyncio.sleep(0)  # let the done callbacks remove finished tasks from the set
 
 
 @asynccontextmanager
 async def until_stopped() -> AsyncIterator[asyncio.TaskGroup]:
-    """A task group that `Stopped` ends in order.
+    """Yield a task group that shuts down cleanly when the block raises `Stopped`.
 
-    Parts with task groups of their own are cancelled one turn of the event loop later, and may start tasks until then.
-    A group that ends by an error refuses new tasks with another error, so all tasks are cancelled before.
+    Nested task groups are cancelled one loop iteration later and may start tasks until then. A group that is aborting
+    rejects new tasks with another error, so all tasks are cancelled before the group exits.
     """
     try:
         async with _Tasks() as tasks:

@@ -1,7 +1,7 @@
-"""Reads files that people write: settings, secrets and lists.
+"""Reading of hand-edited text files: settings, secrets and lists.
 
-The same text may be saved as UTF-8, with a byte order mark or without, or as UTF-16, as older PowerShell and some
-editors do, and with any line ends. All of these are read alike. Errors name a line and never show a part of the file.
+Accepts UTF-8 with or without a byte order mark, UTF-16 (from older PowerShell and some editors), and any line endings.
+Errors give a line number and never quote the file.
 """
 
 import codecs
@@ -13,17 +13,17 @@ _BEFORE_COMMENT = re.compile(r"""(?:"[^"]*"|'[^']*'|[^"'#]|(?<=\S)#)*""")
 
 
 class TooLarge(ValueError):
-    """The file is larger than it may be; the text begins with "is"."""
+    """The file exceeds the size limit. The message starts with "is", to follow the file name."""
 
     def __init__(self, bytes_max: int) -> None:
         super().__init__(f"is larger than {bytes_max} bytes")
 
 
 class NotText(ValueError):
-    """The file is not text; the text begins with "is".
+    """The file is neither UTF-8 nor UTF-16. The message starts with "is", to follow the file name.
 
     Attributes:
-        reason: the line, and what to do.
+        reason: the line number and advice.
     """
 
     def __init__(self, reason: str) -> None:
@@ -32,11 +32,11 @@ class NotText(ValueError):
 
 
 def read_text_file(path: Path, bytes_max: int) -> str:
-    """The text of a file, its lines separated by `\\n`.
+    """Read a UTF-8 or UTF-16 file and normalize its line endings to `\\n`.
 
     Raises:
-        OSError: it cannot be read.
-        TooLarge, NotText: it cannot be used.
+        OSError: the file cannot be read.
+        TooLarge, NotText: the file exceeds `bytes_max`, or cannot be decoded.
     """
     with path.open("rb") as file:
         data = file.read(bytes_max + 1)
@@ -46,14 +46,14 @@ def read_text_file(path: Path, bytes_max: int) -> str:
 
 
 def decode_text(data: bytes, errors: str = "strict") -> str:
-    """The text in the content of a file, its lines separated by `\\n`.
+    """Decode a file's content as UTF-8 or UTF-16 and normalize its line endings to `\\n`.
 
     Args:
         data: the whole content.
-        errors: `surrogateescape` keeps bytes that are no UTF-8, for formats that allow them.
+        errors: `surrogateescape` keeps invalid UTF-8 bytes, for formats that allow them.
 
     Raises:
-        NotText: it is neither UTF-8 nor UTF-16, and not only in comments (`#`).
+        NotText: the content has invalid bytes outside `#` comments.
     """
     encoding, mark = _encoding_of(data)
     body = data[len(mark) :]
@@ -68,7 +68,7 @@ def decode_text(data: bytes, errors: str = "strict") -> str:
 
 
 def _readable(line: str, number: int) -> str:
-    """A line in another encoding, as older editors of Windows save it. In a comment that does no harm."""
+    """Replace invalid UTF-8 in the line's comment, as older Windows editors write it; raise NotText if elsewhere."""
     before = _BEFORE_COMMENT.match(line)
     assert before is not None
     comment = line[before.end() :]
@@ -80,7 +80,10 @@ def _readable(line: str, number: int) -> str:
 
 
 def _encoding_of(data: bytes) -> tuple[str, bytes]:
-    """Encoding and byte order mark. Without a mark, a zero byte beside the first letter means UTF-16 (RFC 4627, 3)."""
+    """Return the encoding and byte order mark. Without a mark, one zero in the first two bytes means UTF-16.
+
+    The heuristic is from RFC 4627, 3.
+    """
     if data.startswith(codecs.BOM_UTF8):
         return "utf-8", codecs.BOM_UTF8
     for encoding, mark in (("utf-16-le", codecs.BOM_UTF16_LE), ("utf-16-be", codecs.BOM_UTF16_BE)):
