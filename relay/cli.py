@@ -1,4 +1,4 @@
-"""The command `rmb-relay`: calls the subcommand. Without one it runs the relay."""
+"""Entry point of `rmb-relay`: dispatches to a subcommand, or runs the relay if none is given."""
 
 import sys
 from collections.abc import Sequence
@@ -14,13 +14,13 @@ keep_former_names(__name__)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run a subcommand, if the first word is one, or else the relay.
+    """Run the subcommand named by the first argument, or else the relay.
 
     Args:
         argv: arguments without the program name; those of the process by default.
 
     Returns:
-        0 after an orderly stop, 1 if it cannot start, 2 for wrong arguments; and what a subcommand documents.
+        0 after a graceful shutdown, 1 if the relay cannot start, 2 for a usage error; or the subcommand's exit code.
     """
     if argv is None:
         leave_process_1()
@@ -33,5 +33,5 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _run(name: str, argv: list[str]) -> int:
     try:
         return int(import_module(f"relay.commands.{module_of(name)}").main(argv))
-    except SystemExit as ended:  # argparse has said why
+    except SystemExit as ended:  # argparse has printed the reason
         return int(ended.code or 0)

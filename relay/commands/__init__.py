@@ -1,7 +1,7 @@
-"""The subcommands of `rmb-relay`, one file each. No subcommand means: run the relay.
+"""The subcommands of `rmb-relay`, one module each. Without a subcommand, the relay runs.
 
-Each module offers `main(argv) -> exit code` and `build_parser()`, and parses its own arguments, so that a command
-imports nothing that it does not use. A name with a hyphen is a module with an underscore.
+Each module has `main(argv) -> exit code` and `build_parser()` and parses its own arguments, so that a command imports
+only what it uses. A hyphen in a command's name is an underscore in its module's name.
 """
 
 COMMANDS = {
@@ -13,9 +13,9 @@ COMMANDS = {
     "twins": "list, add, suspend and delete the twins of this relay's registry",
     "check-config": "validate the configuration and print the effective settings",
 }
-"""Name and one line of help."""
+"""One line of help for each subcommand, by name."""
 
 
 def module_of(name: str) -> str:
-    """The last part of the name of a subcommand's module."""
+    """Return the unqualified name of the module that implements a subcommand."""
     return name.replace("-", "_")

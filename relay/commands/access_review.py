@@ -1,4 +1,4 @@
-"""Lists who has access to a relay after a restore, so that its operator can repeat the withdrawals that were undone."""
+"""A report of who has access to a relay after a restore, so that the operator can repeat lost revocations."""
 
 import shlex
 from collections.abc import Callable, Iterator
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from redis import Redis
 
 LISTED_MAX = 20
-"""Entries that are shown of each kind; the rest is counted."""
+"""Maximum number of entries listed per category; the rest are only counted."""
 
 _NAME_CHARS_MAX = 100
 _MALFORMED = (ValueError, KeyError, TypeError, BadRequest)
@@ -26,14 +26,14 @@ _MALFORMED = (ValueError, KeyError, TypeError, BadRequest)
 
 @dataclass(slots=True)
 class Access:
-    """What a store permits.
+    """A snapshot of the access rights in a relay's Redis.
 
     Attributes:
-        invitations: names by the hash of the ticket. Expired ones count if a guest may still use them.
+        invitations: names by ticket hash. Expired ones are included if an invited twin may still use them.
         twins: ids with a record in the hosted registry.
-        suspended: ids, of any registry.
-        signers: twin and key, and whether that is its root; only keys that have not expired.
-        unreadable: entries or whole keys that could not be read.
+        suspended: ids of suspended twins, from any registry.
+        signers: for each unexpired (twin, key), whether it is the twin's root key.
+        unreadable: number of entries or whole Redis keys that could not be read.
     """
 
     invitations: dict[bytes, str] = field(default_factory=dict)
@@ -44,7 +44,7 @@ class Access:
 
 
 def read_access(redis: "Redis", now_s: int) -> Access:
-    """Read it from a store. Damaged data is counted: it must not stop the restore that replaces it."""
+    """Read the access rights from Redis. Corrupt entries are only counted, so that they cannot block a restore."""
     access = Access()
     used = set[bytes]()
 
@@ -77,7 +77,7 @@ def read_access(redis: "Redis", now_s: int) -> Access:
 
 
 def review(restored: Access, replaced: Access | None) -> list[str]:
-    """Lines for the operator: the difference to the replaced data, or without that all that may have been withdrawn."""
+    """Return report lines on the access that a restore has granted again; list all access if `replaced` is unusable."""
     lines = _everything(restored) if replaced is None or replaced.unreadable else _difference(restored, replaced)
     if restored.unreadable:
         lines.append(f"{restored.unreadable} restored entries could not be read, and are not listed.")

@@ -1,4 +1,4 @@
-"""`rmb-relay backup`: writes everything that a relay keeps into a file."""
+"""`rmb-relay backup`: backs up a relay's data to a file."""
 
 import argparse
 
@@ -26,7 +26,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-relay backup`."""
     parser = make_parser(NAME, "Write everything that a relay keeps into a file, while it runs or not.", _EPILOG)
     add_backup_flags(parser)
     add_store_flags(parser)
@@ -34,6 +34,6 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-relay backup` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return back_up_command(f"rmb-relay {NAME}", RELAY, arguments, arguments.redis, arguments.data)

@@ -1,6 +1,6 @@
-"""`rmb-relay check-config`: checks flags, configuration file and the files that they name, and prints what holds.
+"""`rmb-relay check-config`: validates the flags, configuration file and referenced files, and prints the settings.
 
-Nothing is started: whether a port is free or a store answers is not checked.
+Nothing is started, so free ports and the connection to Redis are not checked.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ exit codes:
 
 
 def build_parser() -> SettingsParser:
-    """The flags of the relay itself."""
+    """Build the relay's own argument parser, with the help text of `check-config`."""
     parser = relay_parser()
     parser.prog = f"rmb-relay {NAME}"
     parser.description = "Check flags and the configuration file, and show what holds."
@@ -47,7 +47,7 @@ def build_parser() -> SettingsParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-relay check-config` and return its exit code; the help lists the codes."""
     parser = build_parser()
     parser.raises = True
     try:
@@ -62,10 +62,10 @@ def main(argv: list[str]) -> int:
 
 
 def check_files(config: RelayConfig) -> None:
-    """Read the files that a configuration names, as the relay does when it starts.
+    """Validate the files that a configuration refers to by loading them as the relay does at startup.
 
     Raises:
-        LocalError: one cannot be used; the text says which, and why.
+        LocalError: a file is unusable; the message names the file and the reason.
     """
     admission_of(config)
     limits = config.limits

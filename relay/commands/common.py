@@ -1,4 +1,4 @@
-"""Parsers and tables that the subcommands share."""
+"""Argument parsing and output helpers shared by the subcommands of `rmb-relay`."""
 
 import os
 import sys
@@ -12,13 +12,13 @@ EXIT_FAILED = 1
 EXIT_USAGE = 2
 
 BOLD, RED, GREEN, YELLOW = "1", "31", "32", "33"
-"""Colours, as terminals number them (ECMA-48, SGR)."""
+"""ANSI colour codes (ECMA-48, SGR)."""
 
 _SHOWN_MAX = 200
 
 
 def make_parser(name: str, description: str, epilog: str) -> ArgumentParser:
-    """The parser of `rmb-relay NAME`; its help keeps the lines of its examples."""
+    """Create the parser of `rmb-relay NAME`. Its help preserves the line breaks of the epilog."""
     return SuggestingParser(
         prog=f"rmb-relay {name}",
         description=description,
@@ -29,37 +29,37 @@ def make_parser(name: str, description: str, epilog: str) -> ArgumentParser:
 
 
 def complain(name: str, text: str) -> None:
-    """One line on standard error."""
+    """Print `rmb-relay NAME: TEXT` to standard error."""
     print(f"rmb-relay {name}: {text}", file=sys.stderr)
 
 
 def coloured(text: str, colour: str) -> str:
-    """In colour on a terminal, unless NO_COLOR is set (no-color.org)."""
+    """Return `text` in colour if standard output is a terminal and NO_COLOR is not set (no-color.org)."""
     if not sys.stdout.isatty() or os.environ.get("NO_COLOR"):
         return text
     return f"\x1b[{colour}m{text}\x1b[0m"
 
 
 def printable(text: str) -> str:
-    """Text from elsewhere, fit for a terminal: on one line, not long, without control characters."""
+    """Truncate untrusted text and replace its control characters, for display on one line."""
     shown = text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 1] + "…"
     return "".join(char if char.isprintable() else "?" for char in shown)
 
 
 def print_fields(fields: Sequence[tuple[str, str, str]]) -> None:
-    """Names, values and a colour ("" for none), one line each."""
+    """Print one line per (name, value, colour); an empty colour means none."""
     for name, value, colour in fields:
         shown = coloured(printable(value), colour) if colour else printable(value)
         print(f"{coloured(f'{name:18}', BOLD)}{shown}".rstrip())
 
 
 def print_table(heads: Sequence[str], rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> None:
-    """Rows under heads, in columns.
+    """Print a table with aligned columns.
 
     Args:
-        heads: one for each column.
-        rows: texts, as many as heads.
-        numbers: columns that are aligned to the right.
+        heads: the column headings.
+        rows: one string per column in each row.
+        numbers: indexes of the right-aligned columns.
     """
     cells = [[printable(cell) for cell in row] for row in rows]
     widths = [max(len(row[index]) for row in (heads, *cells)) for index in range(len(heads))]

@@ -1,7 +1,7 @@
-"""`rmb-relay federation ...`: shows what waits for other relays, and takes orders for it.
+"""`rmb-relay federation ...`: shows and manages the outboxes of messages queued for other relays.
 
-The command leaves an order in the store, and the relay that runs on that store carries it out within a second. So it
-works on any machine that reaches the store, whichever process empties an outbox.
+The command sets a flag in Redis, and the running relay acts on it within a second. It therefore works from any machine
+that reaches Redis, whichever process owns the outbox.
 """
 
 import argparse
@@ -44,17 +44,17 @@ _DONE = {"retry": "is tried at once", "pause": "is paused", "resume": "is resume
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run one command.
+    """Run `rmb-relay federation`.
 
     Args:
-        argv: the words after `federation`.
+        argv: the arguments after `federation`.
 
     Returns:
-        0 when done, 1 if the store cannot be used, 2 for wrong arguments.
+        0 on success, 1 if Redis cannot be used, 2 for a usage error.
     """
     try:
         flags = build_parser().parse_args(argv)
-    except SystemExit as ended:  # argparse has said why
+    except SystemExit as ended:  # argparse has printed the reason
         return int(ended.code or 0)
     try:
         return asyncio.run(_run(flags))
@@ -64,7 +64,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The commands and their flags."""
+    """Build the argument parser of `rmb-relay federation` and its actions."""
     parser = SuggestingParser(
         prog="rmb-relay federation",
         description="What waits for other relays, and what shall be done about it.",
@@ -97,7 +97,7 @@ async def _order(flags: argparse.Namespace, outboxes: Outboxes) -> int:
         sys.stderr.write(f"rmb-relay federation {flags.command}: name a relay, or give --all\n")
         return EXIT_USAGE
     unknown = [name for name in flags.relay if name not in known]
-    if unknown and flags.command != "pause":  # a relay may be paused before anything waits for it
+    if unknown and flags.command != "pause":  # a relay may be paused before anything is queued for it
         sys.stderr.write(f"rmb-relay federation {flags.command}: nothing waits for {', '.join(unknown)}\n")
         return EXIT_FAILED
     names = known if flags.all else list(dict.fromkeys(flags.relay))
@@ -133,12 +133,12 @@ async def _list(flags: argparse.Namespace, outboxes: Outboxes) -> int:
 
 
 def fields_of(name: str, view: OutboxView, now_s: float) -> dict[str, Any]:
-    """One relay, for machines. Pure.
+    """Return the JSON fields that describe one remote relay's outbox.
 
     Args:
-        name: of the relay.
-        view: what the store says.
-        now_s: Unix seconds.
+        name: the remote relay's name.
+        view: the outbox state read from Redis.
+        now_s: Unix time in seconds.
     """
     settings = FederationSettings()
     health = read_health(view.health, now_s, settings.retry_s_max)
@@ -157,7 +157,7 @@ def fields_of(name: str, view: OutboxView, now_s: float) -> dict[str, Any]:
 
 
 def _texts(row: dict[str, Any]) -> list[str]:
-    """One relay, for people; nothing in it can move a cursor."""
+    """Format one relay's row as table cells, with control characters replaced."""
     oldest, retry = row["oldest_s"], row["retry_in_s"]
     cells = [
         row["relay"],

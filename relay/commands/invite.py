@@ -1,7 +1,7 @@
-"""`rmb-relay invite`: makes a text by which somebody joins this relay with `rmb-peer join`.
+"""`rmb-relay invite`: creates an invitation that a guest passes to `rmb-peer join`.
 
-It leaves the hash of a new ticket in the relay's store, so it works on any machine that reaches the store, and takes
-effect at once.
+The command stores the hash of a new ticket in the relay's Redis, so it works from any machine that reaches Redis and
+takes effect immediately.
 """
 
 import argparse
@@ -35,7 +35,7 @@ from rmb_peer.runtime.settings import flag_type
 NAME = "invite"
 
 TICKET_BYTES = 16
-"""As many guesses as for a key of AES-128; more would make the text longer."""
+"""Random bytes in a ticket: as hard to guess as an AES-128 key. More would lengthen the invitation."""
 
 NAME_CHARS_MAX = 100
 
@@ -62,7 +62,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-relay invite`."""
     parser = make_parser(NAME, "Invite somebody to this relay.", _EPILOG)
     parser.add_argument("--for", dest="name", type=flag_type(_name), default="guests", help="whom (default: guests)")
     parser.add_argument(
@@ -84,10 +84,10 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def read_span(text: str) -> int | None:
-    """Seconds of a span such as `7d`; `None` for `never`.
+    """Parse a duration such as `7d` into seconds; return None for `never`.
 
     Raises:
-        ValueError: it is neither.
+        ValueError: `text` is neither.
     """
     if text.lower() == "never":
         return None
@@ -98,7 +98,7 @@ def read_span(text: str) -> int | None:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-relay invite` and return its exit code; the help lists the codes."""
     flags = build_parser().parse_args(argv)
     try:
         return asyncio.run(_run(flags))
@@ -145,7 +145,7 @@ async def _run(flags: argparse.Namespace) -> int:
 
 
 def _explain(text: str, about: About, url: str, *, open_to_all: bool, named: bool) -> None:
-    """What the text is for, on standard error: standard output has nothing but the text."""
+    """Print warnings and usage hints to standard error, so that standard output has only the invitation."""
     if about.at_home and not named:
         complain(NAME, f"only this machine reaches {url}: start the relay with --domain, or give --relay")
     if open_to_all:
@@ -155,7 +155,7 @@ def _explain(text: str, about: About, url: str, *, open_to_all: bool, named: boo
 
 
 def _code(text: str) -> str:
-    """The text as a QR code for this terminal; nothing if it has no room, or the package that draws it is missing."""
+    """Render `text` as a QR code; return an empty string if the terminal is too small or segno is not installed."""
     try:
         import segno
     except ImportError:

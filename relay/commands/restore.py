@@ -1,4 +1,4 @@
-"""`rmb-relay restore`: fills an empty store from a backup."""
+"""`rmb-relay restore`: restores a relay's backup into an empty Redis."""
 
 import argparse
 import time
@@ -37,7 +37,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-relay restore`."""
     parser = make_parser(NAME, "Fill an empty store from a backup of a relay.", _EPILOG)
     parser.add_argument("file", metavar="FILE", type=path_type, help="what rmb-relay backup wrote")
     parser.add_argument(
@@ -48,7 +48,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-relay restore` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
 
     def work(redis: "Redis") -> tuple[Copied, list[str]]:

@@ -28,7 +28,7 @@ def main(words: list[str]) -> int:
     """Run the relay.
 
     Returns:
-        0 after an orderly stop, 1 if it cannot start.
+        0 after a graceful shutdown, 1 if the relay cannot start.
     """
     place = WorkerInfo.from_environment()
     SuggestingParser(prog="rmb-relay", usage=flags.USAGE).suggest_command(words, COMMANDS)
@@ -51,12 +51,12 @@ def main(words: list[str]) -> int:
 
 
 def build_parser() -> SettingsParser:
-    """The flags of the relay; `--help` lists the subcommands, too."""
+    """Build the relay's argument parser, with the subcommands listed in its help."""
     return flags.build_parser(_subcommands())
 
 
 def parse_arguments(argv: Sequence[str] | None, *, raises: bool = False) -> RelayConfig:
-    """Flags and configuration file into a configuration, see `flags.parse_arguments`."""
+    """Parse the flags and configuration file into a `RelayConfig`; see `flags.parse_arguments`."""
     return flags.parse_arguments(argv, raises=raises, more_help=_subcommands())
 
 
@@ -100,7 +100,7 @@ async def _run_as_one_of_many(config: RelayConfig, words: Sequence[str], place: 
 
 
 def _watch(relay: "RelayApp", stop: Callable[[], None], read: Callable[[], RelayConfig]) -> None:
-    """Have signals stop the relay, or make it read its configuration again."""
+    """Install the signal handlers that stop the relay or reload its configuration."""
     reloads = relay.reloads
     reloads.on_change("debug", lambda debug: setup_logging(debug, reloads.config.log_format))
     reloads.on_change("log_format", lambda log_format: setup_logging(reloads.config.debug, log_format))

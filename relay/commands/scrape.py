@@ -1,4 +1,4 @@
-"""Reads metrics, readiness and description of a running relay over HTTP."""
+"""An HTTP client for the metrics, readiness and description of a running relay."""
 
 import http.client
 import json
@@ -11,35 +11,35 @@ from urllib.parse import urlsplit
 from rmb_peer.protocol.errors import LocalError
 
 ANSWER_S_MAX = 10.0
-"""Twice the longest time of a probe."""
+"""HTTP timeout in seconds: twice the longest readiness probe."""
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
-"""The metrics of thousands of remote relays."""
+"""Maximum response size; enough for the metrics of thousands of remote relays."""
 
 Labels = tuple[tuple[str, str], ...]
 
 
 class Unreachable(LocalError):
-    """Nobody answers there, or not a relay; the text says where, and what to try."""
+    """No relay responds at the URL. The message gives the URL and advice."""
 
 
 @dataclass(frozen=True, slots=True)
 class Samples:
-    """The metrics of one instant.
+    """A snapshot of Prometheus metrics.
 
     Attributes:
-        values: by name, without the `_total` that some counters have and some have not, and labels.
+        values: by (name, labels). Names omit the `_total` suffix, which only some counters have.
     """
 
     values: Mapping[tuple[str, Labels], float] = field(default_factory=dict)
 
     def total(self, name: str) -> float | None:
-        """The sum over all labels; `None` if there is no such metric."""
+        """Return the sum of a metric over all labels, or None if the metric is absent."""
         found = [value for (given, _), value in self.values.items() if given == name]
         return sum(found) if found else None
 
     def newest(self, name: str, label: str, text: str) -> tuple[float, dict[str, str]] | None:
-        """The largest value of a metric among those where a label has this text, with all its labels."""
+        """Return the largest value of a metric, with its labels, among the samples whose `label` equals `text`."""
         found = [
             (value, dict(labels))
             for (given, labels), value in self.values.items()
@@ -48,7 +48,7 @@ class Samples:
         return max(found, key=lambda item: item[0], default=None)
 
     def by(self, label: str) -> dict[str, dict[str, float]]:
-        """Values by the value of one label, then by name; where a metric has more labels, summed over them."""
+        """Group the values by the value of `label`, then by metric name, summing over all other labels."""
         found: dict[str, dict[str, float]] = {}
         for (name, labels), value in self.values.items():
             for key, text in labels:
@@ -59,10 +59,10 @@ class Samples:
 
 
 def parse_samples(text: str) -> Samples:
-    """Read Prometheus' text format.
+    """Parse the Prometheus text format.
 
     Raises:
-        ValueError: it is something else.
+        ValueError: `text` is not in that format.
     """
     from prometheus_client.parser import text_string_to_metric_families
 
@@ -75,10 +75,10 @@ def parse_samples(text: str) -> Samples:
 
 
 def get(url: str, path: str) -> tuple[int, bytes]:
-    """GET a path of a relay: status and body.
+    """Send a GET request for `path` to a relay; return the status code and body.
 
     Raises:
-        Unreachable: no answer.
+        Unreachable: the URL is invalid, the request failed, or the response is too large.
     """
     try:
         parts = urlsplit(url if "://" in url else f"http://{url}")
@@ -107,10 +107,10 @@ def get(url: str, path: str) -> tuple[int, bytes]:
 
 
 def get_samples(url: str) -> Samples:
-    """The metrics of a relay.
+    """Fetch and parse a relay's `/metrics`.
 
     Raises:
-        Unreachable: there are none.
+        Unreachable: the URL does not serve metrics.
     """
     status, body = get(url, "/metrics")
     try:
@@ -123,10 +123,10 @@ def get_samples(url: str) -> Samples:
 
 
 def get_json(url: str, path: str) -> tuple[int, dict[str, Any]]:
-    """Status and the JSON object in the body, which is empty when there is none.
+    """Fetch `path`; return the status code and the JSON object in the body, or an empty dict if there is none.
 
     Raises:
-        Unreachable: no answer.
+        Unreachable: the request failed.
     """
     status, body = get(url, path)
     try:

@@ -1,6 +1,6 @@
-"""`rmb-relay status`: shows how a running relay is doing, from `/metrics`, `/readyz` and `/.well-known/rmb`.
+"""`rmb-relay status`: shows the status of a running relay, from `/metrics`, `/readyz` and `/.well-known/rmb`.
 
-The metrics are read twice, for rates.
+The metrics are read twice to compute rates.
 """
 
 import argparse
@@ -30,7 +30,7 @@ from rmb_peer.runtime.settings import flag_type, read_seconds
 NAME = "status"
 URL = f"http://127.0.0.1:{LISTEN_PORT}"
 LAST_ERROR = "relay_federation_last_error"
-"""Unix seconds of the last failure of a remote relay; a second label says what it was."""
+"""Metric with the Unix time of a remote relay's last failure; its `reason` label gives the cause."""
 
 INTERVAL_S_MAX = 3600.0
 
@@ -54,7 +54,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-relay status`."""
     parser = make_parser(NAME, "Show how a running relay is doing.", _EPILOG)
     parser.add_argument("--url", default=URL, help="of the relay (default: %(default)s)")
     parser.add_argument("--admin-url", metavar="URL", help="where its metrics are, if not there (default: --url)")
@@ -70,7 +70,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-relay status` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     admin_url = arguments.admin_url or arguments.url
     try:
@@ -102,14 +102,14 @@ def summary(
     well_known: dict[str, Any],
     now_s: float,
 ) -> dict[str, Any]:
-    """What is told, as JSON has it. Numbers that the relay does not tell are `None`, or missing from tables.
+    """Build the status report in its `--json` form. Numbers that the relay does not export are None or omitted.
 
     Args:
-        first, second: metrics, `span_s` apart; `second` is `None` if they were read once.
-        span_s: seconds between them.
-        ready: what `/readyz` says.
-        well_known: what `/.well-known/rmb` says.
-        now_s: Unix seconds.
+        first, second: two snapshots of the metrics; `second` is None if they were read once.
+        span_s: seconds between the snapshots.
+        ready: the body of `/readyz`.
+        well_known: the body of `/.well-known/rmb`.
+        now_s: Unix time in seconds.
     """
     latest = second or first
     started_s = latest.total("process_start_time_seconds")
@@ -135,7 +135,7 @@ def summary(
 
 
 def _remote(samples: Samples, remote: str, row: dict[str, float], now_s: float) -> dict[str, Any]:
-    """One remote relay, with every number that has its name on it."""
+    """Return all metrics labelled with one remote relay, including its last error."""
     told: dict[str, Any] = {_short(name): value for name, value in sorted(row.items()) if not name.endswith("_created")}
     if (failure := samples.newest(LAST_ERROR, "relay", remote)) is not None:
         at_s, labels = failure
@@ -145,7 +145,7 @@ def _remote(samples: Samples, remote: str, row: dict[str, float], now_s: float) 
 
 def _rate(first: Samples, second: Samples, way: Literal["in", "out"], span_s: float) -> float | None:
     before, after = carried(first.total, way), carried(second.total, way)
-    if before is None or after is None or after < before:  # it was restarted in between
+    if before is None or after is None or after < before:  # the relay restarted in between
         return None
     return round((after - before) / span_s, 1)
 

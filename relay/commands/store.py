@@ -1,4 +1,4 @@
-"""How subcommands find the store of a relay: by its data folder, or by `--redis`."""
+"""Access to a relay's Redis for subcommands, through `--data` or `--redis`."""
 
 import argparse
 from collections.abc import AsyncIterator
@@ -10,11 +10,11 @@ from rmb_peer.embedded.valkey import url_in
 from rmb_peer.runtime.settings import path_type
 
 ANSWER_S_MAX = 30.0
-"""Longest wait for one answer of the store; generous for a slow disk."""
+"""Timeout in seconds for one Redis command; generous, to allow for a slow disk."""
 
 
 def add_store_flags(parser: argparse.ArgumentParser) -> None:
-    """Add `--redis` and `--data`."""
+    """Add the `--redis` and `--data` flags to `parser`."""
     parser.add_argument("-r", "--redis", metavar="URL", help="the relay's store, if it is not in a data folder")
     parser.add_argument(
         "--data", type=path_type, default=Path("rmb-relay-data"), metavar="FOLDER", help="the relay's data folder"
@@ -23,10 +23,10 @@ def add_store_flags(parser: argparse.ArgumentParser) -> None:
 
 @asynccontextmanager
 async def opened_store(flags: argparse.Namespace) -> AsyncIterator[Store]:
-    """Connect to the store that the flags name.
+    """Yield a client for the Redis given by `--redis` or `--data`.
 
     Raises:
-        ValueError: it is no URL of a store.
+        ValueError: the Redis URL is invalid.
     """
     url = flags.redis or url_in(flags.data)
     client = connect([url], cluster=await detect_cluster(url, ANSWER_S_MAX), timeout_s=ANSWER_S_MAX, once=True)
@@ -37,6 +37,6 @@ async def opened_store(flags: argparse.Namespace) -> AsyncIterator[Store]:
 
 
 def no_store(flags: argparse.Namespace, reason: object) -> str:
-    """The error text for a store that cannot be used."""
+    """Return the error message for a Redis that cannot be used."""
     where = "the store given by --redis" if flags.redis else f"the store in {flags.data}: does a relay run there?"
     return f"cannot use {where} ({reason})"

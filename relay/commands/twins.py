@@ -1,6 +1,6 @@
-"""`rmb-relay twins ...`: the twins of a registry that this relay hosts, and who is shut out.
+"""`rmb-relay twins ...`: manages the twins of a hosted registry, and suspensions.
 
-The command works on the store, so it needs no running relay. A relay on that store follows within seconds.
+The command works directly on Redis and needs no running relay. A running relay applies changes within seconds.
 """
 
 import argparse
@@ -25,7 +25,7 @@ from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.runtime.settings import flag_type
 
 PAGE = 1000
-"""Records read at once."""
+"""Number of records read per page."""
 
 _EXAMPLES = """\
 examples:
@@ -46,13 +46,13 @@ _HELP = {
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run one command.
+    """Run `rmb-relay twins`.
 
     Args:
-        argv: the words after `twins`.
+        argv: the arguments after `twins`.
 
     Returns:
-        0 when done, 1 if the store cannot be used or a twin does not exist, 2 for wrong arguments.
+        0 on success, 1 if Redis cannot be used or a twin does not exist, 2 for a usage error.
     """
     flags = build_parser().parse_args(argv)
     try:
@@ -65,7 +65,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The commands and their flags."""
+    """Build the argument parser of `rmb-relay twins` and its actions."""
     parser = make_parser("twins", "The twins of a registry that this relay hosts, and who is shut out.", _EXAMPLES)
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, text in _HELP.items():
@@ -159,6 +159,6 @@ async def _list(flags: argparse.Namespace, registry: RegistryStore, suspensions:
 
 
 def _cells(row: dict[str, Any]) -> tuple[str, str, str, str]:
-    """One twin, for people."""
+    """Format one twin's row as table cells."""
     state = "suspended" if row["suspended"] else ""
     return str(row["twin"]), row["account"] or "-", ", ".join(row["relays"]) or "-", state

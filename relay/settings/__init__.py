@@ -1,4 +1,4 @@
-"""Settings of the relay: flags, environment and file, and how they are read again while it runs."""
+"""The relay's settings: flags, environment, configuration file, and reloading at run time."""
 
 from rmb_peer.runtime.former_names import keep_former_names
 

@@ -1,4 +1,4 @@
-"""What a relay is called by those who come from outside, as far as its settings tell."""
+"""The public description of a relay, derived from its settings."""
 
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.signin.invitations import About
@@ -6,15 +6,15 @@ from rmb_peer.protocol.names import normalize_relay
 
 
 def about_relay(config: RelayConfig, port: int, public_key: bytes) -> About:
-    """What `rmb-relay invite` tells guests. Pure.
+    """Return the relay's URL, key, registry and admission mode, which `rmb-relay invite` puts into invitations.
 
-    A relay without a certificate has a web server in front that adds TLS, unless its name has the very port on which it
-    listens.
+    A relay without a certificate is assumed to be behind a TLS-terminating proxy, unless its name includes the port on
+    which it listens.
 
     Args:
-        config: the settings.
-        port: where it listens.
-        public_key: of the relay.
+        config: the relay's settings.
+        port: the listening port.
+        public_key: the relay's public key.
     """
     name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
     plain = config.limits.tls_certificate is None and name.endswith(f":{port}")

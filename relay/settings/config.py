@@ -21,59 +21,62 @@ from rmb_peer.runtime.logs import LogFormat
 
 WORKERS = 500
 USERS_PER_WORKER = 1000
-"""Their product is how many sessions may be connected (spec rmb 8.2); there are no such workers here."""
+"""WORKERS times USERS_PER_WORKER is the default session limit (spec rmb 8.2); this relay has no such workers."""
 
 LISTEN_HOST = "::"
 LISTEN_PORT = 8080
-"""All addresses, IPv4 included, port 8080 (spec rmb 8.2)."""
+"""Default listen address: port 8080 on all IPv6 and IPv4 interfaces (spec rmb 8.2)."""
 
 REGISTRY_PX = "px:"
 REGISTRY_HOSTED = "hosted"
-"""The relay keeps the registry of twins itself, in its store."""
+"""Value of `--registry` with which the relay hosts the twin registry in its own Redis."""
 
 TWINS_MAX = 1_000_000
-"""Accounts with an id: about 1 GB of store, with records of the usual size."""
+"""Default limit on twins in a hosted registry: about 1 GB of Redis memory with typical records."""
 
 REGISTRY_NONE = "none"
-"""No registry: no twin is known, so nobody can sign in."""
+"""Value of `--registry` for no registry: no twin is known, so none can authenticate."""
 
 
 CALM_S = 10.0
-"""How long few messages may wait for the ping that confirms them. Existing gateways log an error for each ping."""
+"""Seconds for which a few messages may wait for the ping that acknowledges them.
+
+Existing gateways log each ping as an error.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class RelayConfig:
-    """Everything that can be chosen.
+    """All settings of a relay.
 
     Attributes:
         domains: names under which twins list this relay; empty means names of this machine, see `default_domains`.
-        redis_url: the store; `None` starts one in `data_folder`.
-        data_folder: of the embedded store.
-        redis_bytes_max: memory that it may fill; 0: no limit, `None`: a part of the machine's.
-        sessions_max: sessions connected at once; 500 workers of 1000 users (spec rmb 8.2).
-        listen_host, listen_port: where to listen; port 0 picks a free one.
-        rate_limit: `None` means none, as in other relays.
-        limits: every other limit that concerns strangers, admission, TLS and proxies.
+        redis_url: the Redis server; None starts an embedded one in `data_folder`.
+        data_folder: data directory of the embedded Redis.
+        redis_bytes_max: memory limit of the embedded Redis; 0: no limit, None: a fraction of the machine's memory.
+        sessions_max: maximum concurrent sessions; 500 workers of 1000 users (spec rmb 8.2).
+        listen_host, listen_port: the listen address; port 0 picks a free one.
+        rate_limit: per-twin rate limit; None means no limit, as in other relays.
+        limits: all other limits on untrusted clients, plus admission, TLS and proxies.
         registry: "hosted", "none", `px:` and the configuration file of a px member, or the URL of a registry.
-        twins_max: ids that a hosted registry gives.
-        substrate: nodes of tfchain, preferred first; when there are any, they are the registry.
-        catchup_blocks_max: missed blocks of the chain that are asked for one by one (spec rmb 7.5).
-        message_bytes_max: largest envelope; what other implementations can read (spec rmb 2.2).
-        store_patience_s: how long an envelope waits for a store that does not answer; then its sender is told.
-        direct_s_max: how long an envelope that was handed over without the store may stay unacknowledged; then it is
-            stored. The default is several round trips around the world.
-        federation: how envelopes for twins of other relays leave.
-        inbound: which relays may post here, and by which key they recognise us.
-        redis_cluster: some servers of a cluster, which is the store instead of `redis_url`.
-        presence: how several processes on one store hear of each other.
-        processes: how many processes are this relay.
+        twins_max: maximum number of twins in a hosted registry.
+        substrate: tfchain nodes, preferred first; if given, the chain is the registry.
+        catchup_blocks_max: maximum number of missed blocks that are fetched one by one (spec rmb 7.5).
+        message_bytes_max: maximum envelope size; the default is what other implementations can read (spec rmb 2.2).
+        store_patience_s: how long an envelope waits for an unresponsive Redis before its sender gets an error.
+        direct_s_max: how long an envelope delivered without Redis may stay unacknowledged before it is stored. The
+            default is several round trips around the world.
+        federation: settings for sending to other relays.
+        inbound: which relays may post here, and the key that identifies this relay to them.
+        redis_cluster: seed nodes of a Redis Cluster, used instead of `redis_url`.
+        presence: timing of the presence updates between processes that share a Redis.
+        processes: number of relay processes.
         shared_port: whether other processes listen on the same port.
-        rhythm: pings; the times of other implementations (spec rmb 5.7).
+        rhythm: ping intervals; the defaults match other implementations (spec rmb 5.7).
         retention: age and size limits of the mailboxes of offline twins.
-        operating: stopping, and looking in from outside.
+        operating: shutdown and monitoring settings.
         log_format: see `rmb_peer.runtime.logs`.
-        debug: 0 information, 1 debug, 2 trace.
+        debug: log level: 0 info, 1 debug, 2 trace.
     """
 
     domains: tuple[str, ...] = ()
@@ -109,14 +112,14 @@ HTTP_PORT = 80
 
 
 def default_domains(port: int) -> frozenset[str]:
-    """The names that a relay without `--domain` answers to: this machine's, so that trying it out needs no DNS.
+    """Return the names of a relay that has no `--domain`: this machine's names, so that a trial needs no DNS.
 
-    Other relays treat every offline twin as foreign then (spec rmb 6.4).
+    Other implementations treat every offline twin as foreign in that case (spec rmb 6.4).
     """
     host = socket.gethostname().lower()
     names = {f"localhost:{port}", f"127.0.0.1:{port}", f"[::1]:{port}", host, f"{host}:{port}"}
     if port == HTTP_PORT:
-        names |= {"localhost", "127.0.0.1", "[::1]"}  # URLs leave it out
+        names |= {"localhost", "127.0.0.1", "[::1]"}  # URLs omit the default port
     return frozenset(name for name in names if _is_name(name))
 
 

@@ -1,4 +1,4 @@
-"""The flags of `rmb-relay`, and the `RelayConfig` that they make."""
+"""The flags of `rmb-relay`, and their conversion into a `RelayConfig`."""
 
 import argparse
 from collections.abc import Sequence
@@ -64,21 +64,21 @@ one stops it at once. SIGHUP reads the configuration file again."""
 
 
 def settings_of(parser: SettingsParser, argv: Sequence[str] | None) -> Settings:
-    """Flags, and the file that `--config` names; see `read_settings`."""
+    """Read the relay's settings from the flags and the `--config` file; see `read_settings`."""
     return read_settings(parser, argv, either_or=[("substrate", "registry"), ("redis", "redis_cluster")])
 
 
 def parse_arguments(argv: Sequence[str] | None, *, raises: bool = False, more_help: str = "") -> RelayConfig:
-    """Flags, and the file that `--config` names, into a configuration.
+    """Parse the flags and the `--config` file into a `RelayConfig`.
 
     Args:
         argv: arguments without the program name; those of the process by default.
-        raises: report mistakes by an exception; by default they end the program.
+        raises: raise `WrongSetting` for invalid arguments instead of exiting.
         more_help: as in `build_parser`.
 
     Raises:
-        SystemExit: wrong arguments (2), help or version (0).
-        WrongSetting: wrong arguments, if `raises`.
+        SystemExit: invalid arguments (2), help or version (0).
+        WrongSetting: invalid arguments, if `raises`.
     """
     parser = build_parser(more_help)
     parser.raises = raises
@@ -86,10 +86,10 @@ def parse_arguments(argv: Sequence[str] | None, *, raises: bool = False, more_he
 
 
 def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
-    """Make a configuration of what the parser has read.
+    """Build a `RelayConfig` from parsed flags.
 
     Raises:
-        SystemExit, WrongSetting: values that do not go together; see `parse_arguments`.
+        SystemExit, WrongSetting: some values conflict; see `parse_arguments`.
     """
     workers, users, frames_and_bytes = flags.workers, flags.user_per_worker, flags.limit
     host, port = flags.listen
@@ -124,7 +124,7 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
 
 
 def build_parser(more_help: str = "") -> SettingsParser:
-    """The flags of the relay (spec rmb 8.2, and ours).
+    """Build the relay's argument parser: the flags of spec rmb 8.2, plus this implementation's.
 
     Args:
         more_help: text that `--help` prints before the flags.

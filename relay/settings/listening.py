@@ -1,4 +1,4 @@
-"""Sockets that listen, and the limit of open files."""
+"""Listening sockets and the open-file limit."""
 
 import resource
 import socket
@@ -6,20 +6,20 @@ import socket
 from rmb_peer.runtime.address import address_text
 
 BACKLOG = 1024
-"""Connections that wait to be accepted when all clients reconnect at once; the kernel caps it (net.core.somaxconn)."""
+"""Listen backlog, sized for all clients reconnecting at once; the kernel caps it (net.core.somaxconn)."""
 
 OPEN_FILES = 524_288
-"""Every connection is an open file; as many as other relays ask for (spec rmb 8.2)."""
+"""Desired open-file limit, the same as in other relays (spec rmb 8.2). Each connection needs one file."""
 
 _ANY = ("::", "")
 
 
 def listen(host: str, port: int, *, shared: bool = False) -> socket.socket:
-    """A listening socket. `::` and the empty host mean all addresses, those of IPv4 included.
+    """Create a listening socket. `::` and the empty host mean all IPv6 and IPv4 addresses.
 
     Args:
-        host, port: where.
-        shared: whether other processes listen there, too; the kernel shares new connections out among them.
+        host, port: the address to bind.
+        shared: set SO_REUSEPORT, so that the kernel distributes connections among several processes.
 
     Raises:
         OSError: the address cannot be used.
@@ -29,15 +29,15 @@ def listen(host: str, port: int, *, shared: bool = False) -> socket.socket:
             return socket.create_server(
                 ("::", port), family=socket.AF_INET6, backlog=BACKLOG, dualstack_ipv6=True, reuse_port=shared
             )
-        return socket.create_server(("0.0.0.0", port), backlog=BACKLOG, reuse_port=shared)  # noqa: S104 - asked for
+        return socket.create_server(("0.0.0.0", port), backlog=BACKLOG, reuse_port=shared)  # noqa: S104  # the operator chose all addresses
     family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
     return socket.create_server((str(address[0]), port), family=family, backlog=BACKLOG, reuse_port=shared)
 
 
 def reserve(host: str, port: int) -> socket.socket:
-    """Take an address that several of our processes will share; nothing is accepted on this socket.
+    """Bind, without listening, an address that the worker processes will share.
 
-    Sharing would let a second relay slip in by mistake, so it is first tried whether anybody else is there.
+    SO_REUSEPORT would let a second relay bind it by mistake, so an exclusive bind first checks that it is free.
 
     Raises:
         OSError: the address cannot be used.
@@ -59,12 +59,12 @@ def reserve(host: str, port: int) -> socket.socket:
 
 
 def address_of(listener: socket.socket) -> str:
-    """`host:port` as it was really taken."""
+    """Return the `host:port` to which the socket is bound."""
     return address_text(*listener.getsockname()[:2])
 
 
 def local_address_of(listener: socket.socket) -> str:
-    """`host:port` under which this machine reaches it."""
+    """Return the `host:port` at which a local client reaches the socket."""
     host, port = listener.getsockname()[:2]
     if host in ("::", "0.0.0.0"):  # noqa: S104 - compared, not bound
         return f"127.0.0.1:{port}"
@@ -72,7 +72,7 @@ def local_address_of(listener: socket.socket) -> str:
 
 
 def raise_open_files() -> None:
-    """Allow as many connections as the system lets us."""
+    """Raise the soft open-file limit to `OPEN_FILES`, or to the hard limit if that is lower."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES)
     if soft == resource.RLIM_INFINITY or soft >= wanted:

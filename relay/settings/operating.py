@@ -1,4 +1,4 @@
-"""Settings of stopping (`http.draining`) and of the port for operators (`http.admin`), with their flags."""
+"""Settings and flags for graceful shutdown (`http.draining`) and the admin port (`http.admin`)."""
 
 import argparse
 from dataclasses import dataclass
@@ -9,25 +9,28 @@ from rmb_peer.runtime.setting_values import listen_address
 from rmb_peer.runtime.settings import flag_type, path_type, read_seconds
 
 DRAIN_S = 3.0
-"""`docker stop` kills after ten seconds; closing the last session may take four of them (`draining.WIND_UP_S_MAX`), and
-requests that are being answered two."""
+"""Default drain time in seconds.
+
+`docker stop` kills after ten; closing the last session may take four (`draining.WIND_UP_S_MAX`), and in-flight requests
+two.
+"""
 
 DRAIN_S_MAX = 3600.0
-"""Nobody waits longer for a relay to stop."""
+"""Upper limit for `--drain-s` and `--drain-notice-s`."""
 
 _SECONDS = flag_type(partial(read_seconds, most_s=DRAIN_S_MAX))
 
 
 @dataclass(frozen=True, slots=True)
 class Operating:
-    """Stopping, and the port for operators.
+    """Settings for graceful shutdown and the admin port.
 
     Attributes:
-        drain_s: over how long at most the sessions are told to go elsewhere, one after another.
-        drain_notice_s: how long `/readyz` says so before anything else happens.
-        admin_host, admin_port: where the status page, `/metrics`, `/healthz` and `/readyz` are; no host: on the port of
-            everything else.
-        status_token_file: file with what opens the status page from other machines.
+        drain_s: maximum time over which sessions are told, one after another, to reconnect elsewhere.
+        drain_notice_s: how long `/readyz` returns 503 before draining starts.
+        admin_host, admin_port: address of the status page, `/metrics`, `/healthz` and `/readyz`; without a host they
+            are on the main port.
+        status_token_file: file with the token that gives remote clients access to the status page.
     """
 
     drain_s: float = DRAIN_S
@@ -38,7 +41,7 @@ class Operating:
 
 
 def add_operating_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags of this part."""
+    """Add the shutdown and monitoring flags to `parser`."""
     add = parser.add_argument_group("shutdown and monitoring").add_argument
     add(
         "--drain-s",
@@ -71,6 +74,6 @@ def add_operating_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def operating_of(flags: argparse.Namespace) -> Operating:
-    """What the flags say."""
+    """Build the shutdown and monitoring settings from parsed flags."""
     host, port = flags.admin_listen or (None, 0)
     return Operating(flags.drain_s, flags.drain_notice_s, host, port, flags.status_token_file)

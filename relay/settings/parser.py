@@ -1,7 +1,7 @@
-"""A parser of flags that reads a configuration file, too.
+"""An argument parser that also reads a configuration file.
 
-The file is TOML, and its keys are the names of the flags. Keys and values are turned into the words of a command line,
-which the parser reads: so the file takes whatever the flags take, and no setting is named here.
+The file is TOML, and its keys are the flag names. Its entries are converted to command-line arguments and parsed, so
+the file accepts exactly what the flags accept and this module names no setting.
 """
 
 import argparse
@@ -21,24 +21,24 @@ _REPEATABLE = ("_AppendAction", "_ExtendAction", "Several")
 
 
 class WrongSetting(LocalError):
-    """A flag or a key is wrong; the text names it and says what it should be."""
+    """A flag or configuration key is invalid. The message names it and the expected value."""
 
 
 class SettingsParser(SuggestingParser):
-    """A parser whose complaints can be caught.
+    """An argument parser whose usage errors can be caught.
 
     Attributes:
-        raises: whether a mistake raises `WrongSetting`; by default it ends the program, as argparse does.
+        raises: whether an error raises `WrongSetting`; by default it exits the program, as argparse does.
     """
 
     raises = False
 
     def error(self, message: str) -> NoReturn:
-        """A mistake was found.
+        """Report a usage error.
 
         Raises:
-            WrongSetting: if `raises`.
-            SystemExit: else, with code 2.
+            WrongSetting: if `raises` is set.
+            SystemExit: otherwise, with code 2.
         """
         if self.raises:
             raise WrongSetting(message)
@@ -46,7 +46,7 @@ class SettingsParser(SuggestingParser):
 
 
 def add_config_flag(parser: argparse.ArgumentParser) -> None:
-    """Add `--config`."""
+    """Add the `--config` flag to `parser`."""
     parser.add_argument(
         "--config",
         type=path_type,
@@ -58,16 +58,16 @@ def add_config_flag(parser: argparse.ArgumentParser) -> None:
 def read_settings(
     parser: SettingsParser, argv: Sequence[str] | None, either_or: Collection[tuple[str, str]] = ()
 ) -> Settings:
-    """Read flags, and the file that they name.
+    """Merge the defaults, the `--config` file and the flags into the effective settings.
 
     Args:
-        parser: knows all settings.
+        parser: defines all settings.
         argv: arguments without the program name; those of the process by default.
-        either_or: settings that exclude each other, see `merge_layers`.
+        either_or: mutually exclusive settings, see `merge_layers`.
 
     Raises:
-        WrongSetting: if the parser raises, for a mistake in either.
-        SystemExit: else, with code 2; or 0 after help and version.
+        WrongSetting: a flag or the file is invalid, and `parser.raises` is set.
+        SystemExit: otherwise, with code 2; or 0 after help and version.
     """
     defaults = vars(parser.parse_args([]))
     flags = read_flags(parser, argv)
@@ -77,7 +77,7 @@ def read_settings(
 
 
 def _read_file(parser: SettingsParser, path: Path) -> dict[str, Any]:
-    """What a file sets. The parser complains about its mistakes, with the name of the file."""
+    """Return the settings in a configuration file. Errors go to `parser.error`, prefixed with the path."""
     raises, parser.raises = parser.raises, True
     problem, given = "", dict[str, Any]()
     try:
@@ -94,10 +94,10 @@ def _read_file(parser: SettingsParser, path: Path) -> dict[str, Any]:
 
 
 def _words(parser: argparse.ArgumentParser, settings: Mapping[str, Any]) -> list[str]:
-    """The command line that says the same as a file.
+    """Convert the entries of a configuration file into the equivalent command-line arguments.
 
     Raises:
-        WrongSetting: an unknown key, or a value of a kind that no flag takes.
+        WrongSetting: a key is unknown, or a value has an unsupported type.
     """
     actions = {
         option.removeprefix("--"): action
@@ -119,16 +119,16 @@ def _words(parser: argparse.ArgumentParser, settings: Mapping[str, Any]) -> list
 
 def _words_of(name: str, action: argparse.Action, value: Any) -> list[str]:
     flag = f"--{name}"
-    if not isinstance(action.default, Path):  # for a folder, an empty text is the current one
+    if not isinstance(action.default, Path):  # for a directory, an empty string means the current one
         value = _without_blanks(value)
     if value is None:
         return []
-    if action.nargs == 0:  # a flag that takes no word: true or false, or how often
+    if action.nargs == 0:  # a flag without a value: a boolean or a count
         return [flag] * _times(name, value, is_switch=action.const is not None)
     values = value if isinstance(value, list) else [value]
     texts = [_text_of(name, item) for item in values]
     if isinstance(action.nargs, int) and len(texts) == 1:
-        texts = list(several(texts[0]))  # "5, 1000" for a flag that takes two words
+        texts = list(several(texts[0]))  # "5, 1000" for a flag that takes two values
     if action.nargs is not None:
         return [flag, *texts] if texts else []
     if len(texts) > 1 and type(action).__name__ not in _REPEATABLE:
@@ -137,14 +137,14 @@ def _words_of(name: str, action: argparse.Action, value: Any) -> list[str]:
 
 
 def _without_blanks(value: Any) -> Any:
-    """A setting without empty texts; `None` if it is one."""
+    """Remove blank strings from a list; return None if the value itself is a blank string."""
     if isinstance(value, list):
         return [item for item in value if _without_blanks(item) is not None]
     return None if isinstance(value, str) and not plain(value) else value
 
 
 def _times(name: str, value: Any, is_switch: bool) -> int:
-    """How often a flag without a word is said."""
+    """Return how many times to repeat a boolean or counting flag to express `value`."""
     with suppress(ValueError):
         if isinstance(value, str):
             value = switch(value) if is_switch else whole_number(value)

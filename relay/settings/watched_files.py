@@ -1,7 +1,7 @@
-"""Reads files again when they have changed.
+"""Reloading of files when they change.
 
-A change is another inode, size or time of modification. Polling finds it on every file system. When the new files
-cannot be used, the old content stays in force, and the log has one line per change.
+Changes of inode, size or modification time are detected by polling, which works on every file system. If the new files
+are unusable, the old content stays in effect and one line is logged per change.
 """
 
 import asyncio
@@ -13,22 +13,22 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_EVERY_S = 3.0
-"""Looking costs microseconds."""
+"""Polling interval in seconds; a poll takes microseconds."""
 
 _LOG = get_logger("relay")
 _Stamp = tuple[int, int, int] | None
 
 
 class WatchedFiles:
-    """Files that belong together, and the function that reads them."""
+    """A group of files that is reloaded when any of them changes."""
 
     def __init__(self, what: str, files: Sequence[Path], read: Callable[[], None]) -> None:
-        """Set up; the files have been read as they are now.
+        """Start watching files that have already been loaded in their current state.
 
         Args:
-            what: describes their content, for the log.
+            what: a description of their content, for the log.
             files: their paths.
-            read: reads them, or raises `LocalError` and changes nothing; called on a thread.
+            read: loads them, or raises `LocalError` and changes nothing; called in a thread.
         """
         self._what = what
         self._files = tuple(files)
@@ -36,24 +36,20 @@ class WatchedFiles:
         self._seen = self._stamps()
 
     async def run(self) -> None:
-        """Look again and again, until cancelled."""
+        """Poll the files until cancelled."""
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             await self.look()
 
     async def look(self) -> None:
-        """Read the files if they have changed."""
+        """Reload the files if they have changed."""
         stamps = await asyncio.to_thread(self._stamps)
         if stamps != self._seen:
             self._seen = stamps
             await self.reload()
 
     async def reload(self) -> bool:
-        """Read the files, changed or not.
-
-        Returns:
-            whether they could be used.
-        """
+        """Reload the files unconditionally; return whether they were usable."""
         try:
             await asyncio.to_thread(self._read)
         except LocalError as error:
