@@ -1,8 +1,8 @@
-"""The subcommands of `rmb-peer`: the file of each has its name, as in `call.py`.
+"""The subcommands of `rmb-peer`, each in a module of the same name, such as `call.py`.
 
-Actions of a subcommand have files such as `twin_list.py`; `shared/` holds what several subcommands use. `serve` is
-built from `serving/`, `dev` from `demo/`, `doctor` from `diagnostics/`. Each module has `main(argv) -> exit code` and
-imports only what it needs, because commands run in shell loops.
+Actions of a subcommand are in modules such as `twin_list.py`; `shared/` has common helpers. `serve` is built from
+`serving/`, `dev` from `demo/`, `doctor` from `diagnostics/`. Each module has `main(argv) -> exit code` and imports only
+what it needs, because commands run in shell loops.
 """
 
 COMMANDS = {
@@ -29,4 +29,4 @@ COMMANDS = {
     "px": "run or manage a replicated log (Multi-Paxos); same as the `px` command",
     "bao": "build, check, cut, decode and repair verified content",
 }
-"""Name and one line of help; the module has the same name, with an underscore for a hyphen."""
+"""One line of help for each subcommand, by name. A hyphen in the name is an underscore in the module's name."""

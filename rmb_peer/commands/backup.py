@@ -1,4 +1,4 @@
-"""`rmb-peer backup`: writes everything that a gateway keeps into a file."""
+"""`rmb-peer backup`: backs up a gateway's Redis database to a file."""
 
 import argparse
 from pathlib import Path
@@ -27,7 +27,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer backup`."""
     parser = make_parser(PROG, "Write everything in the store of a gateway into a file, while it runs or not.", _EPILOG)
     add_backup_flags(parser)
     add_redis_flag(parser)
@@ -38,12 +38,12 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer backup` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return back_up_command(PROG, GATEWAY, arguments, *place_of(arguments))
 
 
 def place_of(arguments: argparse.Namespace) -> tuple[str | None, Path]:
-    """URL of the store, `None` for the one in the folder behind it."""
+    """Return the Redis URL (None for the embedded Redis) and the data directory that the flags select."""
     embedded = arguments.data is not None or arguments.redis.split(":")[0] == "embedded"
     return (None if embedded else arguments.redis), arguments.data or Path("rmb-data")

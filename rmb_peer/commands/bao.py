@@ -1,6 +1,6 @@
-"""`rmb-peer bao`: build, check, cut, decode and repair verified content.
+"""`rmb-peer bao`: encodes, verifies, slices, decodes and repairs content with BLAKE3 verified streaming.
 
-It needs no gateway and no Redis. This file holds the flags; what the actions do is in the modules `bao_*` beside it.
+Needs no gateway or Redis. This module defines the flags; the `bao_*` modules implement the actions.
 """
 
 import argparse
@@ -11,7 +11,7 @@ from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_USAGE, compl
 
 PROG = "rmb-peer bao"
 
-_ENGINES = ("auto", "llvmlite", "wasmtime", "pure")  # of protocol/bao/engines, which is not imported for --help
+_ENGINES = ("auto", "llvmlite", "wasmtime", "pure")  # listed here so that --help need not import the engines
 _CHUNK_LOG_MAX = 10
 _THREADS_MAX = 64  # estimate
 
@@ -45,7 +45,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer bao`."""
     parser = make_parser(PROG, "Build, check, cut, decode and repair verified content.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="encode|hash|verify|slice|decode|repair")
     _add_encode(_action(actions, "encode", "compute the root hash and write the outboard"))
@@ -58,7 +58,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer bao` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     from rmb_peer.bao.core import VerificationFailed, WrongArgument
     from rmb_peer.bao.core.engines import EngineUnavailable
@@ -87,7 +87,7 @@ def main(argv: list[str]) -> int:
         complain(PROG, str(error))
         return EXIT_USAGE
     except BrokenPipeError:
-        raise  # the reader of our output has gone: the caller of this command knows what to do
+        raise  # handled by `run_command`
     except (OSError, ContentChanged) as error:
         reason = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) and error.filename else str(error)
         complain(PROG, f"cannot use {reason}" if isinstance(error, OSError) else reason)
@@ -125,7 +125,7 @@ def _add_outboard_format(action: argparse.ArgumentParser) -> None:
 
 
 def _add_stored(action: argparse.ArgumentParser) -> None:
-    """A file, its outboard, its root hash and its size."""
+    """Add the arguments for a file, its outboard, its root hash and its size."""
     action.add_argument("file", metavar="FILE", type=Path)
     action.add_argument("outboard", metavar="OUTBOARD", type=Path)
     _add_root(action)
@@ -223,7 +223,7 @@ def _root(text: str) -> bytes:
 
 
 def _chunks(text: str) -> list[tuple[int, int | None]]:
-    """Ranges `[start, end)` of a list such as `0-15,40,96-`, whose ends are included."""
+    """Parse a list of inclusive chunk ranges such as `0-15,40,96-` into half-open `[start, end)` ranges."""
     ranges: list[tuple[int, int | None]] = []
     for part in text.split(","):
         match = re.fullmatch(r"([0-9]{1,19})(-([0-9]{1,19})?)?", part)

@@ -1,4 +1,4 @@
-"""What the actions of `rmb-peer bao` share: engine, files, output, report."""
+"""Helpers shared by the actions of `rmb-peer bao`: engine choice, output files and reports."""
 
 import argparse
 import json
@@ -28,20 +28,20 @@ from rmb_peer.runtime.output_files import replacing
 PROG = "rmb-peer bao"
 
 STREAM = "-"
-"""Standard input or output."""
+"""The file name that means standard input or output."""
 
 PIECE_BYTES = 4 * 2**20
-"""Of a stream that is decoded: larger pieces hold larger subtrees, which are checked at once."""
+"""Read size when decoding a stream. Larger reads contain larger subtrees, which are verified in one step."""
 
 
 def source_name(arguments: argparse.Namespace) -> str:
-    """What a report of damage is about, as the front of a sentence."""
+    """Return the input's name followed by `: `, as a prefix for damage reports."""
     name = getattr(arguments, "file", STREAM)
     return f"{'standard input' if str(name) == STREAM else printable(str(name))}: "
 
 
 class JsonReport:
-    """Collects what `--json` tells."""
+    """The report of an action: collects the fields for `--json`, and prints either JSON or text."""
 
     def __init__(self, arguments: argparse.Namespace, engine_name: str) -> None:
         self._arguments = arguments
@@ -49,7 +49,7 @@ class JsonReport:
         self.fields: dict[str, Any] = {"action": arguments.action, "engine": engine_name}
 
     def tell(self, size: int, lines: list[str], output_is_taken: bool = False) -> None:
-        """Print the report: the object if it is wanted, else the lines."""
+        """Print the JSON report with `--json`, else `lines`. Use standard error if `output_is_taken` by data."""
         stream = sys.stderr if output_is_taken else sys.stdout
         if self._arguments.json:
             seconds = round(time.monotonic() - self._begin, 3)
@@ -60,16 +60,16 @@ class JsonReport:
 
 
 def engine_of(arguments: argparse.Namespace) -> Engine:
-    """The engine that was asked for, or the best one.
+    """Return the hashing engine selected by `--engine`, or the fastest available one.
 
     Raises:
-        EngineUnavailable: it cannot be used here.
+        EngineUnavailable: the selected engine cannot run on this machine.
     """
     return best_engine() if arguments.engine == "auto" else engine_named(arguments.engine)
 
 
 def threads_of(arguments: argparse.Namespace) -> int:
-    """How many threads work at once."""
+    """Return the number of hashing threads: `--threads`, or the default."""
     return int(arguments.threads or THREADS_DEFAULT)
 
 
@@ -87,15 +87,16 @@ def pwrite(descriptor: int, offset: int, data: bytes) -> None:
 
 @contextmanager
 def output(name: str, keep_part: bool = False, inputs: Iterable[str | Path | None] = ()) -> Iterator[BinaryIO]:
-    """Where an action writes: standard output, or a file that appears when everything is in it.
+    """Open an action's output: standard output, or a file that appears atomically when it is complete.
 
     Args:
-        name: of the file, or `-`.
-        keep_part: leave what was written when the action fails, unless that would replace other content.
+        name: the file name, or `-`.
+        keep_part: keep partial output if the action fails, unless that would replace existing content.
         inputs: the files that the action reads.
 
     Raises:
-        WrongArgument: it would replace an input, a secret, or a configuration or backup by something else.
+        WrongArgument: the output would replace an input or a secret, or replace a configuration or backup with another
+            kind of file.
     """
     if name == STREAM:
         if sys.stdout.isatty():
@@ -125,12 +126,12 @@ def output(name: str, keep_part: bool = False, inputs: Iterable[str | Path | Non
 
 
 def has_content(name: str) -> bool:
-    """Whether an output is a regular file that is not empty."""
+    """Return whether `name` is a non-empty regular file."""
     return name != STREAM and Path(name).is_file() and Path(name).stat().st_size > 0
 
 
 def selection_of(arguments: argparse.Namespace) -> tuple[ChunkRanges, tuple[int, int] | None]:
-    """The chunks that are wanted, and the bytes, if it was bytes that were named."""
+    """Return the chunks that the flags select, and the byte range if `--start` or `--len` was given."""
     if arguments.chunks is not None:
         if arguments.start is not None or arguments.len is not None:
             raise WrongArgument("name the part by --chunks, or by --start and --len, not by both")
@@ -144,7 +145,7 @@ def selection_of(arguments: argparse.Namespace) -> tuple[ChunkRanges, tuple[int,
 
 
 def chunks_text(selection: ChunkRanges) -> str:
-    """A selection as `--chunks` takes it: ends are included."""
+    """Format a selection in the syntax of `--chunks`, with inclusive ends."""
     parts = []
     for start, end in selection.ranges():
         if end is None:
@@ -155,7 +156,7 @@ def chunks_text(selection: ChunkRanges) -> str:
 
 
 def damage_fields(damage: Damage) -> dict[str, Any]:
-    """A report of damage for `--json`."""
+    """Return the `--json` fields that describe one damaged item."""
     return {
         "kind": damage.kind, "item": damage.item, "start": damage.start, "length": damage.length,
         "number": damage.number, "text": str(damage),

@@ -1,4 +1,4 @@
-"""`rmb-peer bao slice` and `decode`: parts that can be verified by themselves, cut out and taken in."""
+"""`rmb-peer bao slice` and `decode`: extraction and decoding of ranges that can be verified on their own."""
 
 import argparse
 import sys
@@ -26,7 +26,7 @@ from rmb_peer.runtime.progress import progress
 
 
 def cut(arguments: argparse.Namespace) -> int:
-    """Carry out the action; the answer is the exit code."""
+    """Run `bao slice`: write the selected range with its proof. Return the exit code."""
     engine = engine_of(arguments)
     outcome = JsonReport(arguments, engine.name)
     selection, _ = selection_of(arguments)
@@ -53,7 +53,7 @@ def cut(arguments: argparse.Namespace) -> int:
 
 
 def decode(arguments: argparse.Namespace) -> int:
-    """Carry out the action; the answer is the exit code."""
+    """Run `bao decode`: verify an encoding and write its content. Return the exit code."""
     engine = engine_of(arguments)
     outcome = JsonReport(arguments, engine.name)
     selection, window = selection_of(arguments)
@@ -66,7 +66,7 @@ def decode(arguments: argparse.Namespace) -> int:
         else:
             source = stack.enter_context(Path(arguments.file).open("rb", buffering=0))
         try:
-            # What is proven is written at once, and stays: a reader of our output shall not wait for the end.
+            # Verified data is written immediately and kept, so that a consumer need not wait for the end.
             with (
                 output(arguments.out, keep_part=True, inputs=[arguments.file]) as target,
                 progress("decoding", None, not arguments.quiet) as advance,

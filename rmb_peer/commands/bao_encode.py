@@ -1,4 +1,4 @@
-"""`rmb-peer bao encode` and `hash`: content in, root hash and outboard out."""
+"""`rmb-peer bao encode` and `hash`: computation of the root hash and outboard (hash tree) of content."""
 
 import argparse
 import os
@@ -20,7 +20,7 @@ from rmb_peer.runtime.progress import progress
 
 
 def encode(arguments: argparse.Namespace) -> int:
-    """Carry out the action; the answer is the exit code."""
+    """Run `bao encode`: write the outboard or combined encoding and print the root hash. Return the exit code."""
     engine = engine_of(arguments)
     source: str = arguments.file
     if source == STREAM and arguments.combined:
@@ -59,7 +59,7 @@ def _encode_one(
 ) -> tuple[bytes, int, int]:
     size, chunk_log = file.size, arguments.chunk_log
     written = 0
-    if not arguments.combined and target.seekable():  # straight to their places: no outboard in memory
+    if not arguments.combined and target.seekable():  # write pairs in place: no outboard in memory
         front = HEADER_BYTES if arguments.with_size and arguments.order == "pre" else 0
         descriptor = target.fileno()
         sink = PlacedPairs(size, chunk_log, arguments.order, lambda at, pairs: pwrite(descriptor, front + at, pairs))
@@ -92,7 +92,7 @@ def _write_outboard(arguments: argparse.Namespace, target: BinaryIO, pairs: byte
 
 
 def hash_files(arguments: argparse.Namespace) -> int:
-    """Carry out the action; the answer is the exit code."""
+    """Run `bao hash`: print the BLAKE3 hash of each file. Return the exit code."""
     outcome = JsonReport(arguments, "blake3" if _blake3_is_wanted(arguments) else engine_of(arguments).name)
     lines, total, failed = [], 0, False
     hashes: dict[str, str] = {}
@@ -112,7 +112,7 @@ def hash_files(arguments: argparse.Namespace) -> int:
 
 
 def _blake3_is_wanted(arguments: argparse.Namespace) -> bool:
-    """Whether the blake3 package does it: for the hash alone it is four times as fast as our default engine."""
+    """Return whether to use the blake3 package, which hashes four times as fast as the default engine."""
     if arguments.engine != "auto":
         return False
     try:
@@ -123,10 +123,10 @@ def _blake3_is_wanted(arguments: argparse.Namespace) -> bool:
 
 
 class _NoPairs:
-    """Forgets pairs."""
+    """A sink that discards hash pairs, for computing only the root hash."""
 
     def put(self, block: PairBlock) -> None:
-        """Forget some."""
+        """Discard a block of hash pairs."""
 
 
 def _hash_one(arguments: argparse.Namespace, name: str) -> tuple[str, int]:

@@ -1,4 +1,4 @@
-"""`rmb-peer bao repair`: heal an outboard by itself, and content from elsewhere."""
+"""`rmb-peer bao repair`: rebuilds damaged outboard pairs locally, and damaged content from a copy or slice."""
 
 import argparse
 import sys
@@ -30,7 +30,7 @@ from rmb_peer.runtime.progress import progress
 
 
 def repair(arguments: argparse.Namespace) -> int:
-    """Carry out the action; the answer is the exit code."""
+    """Run `bao repair`: repair the file and its outboard, or print the plan. Return the exit code."""
     engine = engine_of(arguments)
     outcome = JsonReport(arguments, engine.name)
     change = not arguments.plan
@@ -70,7 +70,7 @@ def repair(arguments: argparse.Namespace) -> int:
                 complain(PROG, f"{printable(arguments.from_slice)}: {error}")
         done = repair.done
         if not done.missing and content.size > store.size:
-            content.resize(store.size)  # everything is proven, and so is the size
+            content.resize(store.size)  # all content is verified, and so is the size
         repair.sync()
         missing = ChunkRanges.of(
             (check.span(s)[0] // CHUNK_BYTES, -(-sum(check.span(s)) // CHUNK_BYTES)) for s in done.missing
@@ -100,19 +100,19 @@ def _source(name: str) -> AbstractContextManager[BinaryIO]:
 
 
 class _Encoding:
-    """A slice from a file or a stream; its first bytes say how large the whole content is."""
+    """A reader for a slice in a file or stream. The slice's header gives the size of the whole content."""
 
     def __init__(self, source: BinaryIO) -> None:
         self._source = source
         self._header = b""
 
     def size(self) -> int | None:
-        """Size of the whole content, as the slice says."""
+        """Read the header and return the content size that it claims, or None if it is truncated."""
         self._header = next(stream_pieces(self._source, HEADER_BYTES), b"")
         return int.from_bytes(self._header, "little") if len(self._header) == HEADER_BYTES else None
 
     def pieces(self) -> Iterator[bytes]:
-        """All of it, in pieces as they come."""
+        """Yield the whole slice, including the header, in pieces as they arrive."""
         if self._header:
             yield self._header
         yield from stream_as_it_comes(self._source, PIECE_BYTES)

@@ -1,6 +1,6 @@
-"""Opens a file with its outboard, and finds the size of the content when the file was cut off or has grown.
+"""Opening of a file with its outboard, including recovery of the content size if the file was truncated or grew.
 
-The length of an outboard says how many groups there are, and each size can be tried against the root hash.
+The outboard's length gives the number of groups, and each candidate size can be tested against the root hash.
 """
 
 import argparse
@@ -18,12 +18,12 @@ from rmb_peer.commands.shared.payload_text import printable
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A file and its outboard.
+    """A file opened together with its outboard.
 
     Attributes:
-        store: both, under the claimed size.
-        wrong_size: why the size is not known, as a sentence about the file; then `store.size` is the largest that is
-            possible, and all groups but the last can be checked. Empty when it is known.
+        store: reads both, assuming the claimed size.
+        wrong_size: an error message if the size is unknown, else empty. In that case `store.size` is the largest
+            possible size, and all groups but the last can be verified.
     """
 
     store: OutboardStore
@@ -38,18 +38,18 @@ def open_stored(
     copy: FileBytes | None = None,
     slice_size: Callable[[], int | None] = lambda: None,
 ) -> Stored:
-    """Open a file with its outboard.
+    """Open a file with its outboard, and determine the size of the content.
 
     Args:
-        arguments: format of the outboard, root hash, and perhaps the size.
+        arguments: the outboard format, the root hash, and optionally the size.
         content: the file.
-        outboard: its pairs.
-        engine: for trying sizes.
+        outboard: the file's hash pairs.
+        engine: used to test candidate sizes.
         copy: another copy of the file, whose size may be the right one.
-        slice_size: reads the size that a slice says; called when there is no copy, and the file's own is not proven.
+        slice_size: reads the size from a slice; called if there is no copy and the file's own size does not verify.
 
     Raises:
-        Truncated: the outboard should begin or end with the size, and is too short for it.
+        Truncated: the outboard is too short to contain the size that it should.
         WrongArgument: the outboard was made with another chunk log.
     """
     log, has = arguments.chunk_log, outboard.size
@@ -90,7 +90,7 @@ def open_stored(
 
 
 def _said_size(arguments: argparse.Namespace, outboard: FileBytes) -> int | None:
-    """The size by the command line, or by the outboard."""
+    """Return the content size given by `--size` or by the outboard's header, or None if there is neither."""
     header = b""
     if arguments.with_size:
         header = outboard.read_at(0 if arguments.order == "pre" else max(0, outboard.size - HEADER_BYTES), HEADER_BYTES)
@@ -102,7 +102,7 @@ def _said_size(arguments: argparse.Namespace, outboard: FileBytes) -> int | None
 
 
 def _is_possible(first_group: Damage | None, has_no_other_reason: Callable[[], bool]) -> bool:
-    """Whether the outboard can be right for this size: its first group is proven, or is not there to be looked at."""
+    """Return whether the outboard may match a candidate size: the first group verifies, or is missing from the file."""
     if first_group is None:
         return True
     return (first_group.kind, first_group.item) == ("truncated", "leaf") and has_no_other_reason()

@@ -1,4 +1,4 @@
-"""`rmb-peer bao verify`: what of a file is proven, and what is not."""
+"""`rmb-peer bao verify`: reports which ranges of a file match its root hash."""
 
 import argparse
 from typing import Any
@@ -13,11 +13,11 @@ from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.runtime.progress import progress
 
 _RANGES_SHOWN = 20
-"""Damaged ranges that are told on standard error without `--ranges`; the rest is counted."""
+"""Maximum number of damaged ranges listed on standard error; the rest are only counted."""
 
 
 def verify(arguments: argparse.Namespace) -> int:
-    """Carry out the action; the answer is the exit code."""
+    """Run `bao verify`: check a file against its outboard and report the damage. Return the exit code."""
     engine = engine_of(arguments)
     outcome = JsonReport(arguments, engine.name)
     with FileBytes(arguments.file) as content, FileBytes(arguments.outboard) as outboard:
@@ -34,7 +34,7 @@ def verify(arguments: argparse.Namespace) -> int:
                 checked = sum(check.span(finding.subtree))
         surplus = content.size - store.size
     bad = report.bad
-    # Only a proven size is a fact: it is when the last chunk is.
+    # The size can be trusted only if the last chunk verified.
     surplus = surplus if surplus > 0 and report.is_good else 0
     outcome.fields |= {
         "good": report.is_good and not surplus,
@@ -66,7 +66,7 @@ def _damage_fields(bad: BadRange, size: int) -> dict[str, Any]:
 
 
 def _range_lines(report: Report, size: int, checked: int) -> list[str]:
-    """Good and bad ranges of bytes, in order of content."""
+    """Return one line for each good or bad byte range, sorted by offset."""
     rows = [(*_byte_range(*r, size), "good") for r in report.good.ranges() if r[0] * CHUNK_BYTES < checked or not size]
     rows += [(*_byte_range(bad.first, bad.end, size), f"bad   {bad.damage}") for bad in report.bad]
     return [f"{start}-{end} {text}" for start, end, text in sorted(rows)]

@@ -1,4 +1,4 @@
-"""`rmb-peer bridge`: subjects of NATS and buckets of S3, wanted or offered elsewhere."""
+"""`rmb-peer bridge`: replicates NATS streams and S3 buckets between sites."""
 
 import argparse
 import os
@@ -66,7 +66,7 @@ _COMMANDS = {
         ("--subject 'plant.>'", "--stream PLANT --sequence 1207"),
     ),
 }
-"""What each command does, and the flags of its examples."""
+"""For each command, its help line and the flags of its examples."""
 
 _ONLY_FOR = {"dry_run": ("sync",), "repair": ("check",), "bucket": ("sync", "check", "confirm")}
 
@@ -84,7 +84,7 @@ def _epilog(command: str | None) -> str:
 
 
 def build_parser(command: str | None = None) -> argparse.ArgumentParser:
-    """The flags of this command; the help is about `command`, if one is given."""
+    """Build the argument parser of `rmb-peer bridge`. The help covers only `command`, if one is given."""
     parser = make_parser(PROG, "Bridge NATS subjects and S3 buckets to other clusters.", _epilog(command))
     parser.add_argument("what", nargs="?", choices=tuple(_COMMANDS), default="run", help="the command; see below")
     parser.add_argument(
@@ -120,7 +120,7 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer bridge` and return its exit code; the help lists the codes."""
     parser = build_parser(next((word for word in argv if word in _COMMANDS), None))
     arguments = parser.parse_args(argv)
     for name, commands in _ONLY_FOR.items():

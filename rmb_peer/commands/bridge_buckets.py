@@ -1,4 +1,4 @@
-"""Prints the buckets of a bridge's status: a table, and the objects that are stuck or left out."""
+"""Output of the bucket part of a bridge's status: a table, and the objects that are stuck or skipped."""
 
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any

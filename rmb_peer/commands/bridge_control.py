@@ -12,7 +12,7 @@ FLAGS = {
     "rewind": ("subject", "stream", "source", "to"),
     "skip": ("subject", "stream", "source", "sequence"),
 }
-"""The flags that each command passes on."""
+"""For each command, the flags that are sent to the running bridge."""
 
 
 def add_flags(parser: argparse.ArgumentParser) -> None:

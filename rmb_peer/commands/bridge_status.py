@@ -1,4 +1,4 @@
-"""What `rmb-peer bridge status` shows: each publication and subscription, how far it is, and what is wrong."""
+"""`rmb-peer bridge status`: shows the progress and errors of each publication and subscription."""
 
 import asyncio
 import json
@@ -19,10 +19,10 @@ EXIT_TROUBLE = 3
 
 
 def running_status(settings: "BridgeSettings") -> str | None:
-    """The status of the bridge that runs with these settings, as JSON; nothing when none does.
+    """Return the JSON status of the bridge that runs with these settings, or None if none is running.
 
     Raises:
-        OtherError: its notes cannot be read.
+        OtherError: the bridge's stored state cannot be read.
     """
     from rmb_peer.bridges.app import STATUS
     from rmb_peer.bridges.positions import open_positions
@@ -44,10 +44,10 @@ def running_status(settings: "BridgeSettings") -> str | None:
 
 
 def show_status(settings: "BridgeSettings", as_json: bool) -> int:
-    """Print it; the answer is the exit code.
+    """Print the status of the running bridge and return the exit code.
 
     Raises:
-        OtherError: its notes cannot be read.
+        OtherError: the bridge's stored state cannot be read.
     """
     from rmb_peer.bridges.health import problems
 

@@ -1,4 +1,4 @@
-"""`rmb-peer bridge sync`: bring all wanted objects here once, with a bar for those who watch."""
+"""`rmb-peer bridge sync`: replicates all subscribed objects once, with progress bars on a terminal."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ PROG = "rmb-peer bridge sync"
 LOOK_EVERY_S = 0.2
 
 GIVE_UP_S = 120.0
-"""How long a bucket may be in trouble without a step forward."""
+"""Seconds without progress after which the wait for the subscriptions ends."""
 
 _ACTIONS = ("fetch", "replace", "delete", "adopt", "leave out")
 _STEPS = ("objects", "on_its_way", "left_out", "hashed_bytes", "source_hashing")
@@ -34,15 +34,14 @@ _COUNTED_STEPS = ("sidecars", "removed", "lost", "planned")
 
 
 class Waiting:
-    """Decides when to stop waiting for subscriptions."""
+    """A tracker that ends the wait for bucket subscriptions when they have finished or stalled."""
 
     def __init__(self) -> None:
-        """Start the timeout."""
         self._moved_s = time.monotonic()
         self._steps: list[object] = []
 
     def is_over(self, subscribed: list[dict[str, Any]]) -> bool:
-        """Return whether these status entries have done all they can, or have not moved for `GIVE_UP_S`."""
+        """Return whether all subscriptions have settled, or have made no progress for `GIVE_UP_S`."""
         steps: list[object] = [
             (
                 *map(one.get, _STEPS),
@@ -59,7 +58,7 @@ class Waiting:
 
 
 class _Sync:
-    """A bridge that ends when all is here."""
+    """A bridge that stops once all subscribed buckets are synchronized."""
 
     def __init__(self, settings: "BridgeSettings", identity: "Identity", *, has_bars: bool) -> None:
         from rmb_peer.bridges.app import Bridge
@@ -71,7 +70,7 @@ class _Sync:
         self._bridge.stop()
 
     async def run(self) -> None:
-        """Run until everything is here, or nothing has moved for long."""
+        """Run the bridge until the subscriptions have finished or stalled."""
         watching = asyncio.create_task(self._watch())
         try:
             await self._bridge.run()
@@ -91,7 +90,7 @@ class _Sync:
 
 
 class _Plan:
-    """Prints the actions of a dry run as they are found, so that their number is not limited by memory."""
+    """A printer for the actions of a dry run. It streams them, so that memory does not limit their number."""
 
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
@@ -120,10 +119,10 @@ def run_once(
     settings: "BridgeSettings", identity: "Identity", bucket: str | None = None,
     planned: "Callable[[dict[str, Any]], None] | None" = None,
 ) -> list[dict[str, Any]]:  # fmt: skip
-    """Run the bucket subscriptions until they have done all they can, and return their status entries.
+    """Run the bucket subscriptions until they finish or stall, and return their status entries.
 
     Raises:
-        LocalError: it cannot start.
+        LocalError: the bridge cannot start.
     """
     from rmb_peer.bridges.bucket_settings import SingleRun
     from rmb_peer.bridges.objects.operations import select
@@ -148,10 +147,10 @@ def run_once(
 def sync(
     settings: "BridgeSettings", identity: "Identity", as_json: bool, bucket: str | None = None, *, dry_run: bool = False
 ) -> int:
-    """Do it; the answer is the exit code.
+    """Run `bridge sync`: synchronize the subscribed buckets once and print the result. Return the exit code.
 
     Raises:
-        LocalError: it cannot start.
+        LocalError: the bridge cannot start.
     """
     if settings.buckets is None or not settings.buckets.subscribe:
         complain(PROG, "no bucket is wanted: name one in [[bridge.subscribe.buckets]]")
@@ -179,7 +178,7 @@ def sync(
 
 @contextmanager
 def bars(*, is_wanted: bool = True) -> "Iterator[Callable[[list[dict[str, Any]]], None]]":
-    """One bar for each bucket on a terminal."""
+    """Yield a function that updates one progress bar per bucket; a no-op without a terminal."""
     if not is_wanted or not sys.stderr.isatty():
         yield lambda _: None
         return

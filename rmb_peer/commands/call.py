@@ -1,7 +1,7 @@
-"""`rmb-peer call`: send one request and print the answer.
+"""`rmb-peer call`: sends one request and prints the response.
 
-It uses only Redis (spec rmb 5.2, 5.4), so it works with any gateway. `sdk/client.py` sends and receives; here are the
-flags and the output.
+It uses only Redis (spec rmb 5.2, 5.4), so it works with any gateway. `sdk/client.py` sends and receives; this module
+has the flags and the output.
 """
 
 import argparse
@@ -34,13 +34,13 @@ PROG = "rmb-peer call"
 
 TIMEOUT_S_DEFAULT = 60.0
 TIMEOUT_S_MAX = 1800.0
-"""Gateways give no message a longer life (spec rmb 5.2)."""
+"""The longest lifetime that gateways give a message (spec rmb 5.2)."""
 
 DATA_BYTES_MAX = 16 * 2**20
 """The largest frame between gateways (spec rmb 2.2); the gateway reports a payload that does not fit."""
 
 DESTINATIONS_MAX = 1000
-"""Most destinations of one call; more would be a broadcast."""
+"""Maximum number of destinations in one call; more would be a broadcast."""
 
 _TWIN_ID_MAX = 2**32 - 1  # u32 (spec rmb 1)
 _EPILOG = """\
@@ -66,7 +66,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer call`."""
     parser = make_parser(PROG, "Send a request through the gateway on this Redis and print the answer.", _EPILOG)
     parser.add_argument("twin", metavar="TWIN", type=_destinations, help="twin id, or several separated by commas")
     parser.add_argument("command", metavar="COMMAND", type=_command, help="such as zos.system.version")
@@ -93,7 +93,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer call` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     try:
         payload = _read_data(arguments.data)
@@ -108,7 +108,7 @@ def main(argv: list[str]) -> int:
 
     try:
         data = Payload(payload, arguments.schema)
-        trace = os.environ.get("TRACEPARENT")  # as programs of OpenTelemetry hand it on
+        trace = os.environ.get("TRACEPARENT")  # OpenTelemetry's convention for child processes
         call = Call(arguments.twin, arguments.command, data, tag=arguments.tag, traceparent=trace, sign=arguments.sign)
     except ValueError as error:
         complain(PROG, printable(str(error)))
@@ -157,7 +157,7 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
 
 
 class _Report:
-    """Prints answers and errors as they come, and finds the exit code."""
+    """A printer for responses and errors as they arrive, which also determines the exit code."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self._arguments = arguments

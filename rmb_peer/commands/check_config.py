@@ -1,6 +1,6 @@
-"""`rmb-peer check-config`: checks the settings of a gateway and the files that they name, and prints what holds.
+"""`rmb-peer check-config`: validates a gateway's settings and the files they refer to, and prints the settings.
 
-Nothing is started, and no other machine is asked: whether Redis, a relay or a registry answers is not checked.
+Nothing is started or contacted, so the connections to Redis, relays and the registry are not checked.
 """
 
 import argparse
@@ -36,7 +36,7 @@ UNNAMED = "no mnemonic is named"
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of the gateway itself."""
+    """Build the gateway's own argument parser, with the help text of `check-config`."""
     parser = run.build_parser()
     parser.prog = PROG
     parser.description = "Check the settings of a gateway, and show what holds."
@@ -45,7 +45,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer check-config` and return its exit code; the help lists the codes."""
     parser = build_parser()
     flags = read_flags(parser, argv)
     mnemonic, _ = flags.pop("mnemonic", None), flags.pop("uploads", None)
@@ -70,10 +70,10 @@ def main(argv: list[str]) -> int:
 
 
 def check_files(config: "GatewayConfig", mnemonic: str | None) -> None:
-    """Read the secret and the files that a configuration names, as the gateway does when it starts.
+    """Validate the secret and the files that a configuration refers to by loading them as the gateway does.
 
     Raises:
-        LocalError: one cannot be used; the text says which, and why.
+        LocalError: one is unusable; the message names it and the reason.
     """
     from rmb_peer.commands.shared.secret import SECRET_VARIABLE, read_secret
     from rmb_peer.monitoring.status_page.access import read_token
@@ -94,10 +94,10 @@ def check_files(config: "GatewayConfig", mnemonic: str | None) -> None:
 
 
 def check_bridge(path: Path) -> None:
-    """See whether `rmb-peer bridge` can use the same file, if that has a table for it.
+    """Validate the `[bridge]` table of a configuration file, if it has one.
 
     Raises:
-        ValueError: it cannot; the text names the setting or file.
+        ValueError: the table is invalid; the message names the setting or file.
     """
     from rmb_peer.runtime.settings import read_toml
 

@@ -1,4 +1,4 @@
-"""`rmb-peer completion`: what a shell offers behind `rmb-peer` when its user presses the tab key."""
+"""`rmb-peer completion`: tab completion for bash, zsh and fish."""
 
 import argparse
 from collections.abc import Iterator, Sequence
@@ -11,10 +11,10 @@ from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser
 
 PROG = "rmb-peer completion"
 ANSWER_S_MAX = 1.0
-"""Nobody waits longer for a list of names."""
+"""Timeout in seconds for reading completion candidates from Redis."""
 
 WORDS = "words"
-"""In the place of a shell: `completion words INDEX WORD...` is how the scripts ask about the word at this index."""
+"""Hidden action: the scripts run `completion words INDEX WORD...` to complete the word at that index."""
 
 _EPILOG = """\
 examples:
@@ -72,14 +72,14 @@ complete -c rmb-peer -f -a '(__rmb_peer)'
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer completion`."""
     parser = make_parser(PROG, "Print a script by which a shell completes the words behind rmb-peer.", _EPILOG)
     parser.add_argument("shell", choices=SCRIPTS, help="the shell that reads the script")
     return parser
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer completion` and return its exit code; the help lists the codes."""
     if argv[:1] == [WORDS] and len(argv) > 1 and argv[1].isdecimal():
         index, words = int(argv[1]), argv[2:]
         for name, text in candidates(words[:index], words[index] if index < len(words) else ""):
@@ -90,11 +90,11 @@ def main(argv: list[str]) -> int:
 
 
 def candidates(before: Sequence[str], current: str) -> list[tuple[str, str]]:
-    """What the current word may become, each with a few words about it.
+    """Return the completions of the current word, each with a short description.
 
     Args:
         before: the words between the program's name and the current one.
-        current: as far as it was typed.
+        current: the part of the word typed so far.
     """
     return [(name, text) for name, text in _offered(before, current) if name.startswith(current)]
 
@@ -127,8 +127,7 @@ def _offered(before: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
 def _read(
     parser: argparse.ArgumentParser, words: Sequence[str]
 ) -> tuple[argparse.Action | None, list[str], argparse.ArgumentParser]:
-    """The flag whose value comes next, if one does; the words that belong to no flag; and the parser of the action that
-    they name."""
+    """Scan `words`; return the flag that awaits a value (or None), the positional words, and the selected subparser."""
     flag: argparse.Action | None = None
     given: list[str] = []
     for word in words:
@@ -146,7 +145,7 @@ def _read(
 
 
 def _asked(before: Sequence[str], given: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
-    """Twins, behind those that the word has already; or commands."""
+    """Yield completions for `call` from the gateway's history: twin ids, or commands once the twins are given."""
     from rmb_peer.inspection.asked import Asked, read_asked
     from rmb_peer.queues.redis_url import default_redis
     from rmb_peer.store.library import AWAY, open_synchronous_redis

@@ -1,4 +1,4 @@
-"""`rmb-peer dead`: list, show, retry and purge messages that could not be delivered."""
+"""`rmb-peer dead`: lists, shows, retries and purges dead letters (messages that could not be delivered)."""
 
 import argparse
 import base64
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 PROG = "rmb-peer dead"
 
 REASON_CHARS = 80
-"""Characters of the reason in the table; `show` prints all."""
+"""Maximum length of the reason in the table; `show` prints it in full."""
 
 _EPILOG = f"""\
 examples:
@@ -54,7 +54,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer dead`."""
     parser = make_parser(PROG, "Look after messages that could not be delivered.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="list|show|retry|purge")
     for name, text in (
@@ -81,7 +81,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer dead` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     actions: dict[str, Callable[[StoreReader, argparse.Namespace], int]] = {
         "list": _list,

@@ -1,4 +1,4 @@
-"""`rmb-peer dev`: start a whole network on this machine, send one message through it, show its way."""
+"""`rmb-peer dev`: starts a whole network on this machine, sends one request through it, and shows each step."""
 
 import argparse
 import asyncio
@@ -47,7 +47,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer dev`."""
     parser = make_parser(PROG, "Start a whole network on this machine and send a message through it.", _EPILOG)
     parser.add_argument("--once", action="store_true", help="stop after the message came back")
     parser.add_argument(
@@ -66,12 +66,12 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer dev` and return its exit code; the help lists the codes."""
     return asyncio.run(_Dev(build_parser().parse_args(argv)).run())
 
 
 class _Dev:
-    """One run: start, show, send, wait, stop."""
+    """One run of `rmb-peer dev`: starts the network, traces a request, waits for a signal, and shuts down."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         from rmb_peer.commands.demo.journey import Recorder
@@ -101,12 +101,12 @@ class _Dev:
             with self._folder() as folder:
                 async with AsyncExitStack() as stack:
                     code = await self._run(stack, Path(folder))
-                    self._quiet = True  # log lines of parts that are being stopped are not shown
+                    self._quiet = True  # hide log lines during shutdown
                     return code
         except (PartFailed, EmbeddedServerFailed, BadSecret) as error:
             complain(PROG, str(error))
         except BrokenPipeError:
-            raise  # our output, not the folder
+            raise  # a closed standard output, not a data directory error
         except OSError as error:
             complain(PROG, f"cannot use the folder: {error}")
         return EXIT_FAILED
@@ -166,7 +166,7 @@ class _Dev:
         return EXIT_OK
 
     async def _work(self, folder: Path) -> int:
-        """Show what runs, send the message, show its way."""
+        """Print the running processes, send a request, print its steps, and return the exit code."""
         from rmb_peer.commands.demo.examples import examples
         from rmb_peer.commands.demo.network import COMMAND
         from rmb_peer.commands.demo.round_trip import round_trip
@@ -202,7 +202,7 @@ class _Dev:
         return {} if self._crossing is None else {"bridges": asdict(self._crossing)}
 
     def _heard(self, line: "LogLine") -> None:
-        """One line of a part: kept while the message is followed, shown when it is trouble."""
+        """Handle a child's log line: record it while tracing a request, and print it if it is a warning or error."""
         if self._following:
             self._recorder.add(line)
         if not self._quiet and line.level not in ("trace", "debug", "info"):

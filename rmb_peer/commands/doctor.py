@@ -1,6 +1,6 @@
-"""`rmb-peer doctor`: looks at everything that has to work for messages to flow, and says what to do.
+"""`rmb-peer doctor`: checks everything that message delivery depends on, and suggests fixes.
 
-It asks only the store, relays and registry that the gateway's own settings name, and twins that are named here.
+It contacts only the Redis, relays and registry in the gateway's settings, and the twins given with `--to`.
 """
 
 import argparse
@@ -41,7 +41,7 @@ _COLOURS = {"ok": "green", "warning": "yellow", "wrong": "bold red"}
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of the gateway, and ours."""
+    """Build the argument parser of `rmb-peer doctor`: the gateway's flags, plus `--to` and `--json`."""
     parser = run.build_parser()
     parser.prog = PROG
     parser.description = "Look for what keeps messages from flowing, and say what to do."
@@ -52,7 +52,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer doctor` and return its exit code; the help lists the codes."""
     flags = read_flags(build_parser(), argv)
     mnemonic, _ = flags.pop("mnemonic", None), flags.pop("uploads", None)
     twins, as_json = flags.pop("to", None) or [], flags.pop("json", False)
@@ -62,7 +62,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.protocol.errors import LocalError
     from rmb_peer.protocol.identity import Identity
 
-    logging.getLogger("rmb").setLevel(logging.CRITICAL)  # what matters is in the findings
+    logging.getLogger("rmb").setLevel(logging.CRITICAL)  # the findings report all that matters
     try:
         config = config_of(run.layers_of(flags))
         identity = Identity.from_secret(read_secret(mnemonic, config.mnemonic_file), config.key_type, os.urandom)
@@ -85,7 +85,7 @@ async def _examine(config: "GatewayConfig", identity: "Identity", twins: list[in
 
 
 async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[int]) -> "AsyncIterator[Finding]":
-    """Everything, in the order in which it depends on each other."""
+    """Run all checks in dependency order and yield their findings."""
     from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.diagnostics.relay import examine_relay
     from rmb_peer.commands.diagnostics.store import examine_store, gateway_runs, store_url

@@ -1,6 +1,6 @@
-"""`rmb-peer join`: takes an invitation to a relay, and makes everything that a gateway needs to run there.
+"""`rmb-peer join`: accepts an invitation to a relay, and creates the files and twin that a gateway needs.
 
-It may be typed again: what is there already is kept, so an attempt that failed half-way goes on.
+The command is idempotent: existing files are kept, so running it again resumes a failed attempt.
 """
 
 import argparse
@@ -34,16 +34,16 @@ if TYPE_CHECKING:
 PROG = "rmb-peer join"
 
 CONFIG, MNEMONIC, TICKET, STORE = "gateway.toml", "me.mnemonic", "ticket", "store"
-"""What is in the folder of a gateway."""
+"""Names of the entries in a gateway's directory."""
 
 SYSTEMD = Path("/run/systemd/system")
-"""Is there while systemd runs the machine (sd_booted(3))."""
+"""A directory that exists only if systemd runs the machine (sd_booted(3))."""
 
 REDIS_PORT = 6379
-"""Where programs look for Redis by themselves."""
+"""The default port of Redis clients."""
 
 INPUT_CHARS_MAX = 64 * 1024
-"""Longest standard input: far more than an invitation with any line wrapping."""
+"""Maximum length of standard input: far more than an invitation with any line wrapping."""
 
 _EPILOG = f"""\
 examples:
@@ -65,11 +65,11 @@ exit codes:
 
 
 class _OtherRelay(Exception):
-    """Somebody else answers where the relay should be."""
+    """The server at the invitation's URL does not have the invitation's relay key."""
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer join`."""
     parser = make_parser(PROG, "Join a relay by an invitation.", _EPILOG)
     parser.add_argument("invitation", nargs="+", metavar="TEXT", help="the invitation; - reads it from standard input")
     parser.add_argument(
@@ -83,7 +83,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer join` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
 
     import asyncio
@@ -93,7 +93,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.registry.base import RegistryUnavailable
     from rmb_peer.sdk.errors import RelayUnavailable
 
-    logging.getLogger("rmb").setLevel(logging.ERROR)  # what matters is in the lines below
+    logging.getLogger("rmb").setLevel(logging.ERROR)  # errors are reported below
     folder = arguments.folder.absolute()
     try:
         invitation = read_invitation(_read_input() if arguments.invitation == ["-"] else " ".join(arguments.invitation))
@@ -134,7 +134,7 @@ def main(argv: list[str]) -> int:
 
 
 def offer_service(config: Path) -> int:
-    """Ask somebody at a terminal whether systemd shall run the gateway, and have it done; the exit code."""
+    """On a terminal, offer to install the gateway as a systemd service, and do so if accepted. Return the exit code."""
     if not (SYSTEMD.exists() and sys.stdin.isatty() and sys.stdout.isatty()):
         return EXIT_OK
     try:
@@ -149,10 +149,11 @@ def offer_service(config: Path) -> int:
 
 
 def check_invitation(invitation: "Invitation") -> None:
-    """Check that a gateway would read each value back from its files as it is, and that the registry is a server.
+    """Validate an invitation: its values must survive being written to the gateway's files, and its registry must be
+    remote.
 
     Raises:
-        BadRequest: a value cannot be used. The text never shows the ticket.
+        BadRequest: a value is unusable. The message never includes the ticket.
     """
     from rmb_peer.registry.tfchain.urls import check_node_urls
     from rmb_peer.registry.urls import parse_registry_url
@@ -177,10 +178,10 @@ def check_invitation(invitation: "Invitation") -> None:
 
 
 def prepare(folder: Path, invitation: "Invitation", redis: str | None) -> Path:
-    """Write the missing files of a gateway with mode 600, and replace its ticket; return the configuration's path.
+    """Write a gateway's missing files with mode 600, and replace its ticket; return the configuration's path.
 
     Raises:
-        BadRequest: the invitation cannot be used, or the folder has the configuration of another gateway.
+        BadRequest: the invitation is unusable, or the directory has the configuration of another gateway.
         OSError: a file cannot be written.
     """
     check_invitation(invitation)
@@ -194,7 +195,7 @@ def prepare(folder: Path, invitation: "Invitation", redis: str | None) -> Path:
 
 
 def _prepare_identity(folder: Path, invitation: "Invitation", redis: str | None) -> None:
-    """Check the folder, and create the mnemonic. It must be on disk before a twin is registered for it."""
+    """Check the directory and create the mnemonic, which must be on disk before a twin is registered for it."""
     from rmb_peer.commands.shared.secret import write_secret
     from rmb_peer.protocol.secret import mnemonic_of
     from rmb_peer.runtime.relay_values import relay_url
@@ -225,7 +226,7 @@ def _replace(path: Path, text: str) -> None:
 
 
 def config_text(folder: Path, invitation: "Invitation", redis: str) -> str:
-    """The configuration of a gateway that was invited. Pure.
+    """Return the TOML configuration of a gateway for an invitation.
 
     Raises:
         BadRequest: a value is not UTF-8.
@@ -247,7 +248,7 @@ def config_text(folder: Path, invitation: "Invitation", redis: str) -> str:
 
 
 def _toml(value: str | list[str]) -> str:
-    """JSON is valid TOML, except that TOML requires an escape for DEL and has no surrogates."""
+    """Encode a value as TOML. JSON is valid TOML, except that TOML must escape DEL and has no surrogates."""
     text = json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
     if any("\ud800" <= char <= "\udfff" for char in text):
         raise BadRequest(f"--folder and --redis must be valid UTF-8 to be written to {CONFIG}")
@@ -255,7 +256,10 @@ def _toml(value: str | list[str]) -> str:
 
 
 def _configured_registry(config: Path) -> list[str]:
-    """The registry that the gateway will use. An existing configuration is kept, so it may not be the invitation's."""
+    """Return the registry URLs in the configuration file.
+
+    An existing file is kept and may differ from the invitation.
+    """
     from rmb_peer.gateway.config import read_config_file
 
     settings = read_config_file(config)
@@ -273,7 +277,7 @@ def _read_input() -> str:
 
 
 def _redis_of_this_machine() -> str:
-    """The store on the usual port if that is taken, or one that the gateway starts there."""
+    """Return the local Redis URL if the default port is in use, else `embedded`."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -294,7 +298,7 @@ async def _check_relay(invitation: "Invitation") -> None:
 
 
 async def _connect(folder: Path, invitation: "Invitation") -> tuple[int, float]:
-    """Make a twin if there is none, connect, send a message to ourselves: the twin, and how long that took."""
+    """Register a twin if needed, connect, and send a loopback message. Return the twin id and round-trip seconds."""
     from rmb_peer.commands.shared.relay_facts import greet_ourselves
     from rmb_peer.commands.shared.secret import read_secret
     from rmb_peer.sdk.direct import DirectClient
@@ -303,7 +307,7 @@ async def _connect(folder: Path, invitation: "Invitation") -> tuple[int, float]:
         read_secret(None, folder / MNEMONIC),
         [invitation.relay],
         registry=next(iter(invitation.registry), None),
-        register=not any(url.startswith(("ws://", "wss://")) for url in invitation.registry),  # a chain takes a fee
+        register=not any(url.startswith(("ws://", "wss://")) for url in invitation.registry),  # tfchain charges a fee
         ticket=invitation.ticket,
     )
     async with client:

@@ -1,4 +1,4 @@
-"""`rmb-peer keys`: make an identity, show its public parts, or change its keys (spec rmb 3).
+"""`rmb-peer keys`: creates an identity, shows its public parts, or changes its keys (spec rmb 3).
 
 It prints a secret only for `new` and `show --secret`.
 """
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 ENTROPY_BYTES = {12: 16, 24: 32}
-"""Bytes of randomness per number of words (BIP-39)."""
+"""Bytes of entropy for each mnemonic length in words (BIP-39)."""
 
 _EPILOG = """\
 examples:
@@ -54,7 +54,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer keys`."""
     parser = make_parser(PROG, "Make an identity, show its public parts, or change its keys.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="new|show|rotate|revoke|root|verify")
     new = add_action(actions, "new", "make a new identity", _EPILOG)
@@ -74,7 +74,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer keys` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     if "run" in arguments:
         return int(arguments.run(arguments))

@@ -1,4 +1,4 @@
-"""`rmb-peer keys rotate`, `revoke` and `root`: change the keys of a twin while its id stays (spec sealed 8)."""
+"""`rmb-peer keys rotate`, `revoke` and `root`: changes a twin's keys while keeping its id (spec sealed 8)."""
 
 import argparse
 import json
@@ -35,7 +35,7 @@ _ENTROPY_BYTES = 16
 
 
 class _Change(NamedTuple):
-    """The next record, who signs it, the new secret if there is one, and what the operator does next."""
+    """A planned key change: the new record, the root that signs it, any new mnemonic, and advice for the operator."""
 
     twin: "Twin"
     root: "Identity"
@@ -44,7 +44,7 @@ class _Change(NamedTuple):
 
 
 def add_changes(actions: "argparse._SubParsersAction[argparse.ArgumentParser]", epilog: str) -> None:
-    """The three actions; each is given the mnemonic of the root."""
+    """Add the actions `rotate`, `revoke` and `root`, each of which needs the root key's mnemonic."""
     rotate = add_action(actions, "rotate", "make a working key, so that the root can lie in a safe", epilog)
     rotate.add_argument("--days", type=_days, default=365, metavar="N", help="how long it counts (default 365)")
     rotate.add_argument("--keep", action="store_true", help="leave other working keys (default: they end in a day)")
@@ -60,7 +60,7 @@ def add_changes(actions: "argparse._SubParsersAction[argparse.ArgumentParser]", 
 
 
 def add_twin_flags(action: argparse.ArgumentParser) -> None:
-    """Where the registry is, and who asks."""
+    """Add the flags that select the registry and the caller's identity, and `--json`."""
     add_registry_flags(action)
     action.add_argument(
         "--relay", action=Several, type=list_type(relay_url), metavar="URL", help="relay to ask for its registry"
@@ -105,7 +105,7 @@ async def _change(
 
 
 async def _write(change: _Change, registry: "Registry", arguments: argparse.Namespace) -> None:
-    """The secret first: a record must never name a key that nobody has."""
+    """Save the new mnemonic, then publish the record. In this order, a record never lists a key that was lost."""
     from rmb_peer.protocol.errors import BadSecret
     from rmb_peer.protocol.twin_record import sign_twin
     from rmb_peer.registry.base import EntryToEdit, RegistryRefused, RegistryUnavailable
@@ -120,7 +120,7 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
     except EntryToEdit:
         raise
     except (RegistryRefused, RegistryUnavailable):
-        if change.mnemonic is not None:  # also after a refusal: that may be of a request that was repeated
+        if change.mnemonic is not None:  # a rejection may be that of a retry whose first attempt succeeded
             complain(PROG, f"delete {arguments.out} only if `rmb-peer twin show {change.twin.id}` shows no new key")
         raise
 

@@ -1,4 +1,4 @@
-"""`rmb-peer keys verify`: did that twin send this request (spec sealed 7)?"""
+"""`rmb-peer keys verify`: verifies that a twin signed a request (spec sealed 7)."""
 
 import argparse
 import json
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     from rmb_peer.protocol.envelope import Envelope
 
 REQUEST_BYTES_MAX = 64 * 1024 * 1024
-"""Above the largest request as base64, also in UTF-16."""
+"""Maximum input size: more than the largest request in base64, even in UTF-16."""
 
 
 def add_verify(action: argparse.ArgumentParser) -> None:
-    """The flags of `verify`."""
+    """Add the flags and handler of `keys verify`."""
     add_twin_flags(action)
     action.set_defaults(run=lambda arguments: told_failures(lambda: _verify(arguments), PROG))
 
@@ -51,7 +51,7 @@ async def _verify(arguments: argparse.Namespace) -> int:
 
 
 def _read(raw: bytes) -> "tuple[Envelope, bytes, bytes]":
-    """The request, the signature and the key in what a service has popped."""
+    """Parse a request as a service receives it; return the envelope, and the signature and key of its proof."""
     from rmb_peer.protocol.address import Address
     from rmb_peer.protocol.envelope import Envelope
     from rmb_peer.protocol.errors import BadRequest

@@ -1,4 +1,4 @@
-"""`rmb-peer order`: put messages into the order of a group, read its list, see how far it is."""
+"""`rmb-peer order`: sends to a group's totally ordered list, reads it, and shows its status."""
 
 import argparse
 import asyncio
@@ -55,7 +55,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer order`."""
     parser = make_parser(PROG, "The same messages in the same sequence on every gateway of a group.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="send|listen|status")
     send = add_action(actions, "send", "put messages into the order, and print their numbers", _EPILOG)
@@ -75,7 +75,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer order` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     if arguments.action == "status":
         return with_store(PROG, arguments.redis, lambda store: _status(store, arguments))
@@ -99,7 +99,10 @@ def main(argv: list[str]) -> int:
 
 
 def _send(order: "Order", arguments: argparse.Namespace) -> int:
-    """Standard input is read outside the event loop, where Ctrl-C interrupts it."""
+    """Send TEXT or each line of standard input, and return the exit code.
+
+    Standard input is read outside the event loop, so that Ctrl-C interrupts it.
+    """
     sent = 0
     with asyncio.Runner() as runner:
         try:
@@ -113,7 +116,7 @@ def _send(order: "Order", arguments: argparse.Namespace) -> int:
 
 
 async def _send_lines(order: "Order", lines: list[bytes], first: int, arguments: argparse.Namespace) -> int:
-    """Say of each line how it ended. Returns the exit code."""
+    """Send the lines concurrently, print the sequence number or error of each, and return the exit code."""
     from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken
 
     code = EXIT_OK
@@ -135,7 +138,7 @@ async def _send_lines(order: "Order", lines: list[bytes], first: int, arguments:
 
 
 def _lines() -> Iterator[list[bytes]]:
-    """The lines of standard input, as many at a time as have come."""
+    """Yield the lines of standard input in batches of up to `LINES_AT_ONCE`, as they arrive."""
     unread = bytearray()
     while piece := os.read(sys.stdin.fileno(), 1 << 16):
         unread += piece

@@ -1,4 +1,4 @@
-"""`rmb-peer px`: the command `px`, where another program has that name."""
+"""`rmb-peer px`: an alias of the `px` command, for systems where another program has that name."""
 
 from rmb_peer.px.cli import build_parser, main
 

@@ -1,4 +1,4 @@
-"""`rmb-peer queues`: show every list and stream, its length and its oldest entry."""
+"""`rmb-peer queues`: shows every list and stream with its length and the age of its oldest entry."""
 
 import argparse
 from typing import TYPE_CHECKING
@@ -32,7 +32,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer queues`."""
     parser = make_parser(PROG, "Show what waits in the lists of programs and in the gateway's own.", _EPILOG)
     parser.add_argument("--limit", metavar="N", type=_whole, help="exit with 1 if a queue holds more")
     add_store_flags(parser)
@@ -40,7 +40,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer queues` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return with_store(PROG, arguments.redis, lambda store: _queues(store, arguments))
 

@@ -1,4 +1,4 @@
-"""`rmb-peer restore`: fills an empty store from a backup."""
+"""`rmb-peer restore`: restores a gateway's backup into an empty Redis."""
 
 import argparse
 
@@ -24,7 +24,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer restore`."""
     parser = make_parser(PROG, "Fill an empty store from a backup of a gateway.", _EPILOG)
     parser.add_argument("file", metavar="FILE", type=path_type, help="what rmb-peer backup wrote")
     add_redis_flag(parser)
@@ -35,6 +35,6 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer restore` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return restore_command(PROG, GATEWAY, arguments.file, *place_of(arguments))

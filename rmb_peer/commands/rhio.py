@@ -40,7 +40,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of rhio (spec bridge 6)."""
+    """Build the argument parser, with rhio's flags (spec bridge 6)."""
     from rmb_peer import __version__
 
     parser = make_parser(PROG, "Bridge NATS subjects to other clusters, as rhio's configuration says.", _EPILOG)
@@ -68,7 +68,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rhio` and return its exit code; the help lists the codes."""
     if argv is None:
         leave_process_1()
     arguments = build_parser().parse_args(sys.argv[1:] if argv is None else argv)
@@ -121,10 +121,10 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _check(settings: "BridgeSettings", identity: "Identity") -> None:
-    """Check what a start would check, without connecting, and print a summary.
+    """Run the startup checks without connecting, and print a summary.
 
     Raises:
-        BadSetting: the settings cannot be used.
+        BadSetting: the settings are invalid.
     """
     from rmb_peer.bridges.keys import author_key
     from rmb_peer.bridges.preflight import check_configuration
@@ -142,16 +142,16 @@ def _check(settings: "BridgeSettings", identity: "Identity") -> None:
 
 
 def _debug(level: str) -> int:
-    """How much is logged; a list of filters such as `rhio=DEBUG` counts by its loudest."""
+    """Convert a log level to a debug count. For a list of filters such as `rhio=DEBUG`, the most verbose wins."""
     words = level.upper().replace("=", ",").split(",")
     return max((LEVELS.get(word.strip(), 0) for word in words), default=0)
 
 
 def _identity(path: Path | None) -> "Identity":
-    """The keys of an author (spec bridge 6).
+    """Load the publisher's identity from PRIVATE_KEY or the key file (spec bridge 6).
 
     Raises:
-        BadRequest: there is no usable key; the text holds no part of it.
+        BadRequest: there is no usable key. The message includes no part of it.
     """
     from rmb_peer.bridges.keys import read_seed
     from rmb_peer.protocol.errors import BadRequest

@@ -32,11 +32,11 @@ _VARIABLES = {
     "substrate": "RMB_SUBSTRATE",
     "key_type": "RMB_KEY_TYPE",
 }
-"""Settings that can come from the environment."""
+"""The environment variable for each setting that has one."""
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of the gateway (spec rmb 8.1, and ours)."""
+    """Build the gateway's argument parser: the flags of spec rmb 8.1, plus this implementation's."""
     width = max(map(len, COMMANDS)) + 2
     commands = "\n".join(f"  {name:{width}}{line}" for name, line in COMMANDS.items())
     parser = DiscreetParser(
@@ -283,7 +283,7 @@ def main(argv: list[str]) -> int:
 
 
 def layers_of(flags: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    """File, environment and flags, each with its name; the later wins.
+    """Return the named settings layers in rising priority: file, environment, flags.
 
     Args:
         flags: as `read_flags` returns them, without the mnemonic.
@@ -300,7 +300,7 @@ def layers_of(flags: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
 
 
 def from_environment() -> dict[str, str]:
-    """What variables say; an empty one says nothing."""
+    """Return the settings given by environment variables, ignoring empty ones."""
     found = {name: variable(title) for name, title in _VARIABLES.items()}
     return {name: value for name, value in found.items() if value is not None}
 

@@ -1,7 +1,7 @@
-"""`rmb-peer serve`: answer the requests for one command by running a program for each.
+"""`rmb-peer serve`: handles the requests for one command by running a program for each.
 
-It uses only Redis (spec rmb 5.3, 5.4), so it works with any gateway. `sdk/service.py` takes and answers requests,
-`serving/` runs the program; here are the flags.
+It uses only Redis (spec rmb 5.3, 5.4), so it works with any gateway. `sdk/service.py` dequeues requests and responds,
+`serving/` runs the program; this module has the flags.
 """
 
 import argparse
@@ -25,11 +25,11 @@ from rmb_peer.store.url import normal_url, public_url
 PROG = "rmb-peer serve"
 
 WORKERS_MAX = 256
-"""Programs that run at the same time; each is a process of this machine. No more than `CONCURRENCY_MAX`."""
+"""Upper limit for `--workers`, each of which is a local process. Must not exceed `CONCURRENCY_MAX`."""
 
 TIMEOUT_S_DEFAULT = 60.0
 OUTPUT_BYTES_DEFAULT = 8 * 2**20
-"""Half of the largest frame between gateways (spec rmb 2.2)."""
+"""Default response size limit: half of the largest frame between gateways (spec rmb 2.2)."""
 
 OUTPUT_BYTES_MAX = 16 * 2**20
 
@@ -72,7 +72,7 @@ limits: {WORKERS_MAX} workers, {OUTPUT_BYTES_MAX} bytes of output
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command, without `-- PROGRAM ARGS`."""
+    """Build the argument parser of `rmb-peer serve`, which does not cover `-- PROGRAM ARGS`."""
     parser = make_parser(PROG, "Answer requests by running a program for each of them.", _EPILOG)
     parser.usage = f"{PROG} COMMAND [options] -- PROGRAM [ARGS...]"
     parser.add_argument("command", metavar="COMMAND", type=_command, help="requests for this command are answered")
@@ -121,7 +121,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer serve` and return its exit code; the help lists the codes."""
     parser = build_parser()
     split = argv.index("--") if "--" in argv else len(argv)  # by hand: argparse versions differ on "--"
     arguments, program = parser.parse_args(argv[:split]), argv[split + 1 :]
@@ -131,7 +131,7 @@ def main(argv: list[str]) -> int:
     if shutil.which(program[0]) is None:
         complain(PROG, f"program not found, or not executable: {program[0]}" + (f": {reason}" if reason else ""))
         return EXIT_USAGE
-    if reason:  # it may be mended while we run, and some systems start what others do not
+    if reason:  # only warn: it may be fixed later, and some systems can start it anyway
         complain(PROG, f"{program[0]} can probably not be started: {reason}")
 
     from rmb_peer.runtime.logs import setup_logging
@@ -150,7 +150,7 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
     from rmb_peer.runtime.logs import event, get_logger
     from rmb_peer.sdk.service import Service
 
-    normal_url(arguments.redis)  # before the log says that it serves
+    normal_url(arguments.redis)  # validate the URL before logging "serving"
     service = Service(arguments.redis, lease_s=arguments.lease, retries=arguments.retries)
     handler = ProgramHandler(
         program, arguments.timeout, arguments.output_max, arguments.schema, arguments.pass_variable

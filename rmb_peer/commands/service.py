@@ -1,4 +1,4 @@
-"""`rmb-peer service`: let systemd run a gateway, bridge or relay."""
+"""`rmb-peer service`: runs a gateway, bridge or relay as a systemd service."""
 
 import argparse
 import os
@@ -20,7 +20,7 @@ from rmb_peer.runtime.settings import path_type, read_toml
 PROG = "rmb-peer service"
 
 _HOMES = ("/home/", "/root/", "/run/user/")
-"""What ProtectHome hides (systemd.exec(5))."""
+"""The directories that ProtectHome hides (systemd.exec(5))."""
 
 _EPILOG = """\
 examples:
@@ -56,11 +56,11 @@ _KINDS = {
 
 
 class CannotServe(Exception):
-    """The service cannot be installed or removed; the text says why."""
+    """The service cannot be installed or removed; the message gives the reason."""
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The actions and their flags."""
+    """Build the argument parser of `rmb-peer service` and its actions."""
     parser = make_parser(
         PROG, "Let systemd run a gateway, bridge or relay: at every start, and again when it dies.", _EPILOG
     )
@@ -80,7 +80,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer service` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     kind = _KINDS[arguments.kind]
     name = arguments.name or kind.name
@@ -104,10 +104,10 @@ def main(argv: list[str]) -> int:
 
 
 def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root: bool) -> Unit:
-    """The unit for a settings file that is right.
+    """Validate a configuration file and return the systemd unit that runs the program with it.
 
     Raises:
-        CannotServe: it is not, or there is no such user.
+        CannotServe: the configuration is invalid, or the user does not exist.
     """
     runs_as = _account(user) if is_root else None
     if not is_root and user is not None:
@@ -131,7 +131,7 @@ def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root:
 
 
 def _needs_homes(kind: _Kind, config: Path, settled: str, home: str) -> bool:
-    """Whether Python, this package or a configured file is in a home directory, directly or through a link."""
+    """Return whether Python, this package or a configured file is in a home directory, directly or through a link."""
     values = read_toml(config)
     paths = [sys.executable, sys.base_prefix, __file__, str(config)]
     paths += [home + text[1:] if text.startswith("~/") else text for text in _strings(values)]
@@ -142,7 +142,7 @@ def _needs_homes(kind: _Kind, config: Path, settled: str, home: str) -> bool:
 
 
 def _strings(value: object) -> Iterator[str]:
-    """All keys and string values of a TOML document."""
+    """Yield all keys and string values of a TOML document."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, dict | list):
@@ -161,7 +161,10 @@ def _account(user: str | None) -> pwd.struct_passwd:
 
 
 def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
-    """What the settings amount to. Relative paths in them would lead elsewhere for a service, as they do here."""
+    """Run `check-config` as the service's user, and return the effective settings that it prints.
+
+    It runs in `/`, so that relative paths fail here as they would in the service.
+    """
     env = {name: value for name, value in os.environ.items() if not name.startswith(("RMB_", "AWS_"))}
     rights: dict[str, object] = {}
     if account is not None:
@@ -176,7 +179,7 @@ def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
         raise CannotServe(
             f"{who} cannot run {words[0]} ({error.strerror}): install it where the user of the service may read it"
         ) from None
-    if checked.returncode or UNNAMED in checked.stderr:  # a service has no terminal that could give one
+    if checked.returncode or UNNAMED in checked.stderr:  # a service has no terminal to prompt for the mnemonic
         reason = checked.stderr.strip().splitlines()[-1:] or [f"exit code {checked.returncode}"]
         raise CannotServe(f"the settings are not right for a service: {reason[0].rpartition(' check-config: ')[2]}")
     return str(checked.stdout)
@@ -187,24 +190,24 @@ def _check_ours(path: Path) -> None:
 
 
 class Manager:
-    """systemd: that of the machine, or that of a user."""
+    """A wrapper around `systemctl`, for the system's or the user's service manager."""
 
     def __init__(self, *, is_root: bool, folder: Path | None = None) -> None:
-        """Choose one.
+        """Select the service manager.
 
         Args:
-            is_root: whether we are root.
-            folder: of the units; by default where systemd looks.
+            is_root: use the system's manager rather than the user's.
+            folder: the unit directory; by default systemd's standard one.
         """
         self.is_root = is_root
         own = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user"
         self.folder = folder or (Path("/etc/systemd/system") if is_root else own)
 
     def install(self, unit: Unit) -> None:
-        """Write a unit, and start its service now and at every start of the machine. A failure restores the old unit.
+        """Write a unit, then enable and start its service. On failure, restore the previous unit.
 
         Raises:
-            CannotServe: systemd does not run here, or says no.
+            CannotServe: systemd is not running, or `systemctl` failed.
             OSError: the unit cannot be written, or the name belongs to another program.
         """
         self._systemctl("daemon-reload")
@@ -247,10 +250,10 @@ class Manager:
             self._systemctl("daemon-reload")
 
     def remove(self, name: str) -> None:
-        """Stop a service for good; its data stays.
+        """Stop and disable a service and delete its unit. Its data is kept.
 
         Raises:
-            CannotServe: there is none, or systemd says no.
+            CannotServe: the unit does not exist, or `systemctl` failed.
             OSError: the unit belongs to another program.
         """
         path = self.folder / f"{name}.service"

@@ -1,4 +1,4 @@
-"""`rmb-peer status`: show whether the gateway of this Redis runs, and is connected.
+"""`rmb-peer status`: shows whether the gateway on a Redis is running and connected.
 
 It reads the state that the gateway publishes every few seconds.
 """
@@ -41,14 +41,14 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer status`."""
     parser = make_parser(PROG, "Show how the gateway on this Redis is doing.", _EPILOG)
     add_store_flags(parser)
     return parser
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer status` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return with_store(PROG, arguments.redis, lambda store: _status(store, arguments))
 
@@ -130,7 +130,7 @@ def _workers(workers: Any) -> dict[str, str]:
 
 
 def _topics(topics: Any, counts: Any) -> dict[str, str]:
-    """Nothing without topics."""
+    """Return the status line about topics, or an empty dict if the gateway has none."""
     if not (isinstance(topics, list) and topics and isinstance(counts, dict)):
         return {}
     alone = sum(not topic.get("neighbors") for topic in topics)
@@ -142,7 +142,7 @@ def _topics(topics: Any, counts: Any) -> dict[str, str]:
 
 
 def _order(order: Any) -> dict[str, str]:
-    """Nothing without a px member."""
+    """Return the status line about ordered lists, or an empty dict without a px member."""
     if not isinstance(order, dict):
         return {}
     state = order.get("trouble") or f"at number {order.get('number')}"
@@ -151,7 +151,7 @@ def _order(order: Any) -> dict[str, str]:
 
 
 def _refused(refused: Any) -> dict[str, str]:
-    """Requests of others that were refused since the start; nothing of a gateway that does not say."""
+    """Return the status line that counts rejected requests, or an empty dict if the gateway does not report them."""
     if not isinstance(refused, dict):
         return {}
     return {"refused": ", ".join(f"{number} {name}" for name, number in refused.items() if number) or "nothing"}

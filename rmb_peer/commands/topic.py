@@ -1,4 +1,4 @@
-"""`rmb-peer topic`: listen to a topic, say something there, see who else takes part."""
+"""`rmb-peer topic`: subscribes or publishes to a topic, and shows its peers."""
 
 import argparse
 import asyncio
@@ -33,7 +33,7 @@ EXIT_NO_GATEWAY = 3
 READ_BYTES = 64 * 1024
 
 LINE_BYTES_MAX = 1024 * 1024
-"""The largest message of a topic. Longer lines are skipped."""
+"""Maximum size of a topic message. Longer input lines are skipped."""
 
 _EPILOG = f"""\
 examples:
@@ -60,7 +60,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer topic`."""
     parser = make_parser(PROG, "One message to everybody who listens.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="listen|say|join|ticket|peers")
     listen = add_action(actions, "listen", "print what is said", _EPILOG)
@@ -90,7 +90,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer topic` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     if arguments.action == "peers":
         return with_store(PROG, arguments.redis, lambda store: _peers(store, arguments))
@@ -162,7 +162,7 @@ def _show(message: "TopicMessage", arguments: argparse.Namespace) -> None:
 def _time_of_day(unix_s: float) -> str:
     try:
         return f"{datetime.fromtimestamp(unix_s):%H:%M:%S}"
-    except (ValueError, OverflowError, OSError):  # the author chooses the time
+    except (ValueError, OverflowError, OSError):  # the publisher chooses the time
         return "??:??:??"
 
 
@@ -181,7 +181,10 @@ async def _say(arguments: argparse.Namespace) -> int:
 
 
 async def _say_lines(topic: "Topic") -> int:
-    """Publish standard input. Once a gateway has confirmed a line, outages are waited for."""
+    """Publish each line of standard input and return the exit code.
+
+    Once a gateway has acknowledged a line, later outages are waited out instead of raising.
+    """
     from rmb_peer.sdk.errors import NoAnswer
 
     code, count, on_wait = EXIT_OK, 0, None
@@ -203,7 +206,10 @@ async def _say_lines(topic: "Topic") -> int:
 
 
 async def _lines() -> AsyncIterator[list[bytes]]:
-    """As many lines of standard input as are there at a time. An overlong one is cut, but stays overlong."""
+    """Yield the lines of standard input in batches as they arrive.
+
+    An overlong line is cut, but stays over the limit.
+    """
     begun = b""
     while more := await _read(sys.stdin.fileno()):
         *lines, begun = (begun + more).split(b"\n")
@@ -215,7 +221,7 @@ async def _lines() -> AsyncIterator[list[bytes]]:
 
 
 async def _read(descriptor: int) -> bytes:
-    """Without a thread where that is possible: Ctrl-C would wait for it."""
+    """Read the available bytes from a descriptor, avoiding a thread if possible because Ctrl-C would wait for it."""
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     try:
         loop.add_reader(descriptor, readable.set)

@@ -1,4 +1,4 @@
-"""`rmb-peer topic join`: a topic of iroh-gossip as a topic of gateways, in both directions."""
+"""`rmb-peer topic join`: bridges an iroh-gossip topic and a gateway topic in both directions."""
 
 import argparse
 import asyncio
@@ -25,14 +25,14 @@ PROG = "rmb-peer topic"
 KEY_BYTES = 32
 
 FROM_IROH = "application/octet-stream; from=iroh-gossip"
-"""The content type of what nodes say. We hear it again among gateways, and do not carry it back."""
+"""Content type of messages forwarded from iroh. It marks them, so that they are not forwarded back."""
 
 RETRY_S = 1.0
-"""Pause before the gateway is given a message again."""
+"""Seconds before retrying a failed publish to the gateway."""
 
 
 def add_join(parser: argparse.ArgumentParser) -> None:
-    """The flags of this action."""
+    """Add the flags of `topic join`."""
     parser.add_argument("topic", metavar="TOPIC", nargs="?", help="its name among gateways (default: its 64 digits)")
     which = parser.add_mutually_exclusive_group(required=True)
     which.add_argument("--iroh", type=key, metavar="ID", help="the topic: 64 hexadecimal digits")
@@ -61,7 +61,7 @@ def add_join(parser: argparse.ArgumentParser) -> None:
 
 
 def key(text: str) -> bytes:
-    """A key or topic in hexadecimal digits."""
+    """Parse a 32-byte key or topic id from hexadecimal, for argparse."""
     try:
         value = bytes.fromhex(plain(text))
     except ValueError:
@@ -72,7 +72,7 @@ def key(text: str) -> bytes:
 
 
 def node(text: str) -> tuple[bytes, tuple[str, ...]]:
-    """A node: its id, and perhaps where it is."""
+    """Parse `ID[@HOST:PORT]` into a node id and its addresses, for argparse."""
     identity, _, address = text.partition("@")
     try:
         return key(identity), (address_text(*parse_address(address)),) if address else ()
@@ -81,19 +81,19 @@ def node(text: str) -> tuple[bytes, tuple[str, ...]]:
 
 
 def alpn(text: str) -> bytes:
-    """The name of a protocol in a TLS handshake."""
+    """Parse an ALPN protocol name of 1 to 255 bytes, for argparse."""
     if not 1 <= len(name := os.fsencode(text)) <= 255:
         raise argparse.ArgumentTypeError("expected 1 to 255 bytes")
     return name
 
 
 async def join(arguments: argparse.Namespace) -> int:
-    """Run until stopped.
+    """Forward messages between the iroh-gossip topic and the gateway's topic until stopped.
 
     Raises:
-        CallError, StoreUnavailable: as `Topic`.
-        CannotListen: the package `iroh` is missing, or its socket cannot be had.
-        ValueError: the ticket, a peer or the key file cannot be used.
+        CallError, StoreUnavailable: as for `Topic`.
+        CannotListen: the package `iroh` is missing, or its socket cannot be bound.
+        ValueError: the ticket, a peer or the key file is unusable.
     """
     from rmb_peer.gossip.iroh_topic import open_iroh_topic
     from rmb_peer.sdk.client import Client
@@ -121,7 +121,7 @@ def _tell(text: str) -> None:
 
 
 async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]:
-    """The topic, and the nodes that are dialled."""
+    """Return the iroh topic id and the bootstrap nodes from `--iroh`, `--ticket` and `--peer`."""
     from rmb_peer.direct.core.addresses import Address
     from rmb_peer.direct.nodes import look_up
     from rmb_peer.gossip.core.tickets import PREFIX
@@ -144,7 +144,7 @@ async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]
 
 
 def _ticket_from_input() -> str:
-    """Lines up to the end of the ticket, since a pipe may stay open. An empty line ends it, too."""
+    """Read standard input up to the end of a ticket or an empty line, since a pipe may stay open."""
     from rmb_peer.gossip.iroh_topic import read_ticket
     from rmb_peer.protocol.pasted import PIECES_MAX
 
@@ -160,7 +160,7 @@ def _ticket_from_input() -> str:
 
 
 def _seed(file: Path | None) -> bytes:
-    """The secret key of our node."""
+    """Return this node's secret key from `file`, creating it if needed; without a file, return a random key."""
     from rmb_peer.commands.shared.secret import SECRET_BYTES_MAX, write_secret
     from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
@@ -177,7 +177,7 @@ def _seed(file: Path | None) -> bytes:
 
 
 async def carry(topic: "Topic", iroh: "IrohTopic") -> None:
-    """Carry messages between the two until cancelled."""
+    """Forward messages in both directions between the gateway topic and the iroh topic until cancelled."""
     from rmb_peer.protocol.errors import MessageTooLarge
     from rmb_peer.sdk.errors import RmbSdkError
     from rmb_peer.sdk.payloads import Payload

@@ -36,7 +36,7 @@ exit codes:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer twin`."""
     from rmb_peer.commands import twin_accept, twin_create, twin_list, twin_show, twin_update
 
     parser = make_parser(PROG, "Look up, make, change and list twins.", _EPILOG)
@@ -60,6 +60,6 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer twin` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return int(arguments.act(arguments))

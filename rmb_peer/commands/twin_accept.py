@@ -1,4 +1,4 @@
-"""`rmb-peer twin accept`: believe that a twin has another account, or an older record, than before."""
+"""`rmb-peer twin accept`: trusts a twin's changed account, or a rolled-back record, in place of the pinned one."""
 
 import argparse
 import json
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def add_accept(parser: argparse.ArgumentParser) -> None:
-    """The flags of `accept`."""
+    """Add the flags of `twin accept`."""
     who = parser.add_mutually_exclusive_group(required=True)
     who.add_argument("id", metavar="ID", type=twin_id, nargs="?", help="twin id")
     who.add_argument(
@@ -36,7 +36,7 @@ def add_accept(parser: argparse.ArgumentParser) -> None:
 
 
 def accept(arguments: argparse.Namespace) -> int:
-    """Accept a change; returns the exit code."""
+    """Run `twin accept`: update the twin's pinned key, or delete all pins. Return the exit code."""
     import asyncio
 
     from rmb_peer.store.errors import reason_of

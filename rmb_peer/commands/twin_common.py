@@ -1,4 +1,4 @@
-"""What the actions of `rmb-peer twin` share: flags, the registry, output and errors."""
+"""Helpers shared by the actions of `rmb-peer twin`: flags, registry access, output and errors."""
 
 import argparse
 import json
@@ -25,10 +25,10 @@ PROG = "rmb-peer twin"
 _TWIN_ID_MAX = 2**32 - 1  # u32 (spec rmb 1)
 
 RELAY_DEFAULT = "ws://localhost:8080"
-"""The default of the gateway's flag."""
+"""Default relay URL, the same as for the gateway's `--relay`."""
 
 RELAY_VARIABLE, REGISTRY_VARIABLE, SUBSTRATE_VARIABLE = "RMB_RELAY", "RMB_REGISTRY", "RMB_SUBSTRATE"
-"""Environment variables with the same meaning as the flags."""
+"""Environment variables equivalent to `--relay`, `--registry` and `--substrate`."""
 
 
 def add_registry_flags(parser: argparse.ArgumentParser) -> None:
@@ -50,7 +50,7 @@ def add_registry_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def add_identity_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags that say who asks."""
+    """Add the flags for the caller's identity: secret, key type and relay ticket."""
     add_secret_flags(parser)
     parser.add_argument(
         "-k", "--key-type", type=str.lower, choices=KEY_TYPES, default=KEY_TYPES[0], help="(default sr25519)"
@@ -73,22 +73,22 @@ def add_write_flags(parser: argparse.ArgumentParser, relay_help: str) -> None:
 
 
 def chain_urls(arguments: argparse.Namespace) -> tuple[str, ...]:
-    """Nodes of tfchain, by flag or environment; none when another registry is meant. A flag wins."""
+    """Return the tfchain node URLs from the flags, else the environment; empty if another registry is selected."""
     if arguments.substrate or arguments.registry:
         return tuple(arguments.substrate or ())
     return several(variable(SUBSTRATE_VARIABLE) or "")
 
 
 def default_relays() -> list[str]:
-    """The relays when no flag names one."""
+    """Return the relay URLs to use without `--relay`: those in RMB_RELAY, or the default."""
     return [relay_url(one) for one in several(variable(RELAY_VARIABLE) or "") or (RELAY_DEFAULT,)]
 
 
 def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Identity | None" = None) -> "Registry":
-    """The registry that the flags name; one that is closed to strangers is shown the identity, and a ticket.
+    """Open the registry that the flags select. A private registry gets `identity` and a ticket as credentials.
 
     Raises:
-        BadRequest: it cannot be one.
+        BadRequest: the registry URL is invalid.
     """
     from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.opening import open_registry, open_tfchain
@@ -104,10 +104,10 @@ def open_named(arguments: argparse.Namespace, relays: list[str], identity: "Iden
 
 
 def read_identity(arguments: argparse.Namespace) -> "Identity":
-    """The identity whose secret the flags name.
+    """Load the identity from the secret given by the flags, the environment or a prompt.
 
     Raises:
-        BadSecret: there is none, or it cannot be used.
+        BadSecret: no secret is given, or it is invalid.
     """
     from rmb_peer.protocol.identity import Identity
 
@@ -116,13 +116,13 @@ def read_identity(arguments: argparse.Namespace) -> "Identity":
 
 
 def optional_identity(arguments: argparse.Namespace) -> "Identity | None":
-    """The same for who only reads: nobody is asked for a secret."""
+    """Load the identity if a secret is given, else return None without prompting. For read-only actions."""
     has_secret = arguments.mnemonic or arguments.mnemonic_file or variable(SECRET_VARIABLE)
     return read_identity(arguments) if has_secret else None
 
 
 def relay_names(registry: "Registry", relays: list[str]) -> frozenset[str]:
-    """The names of relays as this registry holds them."""
+    """Convert relay URLs to relay names in the form that `registry` stores."""
     from rmb_peer.protocol.names import relay_of_url, relay_set
     from rmb_peer.registry.tfchain.records import chain_relays
     from rmb_peer.registry.tfchain.registry import TfchainRegistry
@@ -132,14 +132,14 @@ def relay_names(registry: "Registry", relays: list[str]) -> frozenset[str]:
 
 
 def twin_id(text: str) -> int:
-    """A type for argparse."""
+    """Parse a twin id, for argparse."""
     if not (text.isascii() and text.isdigit()) or len(text) > 10 or not 1 <= int(text) <= _TWIN_ID_MAX:
         raise argparse.ArgumentTypeError(f"{text[:20]!r} is no twin id: expected a number from 1 to {_TWIN_ID_MAX}")
     return int(text)
 
 
 def account_type(text: str) -> bytes:
-    """A type for argparse."""
+    """Parse an account in SS58 or hexadecimal, for argparse."""
     from rmb_peer.protocol.ss58 import decode_account
 
     try:
@@ -149,7 +149,7 @@ def account_type(text: str) -> bytes:
 
 
 def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PROG) -> int:
-    """Run an action; a failure becomes one line and an exit code."""
+    """Run an async action and return its exit code; turn known errors into one line and an exit code."""
     import asyncio
     import logging
 
@@ -159,7 +159,7 @@ def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PR
 
     log = logging.getLogger("rmb.chain")
     level = log.level
-    log.setLevel(logging.ERROR)  # what matters is in the one line below
+    log.setLevel(logging.ERROR)  # errors are reported below
     try:
         return asyncio.run(action())
     except BadSecret as error:
@@ -187,7 +187,7 @@ def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PR
 
 
 def twin_fields(twin: "Twin") -> dict[str, Any]:
-    """A twin as JSON shows it."""
+    """Return the `--json` fields of a twin record."""
     from rmb_peer.protocol.ss58 import encode_account
 
     keys = [{"key": encode_account(key.key), "from": key.from_s, "until": key.until_s} for key in twin.keys]
@@ -214,7 +214,7 @@ _LABELS = {
 
 
 def print_twin(twin: "Twin", as_json: bool) -> None:
-    """One twin, as an object or as lines."""
+    """Print a twin record as a JSON object or as labelled lines."""
     from rmb_peer.protocol.fingerprint import fingerprint
 
     fields = twin_fields(twin)

@@ -1,4 +1,4 @@
-"""`rmb-peer twin create`: make a twin for an account."""
+"""`rmb-peer twin create`: registers a twin for an account."""
 
 import argparse
 
@@ -16,7 +16,7 @@ from rmb_peer.commands.twin_common import (
 
 
 def add_create(parser: argparse.ArgumentParser) -> None:
-    """The flags of `create`."""
+    """Add the flags of `twin create`."""
     add_write_flags(parser, f"relay of the twin; repeatable, up to 4 (default {RELAY_DEFAULT})")
     parser.add_argument(
         "--accept-terms",
@@ -28,7 +28,7 @@ def add_create(parser: argparse.ArgumentParser) -> None:
 
 
 def create(arguments: argparse.Namespace) -> int:
-    """Make a twin; returns the exit code."""
+    """Run `twin create`: register a twin and print its record. Return the exit code."""
     return told_failures(lambda: _create(arguments))
 
 

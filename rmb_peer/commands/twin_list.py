@@ -1,4 +1,4 @@
-"""`rmb-peer twin list`: all twins of the chain, or those of one relay."""
+"""`rmb-peer twin list`: lists all twins on tfchain, or those of one relay."""
 
 import argparse
 import json
@@ -15,18 +15,18 @@ if TYPE_CHECKING:
     from rmb_peer.protocol.twin import Twin
 
 Advance = Callable[[int, int], None]
-"""Called with the number of ids that were read, and of all."""
+"""Progress callback; receives the number of ids read and the total."""
 
 
 def add_list(parser: argparse.ArgumentParser) -> None:
-    """The flags of `list`."""
+    """Add the flags of `twin list`."""
     add_registry_flags(parser)
     parser.add_argument("--relay", metavar="DOMAIN", help="only twins that list this relay")
     parser.add_argument("--json", action="store_true", help="print one JSON object per line")
 
 
 def list_twins(arguments: argparse.Namespace) -> int:
-    """Print them; returns the exit code."""
+    """Run `twin list`: print the twins on tfchain. Return the exit code."""
     return told_failures(lambda: _list(arguments))
 
 
@@ -66,7 +66,7 @@ def _row(twin: "Twin") -> tuple[str, str, str, str]:
 
 @contextmanager
 def _progress() -> Iterator[Advance]:
-    """A progress bar on standard error, if that is a terminal."""
+    """Yield a callback that updates a progress bar on standard error; a no-op without a terminal."""
     if not sys.stderr.isatty():
         yield lambda done, total: None
         return

@@ -31,11 +31,11 @@ if TYPE_CHECKING:
     from rmb_peer.registry.base import Registry
 
 LOOK_UP_S_MAX = 60.0
-"""Longest wait for a registry. Its own limits are shorter, so in most cases its own error is shown."""
+"""Overall timeout for a lookup. The registry's own timeouts are shorter, so its error is usually shown instead."""
 
 
 def add_show(show: argparse.ArgumentParser) -> None:
-    """The flags of `show`."""
+    """Add the flags of `twin show`."""
     who = show.add_mutually_exclusive_group(required=True)
     who.add_argument("id", metavar="ID", type=twin_id, nargs="?", help="twin id")
     who.add_argument("--account", metavar="ACCOUNT", type=account_type, help="account as SS58 text or 64 hex digits")
@@ -58,7 +58,7 @@ def add_show(show: argparse.ArgumentParser) -> None:
 
 
 def show(arguments: argparse.Namespace) -> int:
-    """Look up a twin and print it; returns the exit code."""
+    """Run `twin show`: look up a twin and print its record. Return the exit code."""
     return told_failures(lambda: _show_found(arguments))
 
 
@@ -94,7 +94,7 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
 
 @asynccontextmanager
 async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterator[None]:
-    """Compare with what the gateway on this Redis remembers; without one the registry is believed."""
+    """Make `registry` check records against the keys pinned in the gateway's Redis, if that is available."""
     if redis_url is None:
         yield
         return

@@ -15,12 +15,12 @@ from rmb_peer.commands.twin_common import (
 
 
 def add_update(parser: argparse.ArgumentParser) -> None:
-    """The flags of `update`."""
+    """Add the flags of `twin update`."""
     add_write_flags(parser, "relay of the twin; repeatable, up to 4 (default: those that the record lists)")
 
 
 def update(arguments: argparse.Namespace) -> int:
-    """Change a twin; returns the exit code."""
+    """Run `twin update`: change the twin's record and print it. Return the exit code."""
     return told_failures(lambda: _update(arguments))
 
 

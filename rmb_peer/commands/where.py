@@ -1,6 +1,6 @@
-"""`rmb-peer where`: show the steps of a message, and how it ended.
+"""`rmb-peer where`: shows the steps and outcome of a message.
 
-It reads the store of one gateway, which does not have to run.
+It reads the Redis of one gateway, which does not have to be running.
 """
 
 import argparse
@@ -23,7 +23,7 @@ PROG = "rmb-peer where"
 EXIT_ANSWERED, EXIT_ENDED_BADLY, EXIT_UNDER_WAY, EXIT_UNKNOWN = 0, 1, 3, 4
 
 SHOWN_MAX = 20
-"""The newest messages with one reference are shown, up to this number."""
+"""Maximum number of messages shown for one reference; the newest are chosen."""
 
 _EPILOG = f"""\
 examples:
@@ -59,7 +59,7 @@ _STYLES = {"good": "green", "bad": "red", "": ""}
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
+    """Build the argument parser of `rmb-peer where`."""
     parser = make_parser(PROG, "Show where a message is, or how it ended.", _EPILOG)
     parser.add_argument("name", metavar="UID|REF", help="a message's id, or the reference its sender gave it")
     add_store_flags(parser)
@@ -67,7 +67,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer where` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return with_store(PROG, arguments.redis, lambda store: _where(store, arguments))
 
@@ -85,7 +85,7 @@ def _where(store: "StoreReader", arguments: argparse.Namespace) -> int:
         for message in found:
             print_json(as_json(message))
     else:
-        for message in reversed(found):  # the newest last, where the eye is
+        for message in reversed(found):  # newest last, next to the prompt
             _print(message)
         if len(uids) > SHOWN_MAX:
             complain(PROG, f"{len(uids)} messages have this reference; the newest {SHOWN_MAX} are shown")
@@ -123,7 +123,7 @@ def _print(message: "Timeline") -> None:
 
 
 def details_text(step: "TimelineStep") -> str:
-    """The details of a step on one line."""
+    """Format the details of a step as `name=value` pairs on one line."""
     shown = [f"{name}={_value(value)}" for name, value in step.details.items() if value is not None]
     return printable(" ".join(shown))
 

@@ -1,1 +1,1 @@
-"""What `rmb-peer dev` is built from: a network of real processes, and one message through it."""
+"""The implementation of `rmb-peer dev`: a local network of real processes, and a traced request through it."""

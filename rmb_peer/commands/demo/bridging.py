@@ -1,5 +1,4 @@
-"""Two clusters in the network of `rmb-peer dev`: a NATS server, an S3 server and a bridge on each side, and a message
-and an object that cross."""
+"""The bridge demo of `rmb-peer dev`: NATS, S3 and a bridge on each side, replicating a message and an object."""
 
 import asyncio
 import json
@@ -24,14 +23,14 @@ CROSSING_S_MAX = 30.0
 
 @dataclass
 class Crossing:
-    """What became of the message.
+    """Addresses and timings from the bridge demo.
 
     Attributes:
-        nats_urls: of side A and side B.
-        steps: milliseconds since it was published, and what had happened.
-        again_ms: a second message, published when the first had arrived.
-        s3_urls: of side A and side B.
-        object_ms: until an object was in the bucket of side B.
+        nats_urls: the NATS servers of sides A and B.
+        steps: milliseconds since the first message was published, and a description of each step.
+        again_ms: latency of a second message, published after the first arrived.
+        s3_urls: the S3 servers of sides A and B.
+        object_ms: time until an object appeared in side B's bucket.
     """
 
     nats_urls: list[str]
@@ -101,7 +100,7 @@ async def bridge_sides(
 
 
 async def _stores(stack: AsyncExitStack, network: Network, folder: Path) -> "list[S3Store]":
-    """An S3 server with a bucket on each side."""
+    """Start an S3 server with a bucket on each side, and return their clients."""
     from rmb_peer.bridges.s3.login import S3Login
     from rmb_peer.bridges.s3.store import S3Store
 
@@ -118,7 +117,7 @@ async def _stores(stack: AsyncExitStack, network: Network, folder: Path) -> "lis
 
 
 async def _cross_object(a: "S3Store", b: "S3Store") -> float:
-    """Put an object into A's bucket and wait for it in B's; the answer is how long it took."""
+    """Put an object into A's bucket, wait for it in B's, and return the elapsed milliseconds."""
     from rmb_peer.bridges.s3.store import ObjectGone
 
     began = time.monotonic()
@@ -133,7 +132,7 @@ async def _cross_object(a: "S3Store", b: "S3Store") -> float:
 
 
 async def _cross(crossing: Crossing, a: "NatsConnection", b: "NatsConnection", count: int) -> None:
-    """Publish at A and wait for it in B's stream."""
+    """Publish a message on side A, wait for it in B's stream, and record the steps in `crossing`."""
     from rmb_peer.bridges.nats.cursor import Cursor
 
     cursor = Cursor(b, STREAM, (), count - 1)

@@ -1,4 +1,4 @@
-"""Examples for a running network, ready to paste in any order: each waits on a list of its own. Pure.
+"""Example client commands for a running network. Each uses its own reply list, so they can run in any order.
 
 The tests run each of them.
 """
@@ -19,12 +19,12 @@ _PYTHON = shlex.quote(sys.executable) if sys.path[0] == PACKAGES else shlex.join
 
 
 def examples(redis_url: str, twin: int, command: str) -> dict[str, str]:
-    """Shell commands by the name of the tool they need.
+    """Return shell commands that call a service, keyed by the tool that each one uses.
 
     Args:
-        redis_url: `redis://host:port` of the side that asks.
-        twin: who is asked.
-        command: what is asked.
+        redis_url: `redis://host:port` of the calling side.
+        twin: the destination.
+        command: the command to call.
     """
     parts = urlsplit(redis_url)
     host, port = str(parts.hostname), int(parts.port or 6379)

@@ -1,6 +1,6 @@
-"""Finds the steps of one message in the log lines of the parts. Pure.
+"""Reconstruction of one request's path from the log lines of the demo's processes.
 
-Each part writes its line just after its step, so the times of neighbouring steps in different processes may cross by a
+Each process logs just after its step, so the times of adjacent steps in different processes may be out of order by a
 fraction of a millisecond.
 """
 
@@ -11,17 +11,17 @@ from typing import Any
 from rmb_peer.commands.demo.log_lines import LogLine
 
 LINES_MAX = 10_000
-"""Lines kept while one message is followed; one message causes about 20."""
+"""Maximum number of log lines kept while tracing a message; one message produces about 20."""
 
 
 @dataclass(frozen=True, slots=True)
 class JourneyStep:
-    """One step of the way.
+    """One step on the path of a traced request.
 
     Attributes:
-        ms: milliseconds since the request was pushed; `None` when the part's line was not seen.
-        part: name of the part.
-        what: what the part did.
+        ms: milliseconds since the request was pushed; None if the step's log line was not seen.
+        part: the name of the process.
+        what: a description of the step.
     """
 
     ms: float | None
@@ -35,7 +35,7 @@ class _Expected:
     event: str
     what: str
     fields: dict[str, Any]
-    """What the line must also say."""
+    """Field values that the log line must also have."""
 
 
 _WAY = (
@@ -52,30 +52,30 @@ _WAY = (
     _Expected("gateway-a", "received", "receives {bytes} bytes", {"kind": "response"}),
     _Expected("gateway-a", "delivered", "verifies and opens it, pushes it to {list}", {}),
 )
-"""The lines of a request and its answer. The same part never writes the same event and kind twice for one uid."""
+"""The log lines of a request and its response. No process logs the same event and kind twice for one uid."""
 
 
 class Recorder:
-    """Collects lines while a message is on its way."""
+    """A collector of the log lines that trace a request."""
 
     def __init__(self) -> None:
         self._lines: list[LogLine] = []
 
     def add(self, line: LogLine) -> None:
-        """Keep a line, if it belongs to a message and there is room."""
+        """Keep a log line if it refers to a message and `LINES_MAX` is not reached."""
         if ("uid" in line.fields or "ref" in line.fields) and len(self._lines) < LINES_MAX:
             self._lines.append(line)
 
     def uid_of(self, reference: str) -> str | None:
-        """The uid that the gateway gave to the request with this `ref`; `None` when it was not taken yet."""
+        """Return the uid that the gateway assigned to the request with this `ref`, or None if not dequeued yet."""
         return next((line.fields.get("uid") for line in self._lines if line.fields.get("ref") == reference), None)
 
     def complete(self, reference: str) -> bool:
-        """Whether every step was seen."""
+        """Return whether the log lines of all steps of this request have been seen."""
         return all(line is not None for line in self._matched(reference))
 
     def steps(self, reference: str, pushed_at_s: float, popped_at_s: float) -> list[JourneyStep]:
-        """The whole way, from push to pop."""
+        """Return all steps of the request, from the client's push to its pop of the response."""
         way = [JourneyStep(0.0, "client", "pushes the request to msgbus.system.local on side A")]
         for expected, line in zip(_WAY, self._matched(reference), strict=True):
             if line is None:

@@ -1,6 +1,6 @@
-"""Reads the log lines of a child process (`runtime/logs.py`) from the bytes of its standard error. Pure.
+"""Parsing of a child process's standard error into log lines (`runtime/logs.py`).
 
-Lines that are no JSON (a stack trace, a library's warning) are kept as text.
+Lines that are not JSON, such as a stack trace or a library's warning, are kept as text.
 """
 
 import json
@@ -10,20 +10,20 @@ from datetime import datetime
 from typing import Any
 
 LINE_BYTES_MAX = 64 * 1024
-"""Longer lines are cut; log lines are much shorter."""
+"""Longer lines are truncated; log lines are much shorter."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogLine:
-    """One line that a part wrote.
+    """One line of a child process's standard error.
 
     Attributes:
-        part: name of the part, such as `gateway-a`.
-        event: the fixed text; empty for lines that are not ours.
-        level: such as `debug`; empty for lines that are not ours.
-        at_s: Unix time; 0 for lines that are not ours.
-        fields: everything else in the line.
-        text: the line as it was written.
+        part: the name of the process, such as `gateway-a`.
+        event: the constant log message; empty for unstructured lines.
+        level: the log level, such as `debug`; empty for unstructured lines.
+        at_s: Unix time; 0 for unstructured lines.
+        fields: the remaining JSON fields.
+        text: the original line.
     """
 
     part: str
@@ -35,14 +35,14 @@ class LogLine:
 
 
 class LineCutter:
-    """Collects bytes and gives out complete lines."""
+    """An incremental splitter that turns a byte stream into `LogLine` objects."""
 
     def __init__(self, part: str) -> None:
         self._part = part
         self._rest = b""
 
     def feed(self, data: bytes) -> Iterator[LogLine]:
-        """The lines that `data` completes."""
+        """Buffer `data` and yield the lines that it completes."""
         *complete, self._rest = (self._rest + data).split(b"\n")
         for line in complete:
             yield read_line(self._part, line[:LINE_BYTES_MAX])
@@ -51,18 +51,18 @@ class LineCutter:
             self._rest = b""
 
     def end(self) -> Iterator[LogLine]:
-        """The last line, if it has no line end."""
+        """Yield the final line at the end of the stream, if it had no newline."""
         if self._rest:
             yield read_line(self._part, self._rest)
             self._rest = b""
 
 
 def read_line(part: str, line: bytes) -> LogLine:
-    """Read one line of any form."""
+    """Parse one line as a JSON log event, falling back to unstructured text."""
     text = line.decode(errors="replace").rstrip("\r")
     try:
         fields = json.loads(text)
         at_s = datetime.fromisoformat(fields.pop("time")).timestamp()
         return LogLine(part, str(fields.pop("event")), str(fields.pop("level")), at_s, fields, text)
-    except (ValueError, RecursionError, KeyError, AttributeError, TypeError, OverflowError):  # not one of ours
+    except (ValueError, RecursionError, KeyError, AttributeError, TypeError, OverflowError):  # not a log event
         return LogLine(part, "", "", 0.0, {}, text)

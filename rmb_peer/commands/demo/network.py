@@ -1,8 +1,8 @@
-"""The parts of a small network and the order in which they start and stop.
+"""The processes of the demo network, and their startup and shutdown order.
 
-side A: store ── gateway ──┐
+side A: Redis ── gateway ──┐
                            ├── relay (with the registry of twins)
-side B: store ── gateway ──┘
+side B: Redis ── gateway ──┘
           └── echo service
 """
 
@@ -21,10 +21,10 @@ from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.runtime.interpreter import PYTHON
 
 READY_S_MAX = 30.0
-"""Longest wait for a part to become ready; measured: about a second, a loaded machine needs more."""
+"""Timeout for a process to become ready. Measured: about a second; more on a loaded machine."""
 
 COMMAND = "echo"
-"""What the service on side B answers."""
+"""The command that the echo service on side B handles."""
 
 MNEMONIC_ENTROPY_BYTES = 16  # 12 words (BIP-39)
 _SIDES = ("a", "b")
@@ -32,14 +32,14 @@ _SIDES = ("a", "b")
 
 @dataclass(frozen=True, slots=True)
 class PartInfo:
-    """A part as it is shown to people.
+    """The description of a demo process, for display.
 
     Attributes:
         name: such as `gateway-a`.
         pid: process id.
-        address: where it listens, or what it is connected to.
-        twin: twin id of a gateway.
-        purpose: a few words.
+        address: the address that it listens on or connects to.
+        twin: the twin id, for a gateway or bridge.
+        purpose: a short description.
     """
 
     name: str
@@ -50,19 +50,18 @@ class PartInfo:
 
 
 class Network:
-    """The running network.
+    """The running demo network; `start_network` fills it in.
 
     Attributes:
-        parts: all of them, in the order of their start.
-        redis_urls: store of side A and of side B.
-        twins: twin id of side A and of side B.
+        parts: all processes, in the order in which they started.
+        redis_urls: the Redis of sides A and B.
+        twins: the twin ids of sides A and B.
         relay_url: where gateways connect.
-        secrets: mnemonic of side A and of side B.
-        pages: status pages by the part that they are about.
+        secrets: the mnemonics of sides A and B.
+        pages: status page URLs by process name.
     """
 
     def __init__(self, listener: LineListener) -> None:
-        """Use `start_network`."""
         self.parts: list[PartInfo] = []
         self.redis_urls: list[str] = []
         self.twins: list[int] = []
@@ -73,7 +72,10 @@ class Network:
         self._children: list[Part] = []
 
     async def first_death(self) -> Exception:
-        """Wait until a part dies; returns how. Stores are not parts of this: they are started again."""
+        """Wait until a child process exits, and return an exception that describes it.
+
+        Redis servers are not watched, because they are restarted.
+        """
         deaths = [asyncio.create_task(child.death()) for child in self._children]
         try:
             done, _ = await asyncio.wait(deaths, return_when=asyncio.FIRST_COMPLETED)
@@ -83,14 +85,14 @@ class Network:
         return done.pop().result()
 
     def kill(self) -> None:
-        """End every child of ours now; stores end by themselves."""
+        """Kill all child processes immediately; the Redis servers exit on their own."""
         for child in self._children:
             child.kill()
 
     async def add(
         self, stack: AsyncExitStack, name: str, arguments: list[str], folder: Path, secret: str | None = None
     ) -> Part:
-        """Start a part, and stop it with `stack`."""
+        """Start a child process, and register its shutdown with `stack`."""
         part = await Part.start(name, arguments, folder, self._listener, secret)
         self._children.append(part)
         stack.push_async_callback(part.stop)
@@ -107,22 +109,22 @@ async def start_network(
     echo: bool = True,
     pages: bool = False,
 ) -> None:
-    """Start everything and wait until it is ready; leaving `stack` stops it in the opposite order.
+    """Start all processes and wait until they are ready. Closing `stack` stops them in reverse order.
 
     Args:
-        stack: takes over the stopping of each part as soon as it runs, so that a failing start stops what did start.
-        network: filled with what runs.
-        folder: where data goes.
-        key_type: of the two gateways.
-        keep_identities: keep the mnemonics in `folder`, and use those that are there.
-        echo: whether a service answers on side B.
-        pages: whether gateways show status pages.
+        stack: receives each process's shutdown as soon as it runs, so that a failed start stops the earlier ones.
+        network: filled in with the running processes.
+        folder: the data directory.
+        key_type: the key type of both gateways.
+        keep_identities: store the mnemonics in `folder`, and reuse existing ones.
+        echo: whether to run the echo service on side B.
+        pages: whether the gateways serve status pages.
 
     Raises:
-        PartFailed: a part died, or did not become ready.
-        EmbeddedServerFailed: a store did not start.
+        PartFailed: a process died, or did not become ready.
+        EmbeddedServerFailed: a Redis server did not start.
         OSError: `folder` cannot be used.
-        BadSecret: a kept mnemonic cannot be used.
+        BadSecret: a stored mnemonic is invalid.
     """
     network.secrets = secrets = _prepare(folder, keep_identities)
     for side in _SIDES:
@@ -167,7 +169,7 @@ async def start_network(
 
 
 async def _start_store(stack: AsyncExitStack, folder: Path) -> EmbeddedValkey:
-    """A store that is stopped with `stack`, also when we are cancelled while it starts."""
+    """Start an embedded Redis that is stopped with `stack`, or right away if the start is cancelled."""
     starting = asyncio.create_task(EmbeddedValkey.start(folder, port=0))
     try:
         server = await asyncio.shield(starting)
@@ -185,7 +187,7 @@ async def _start_store(stack: AsyncExitStack, folder: Path) -> EmbeddedValkey:
 
 
 def _prepare(folder: Path, keep_identities: bool) -> list[str]:
-    """Make the folder; the mnemonic of each side."""
+    """Create the data directory and return the mnemonic of each side."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     return [_secret(folder / f"gateway-{side}.mnemonic" if keep_identities else None) for side in _SIDES]
 
@@ -206,5 +208,5 @@ def _echo_program() -> list[str]:
 
 
 def _loopback(address: str) -> str:
-    """Host and port that a client on this machine can use."""
+    """Return `host:port` from a logged listen address, without the scheme."""
     return address.removeprefix("http://").rstrip("/")

@@ -1,4 +1,4 @@
-"""Starts, reads and stops one child process of the network."""
+"""Supervision of one child process of the demo network: start, log capture and stop."""
 
 import asyncio
 import contextlib
@@ -15,10 +15,10 @@ from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.program import end_with_parent
 
 LAST_LINES = 20
-"""Lines of a dead part that are shown, about a stack trace."""
+"""Number of final log lines shown for a dead process; enough for a stack trace."""
 
 STOP_S_MAX = 15.0
-"""Longest wait for an orderly stop: a relay may take 10 s to part from its sessions. Then it is killed."""
+"""Seconds allowed for a graceful shutdown before SIGKILL; a relay may need 10 s to drain its sessions."""
 
 _CHUNK_BYTES = 64 * 1024
 
@@ -26,11 +26,11 @@ LineListener = Callable[[LogLine], None]
 
 
 class PartFailed(Exception):
-    """A part died, or did not become ready; the text holds its last lines."""
+    """A demo process died or did not become ready. The message includes its last log lines."""
 
 
 class Part:
-    """A running child.
+    """A running child process of the demo network; create it with `start`.
 
     Attributes:
         name: such as `gateway-a`.
@@ -38,7 +38,6 @@ class Part:
     """
 
     def __init__(self, name: str, process: asyncio.subprocess.Process, listener: LineListener) -> None:
-        """Use `start`."""
         self.name = name
         self.pid = process.pid
         self._process = process
@@ -59,11 +58,11 @@ class Part:
         """Start `python -P -m <arguments>`.
 
         Args:
-            name: how to call it.
-            arguments: module and its arguments.
-            folder: working directory; nothing is written there by itself.
-            listener: called with each line of its standard error.
-            secret: mnemonic for a gateway; goes through the environment, which only we can read.
+            name: the display name.
+            arguments: the module and its arguments.
+            folder: the working directory; nothing is written there implicitly.
+            listener: called with each line of the child's standard error.
+            secret: a gateway's mnemonic; passed in the environment, which other users cannot read.
         """
         process = await asyncio.create_subprocess_exec(
             *PYTHON,
@@ -74,16 +73,16 @@ class Part:
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.PIPE,
-            start_new_session=True,  # Ctrl-C is for us; we stop the parts in order
+            start_new_session=True,  # only the parent gets Ctrl-C, and stops the children in sequence
             preexec_fn=end_with_parent,
         )
         return cls(name, process, listener)
 
     async def until(self, event: str, timeout_s: float) -> LogLine:
-        """Wait for the first line with this event; ask before it can come.
+        """Wait for the child's first log line with this event, and return it.
 
         Raises:
-            PartFailed: it died or took too long.
+            PartFailed: the child died, or the timeout expired.
         """
         future = self._waiting.setdefault(event, asyncio.get_running_loop().create_future())
         either: set[asyncio.Future[Any]] = {future, self._reader}
@@ -95,14 +94,14 @@ class Part:
         raise PartFailed(f"{self.name} did not say {event!r} within {timeout_s:g} s.{self._last_words()}")
 
     async def death(self) -> PartFailed:
-        """Wait for it to end, and say how."""
+        """Wait for the child to exit, and return an exception with its exit status and last log lines."""
         await asyncio.wait({self._reader})
         code = await self._process.wait()
         how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"ended with exit code {code}"
         return PartFailed(f"{self.name} {how}.{self._last_words()}")
 
     async def stop(self) -> None:
-        """Ask it to stop, wait, and kill it when it does not. Stopping twice is harmless."""
+        """Send SIGTERM and wait; kill the child after `STOP_S_MAX`. Idempotent."""
         if self._process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 self._process.send_signal(signal.SIGTERM)
@@ -114,7 +113,7 @@ class Part:
         await asyncio.wait({self._reader})
 
     def kill(self) -> None:
-        """End it now."""
+        """Kill the child with SIGKILL."""
         with contextlib.suppress(ProcessLookupError):
             self._process.kill()
 
@@ -142,7 +141,7 @@ class Part:
 
 
 def _environment(base: Mapping[str, str], secret: str | None) -> dict[str, str]:
-    """Ours without settings for our commands, and such that the child finds the same packages as we do."""
+    """Return the child's environment: `base` without `RMB_` variables, plus this code's import path and the secret."""
     made = with_own_packages({name: value for name, value in base.items() if not name.startswith("RMB_")})
     if secret is not None:
         made[SECRET_VARIABLE] = secret

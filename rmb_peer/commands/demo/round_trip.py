@@ -1,4 +1,4 @@
-"""Sends one message through the running network, as a client on side A."""
+"""A client on side A that sends one traced request through the demo network."""
 
 import asyncio
 import json
@@ -15,10 +15,10 @@ from rmb_peer.queues.program_side import read_answer, request_json
 from rmb_peer.store.library import open_redis
 
 WAIT_S_MAX = 15
-"""Longest wait for the answer; measured: about 20 ms."""
+"""Timeout for the response in seconds; measured: about 20 ms."""
 
 LINES_S_MAX = 3.0
-"""Longest wait for the last log lines after the answer: they come through pipes."""
+"""Seconds to wait after the response for the last log lines, which arrive through pipes."""
 
 PAYLOAD = json.dumps({"hello": "world"}).encode()
 _POLL_S = 0.01
@@ -26,13 +26,13 @@ _POLL_S = 0.01
 
 @dataclass(frozen=True, slots=True)
 class RoundTrip:
-    """The result of one message.
+    """The result of one traced request.
 
     Attributes:
-        ms: from push to pop.
-        steps: the way, as far as it was seen.
-        answer: the payload that came back; `None` when none did.
-        problem: what went wrong, or `None`.
+        ms: time from pushing the request to popping the response.
+        steps: the steps that were observed.
+        answer: the response payload, or None if there was no response.
+        problem: an error description, or None.
     """
 
     ms: float
@@ -42,13 +42,13 @@ class RoundTrip:
 
 
 async def round_trip(redis_url: str, twin: int, command: str, recorder: Recorder) -> RoundTrip:
-    """Ask `twin` and wait for the answer.
+    """Send a request to `twin`, wait for the response, and trace its steps.
 
     Args:
-        redis_url: store of the side that asks.
-        twin: who is asked.
-        command: what is asked; answered with the same payload.
-        recorder: is being given the log lines of the parts.
+        redis_url: the Redis of the calling side.
+        twin: the destination.
+        command: a command that echoes its payload.
+        recorder: receives the log lines of all processes.
     """
     reference = f"dev-{uuid.uuid4().hex}"
     reply_list = f"answers.{reference}"
@@ -58,7 +58,7 @@ async def round_trip(redis_url: str, twin: int, command: str, recorder: Recorder
     )  # fmt: skip
     redis = open_redis(redis_url)
     try:
-        await redis.ping()  # so that connecting is not counted as part of the way
+        await redis.ping()  # exclude connection setup from the timing
         pushed_at_s = time.time()
         await redis.lpush(LOCAL_REQUESTS, request)
         popped: Any = await redis.blpop([reply_list], timeout=WAIT_S_MAX)

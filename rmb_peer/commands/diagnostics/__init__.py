@@ -1,1 +1,1 @@
-"""What `rmb-peer doctor` looks at: the store, each relay, the registry, and messages on their way."""
+"""The checks of `rmb-peer doctor`: Redis, each relay, the registry, and test messages."""

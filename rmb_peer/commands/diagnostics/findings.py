@@ -1,4 +1,4 @@
-"""What an examination finds."""
+"""The results of diagnostic checks."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -6,13 +6,13 @@ from typing import Literal
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One line of the result.
+    """The result of one diagnostic check.
 
     Attributes:
-        result: "ok", "warning" (messages flow all the same) or "wrong".
-        what: was looked at.
-        text: what was found.
-        advice: what to do; nothing when all is well.
+        result: "ok", "warning" (messages are still delivered) or "wrong".
+        what: the component that was checked.
+        text: the observation.
+        advice: the suggested fix; empty if the check passed.
     """
 
     result: Literal["ok", "warning", "wrong"]
@@ -22,15 +22,15 @@ class Finding:
 
 
 def good(what: str, text: str) -> Finding:
-    """All is well."""
+    """Return a finding for a check that passed."""
     return Finding("ok", what, text)
 
 
 def doubtful(what: str, text: str, advice: str) -> Finding:
-    """It works, and may not always."""
+    """Return a warning: messages are delivered, but may not be in future."""
     return Finding("warning", what, text, advice)
 
 
 def wrong(what: str, text: str, advice: str) -> Finding:
-    """It keeps messages from flowing."""
+    """Return a finding for a problem that prevents delivery."""
     return Finding("wrong", what, text, advice)

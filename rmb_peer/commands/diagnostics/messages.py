@@ -1,4 +1,4 @@
-"""Looks at our record in the registry, and sends messages: to ourselves by each relay, and to twins that were named."""
+"""Checks of this twin's registry record, and test messages: to itself through each relay, and to other twins."""
 
 import time
 from collections.abc import AsyncIterator, Sequence
@@ -19,16 +19,16 @@ from rmb_peer.sdk.pending_calls import Caller
 from rmb_peer.transport.tickets import Tickets
 
 ANSWER_S_MAX = 10.0
-"""Longest wait for an answer of another twin."""
+"""Timeout in seconds for another twin's response."""
 
 QUESTION = "rmb.version"
-"""Every gateway answers it itself, so no service has to run there."""
+"""The test command. Every gateway handles it itself, so no service has to run there."""
 
 
 async def find_record(
     config: GatewayConfig, identity: Identity, registry: Registry
 ) -> tuple[Twin | None, list[Finding]]:
-    """Our record, and what is to be said about it."""
+    """Look up this identity's twin record; return it (or None) and the findings about it."""
     try:
         twin = await registry.get_by_account(identity.account)
     except (RegistryUnavailable, RegistryRefused) as error:
@@ -44,13 +44,13 @@ async def find_record(
         listed = ", ".join(sorted(twin.relays)) or "no relay"
         text = f"it sends others to {printable(listed)}, and not to {', '.join(sorted(missing))}"
         findings.append(wrong("our record", text, update))
-    if twin.public_key != identity.public_key and twin.account == identity.account:  # a working key needs none
+    if twin.public_key != identity.public_key and twin.account == identity.account:  # not for a working key
         findings.append(doubtful("our record", "it does not show our key, so peers send to us unencrypted", update))
     return twin, findings
 
 
 async def greet_by(url: str, config: GatewayConfig, identity: Identity, registry: Registry) -> Finding:
-    """Send a message to ourselves through one relay, beside a gateway that may run."""
+    """Send a message to this twin itself through one relay. Works alongside a running gateway."""
     client = DirectClient(
         identity, [url], registry=registry, ticket=Tickets(config.relay_ticket_file, config.relay).of(url)
     )
@@ -67,12 +67,12 @@ async def greet_by(url: str, config: GatewayConfig, identity: Identity, registry
 async def ask_twins(
     twins: Sequence[int], config: GatewayConfig, identity: Identity, registry: Registry, gateway_store: str | None
 ) -> AsyncIterator[Finding]:
-    """Ask each twin for its version.
+    """Call `rmb.version` on each twin, and yield a finding for each.
 
     Args:
-        twins: who is asked.
-        config, identity, registry: for a connection of our own.
-        gateway_store: the store of the gateway that runs; `None` if none does.
+        twins: the destinations.
+        config, identity, registry: used for a direct connection if no gateway runs.
+        gateway_store: the Redis URL of the running gateway, or None if none runs.
     """
     tickets = Tickets(config.relay_ticket_file, config.relay)
     caller: Caller = (

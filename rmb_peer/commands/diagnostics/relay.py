@@ -1,4 +1,4 @@
-"""Looks at the way to one relay, step by step: name, port, TLS, and what answers there."""
+"""Step-by-step checks of the connection to one relay: DNS, TCP, TLS and the relay's response."""
 
 import asyncio
 import os
@@ -18,14 +18,14 @@ from rmb_peer.runtime.proxies import ProxyFailed, proxy_for
 from rmb_peer.transport.tcp import connect_tcp
 
 STEP_S_MAX = 10.0
-"""Longest time for each step, as for the connections of a gateway."""
+"""Timeout in seconds for each step, the same as for a gateway's connections."""
 
 CERTIFICATE_DAYS_MIN = 14
-"""Certificates are usually renewed a month before they end: one that ends sooner was not."""
+"""Warn if a certificate expires within this many days: renewal usually happens a month before expiry."""
 
 
 async def examine_relay(url: str) -> AsyncIterator[Finding]:
-    """All findings about one relay; those after a step that failed are left out."""
+    """Check the connection to one relay and yield the findings; stop at the first step that fails."""
     parts = urlsplit(url)
     host, secure = parts.hostname or "", parts.scheme == "wss"
     port = parts.port or (443 if secure else 80)

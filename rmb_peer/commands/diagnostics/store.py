@@ -1,4 +1,4 @@
-"""Looks at the store of a gateway: is it there, does it keep what it is given, does a gateway use it."""
+"""Checks of a gateway's Redis: reachability, eviction policy, persistence, and whether a gateway uses it."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -21,12 +21,12 @@ START = "start the gateway, with the flags that you gave to this command"
 
 
 def store_url(config: GatewayConfig) -> str:
-    """Where the store of this gateway is; an embedded one is reached by the socket in its folder."""
+    """Return the URL of the gateway's Redis; for an embedded one, that of the socket in its data directory."""
     return url_in(config.data) if config.redis.partition(":")[0] == "embedded" else config.redis
 
 
 def gateway_runs(url: str) -> bool:
-    """Whether a gateway uses the store now."""
+    """Return whether a gateway is running on the Redis at `url`."""
     try:
         with open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
             return bool(StoreReader(redis).status()["running"])
@@ -35,7 +35,7 @@ def gateway_runs(url: str) -> bool:
 
 
 def examine_store(config: GatewayConfig) -> Iterator[Finding]:
-    """All findings about the store."""
+    """Check the gateway's Redis and yield the findings."""
     url, embedded = store_url(config), config.redis.startswith("embedded")
     with open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
         try:
@@ -95,7 +95,7 @@ def _gateway(store: StoreReader) -> Iterator[Finding]:
 
 
 def _info(redis: Redis) -> dict[str, Any]:
-    """What the server tells about itself; hosted ones may tell nothing."""
+    """Return the server's INFO, or an empty dict if it is denied, as on some hosted servers."""
     try:
         found: Any = redis.info()
     except RedisError:

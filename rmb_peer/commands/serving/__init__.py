@@ -1,1 +1,1 @@
-"""What `rmb-peer serve` is built from: it runs a program for each request."""
+"""The implementation of `rmb-peer serve`, which runs a program for each request."""

@@ -1,4 +1,4 @@
-"""Handles requests by running a program: its output is the answer, its exit code an error."""
+"""A request handler that runs a program: its output is the response, and a nonzero exit code an error."""
 
 import logging
 import os
@@ -18,14 +18,14 @@ _LOG = get_logger("serve")
 
 @dataclass(frozen=True, slots=True)
 class ProgramHandler:
-    """Answers requests by running a program for each.
+    """A request handler that runs a program for each request.
 
     Attributes:
-        program: file and arguments; no shell.
-        timeout_s: longest run.
-        output_bytes_max: largest answer.
-        schema: content type of answers; `None` decides by looking at each.
-        variables: names of variables that hold secrets of ours, and that the program gets all the same.
+        program: the command and its arguments; run without a shell.
+        timeout_s: time limit for one run.
+        output_bytes_max: maximum response size.
+        schema: content type of responses; None detects it for each.
+        variables: names of secret environment variables that the program receives anyway.
     """
 
     program: Sequence[str]
@@ -35,7 +35,7 @@ class ProgramHandler:
     variables: Sequence[str] = ()
 
     async def __call__(self, request: Request) -> Payload:
-        """Run it; when this is cancelled, the program is killed.
+        """Run the program for `request` and return its output. Cancelling kills the program.
 
         Raises:
             ServiceError: the program failed.

@@ -1,4 +1,4 @@
-"""Makes the environment of a program from a request, and an error from its result. Pure."""
+"""Conversion of a request into a program's environment, and of the program's result into an error."""
 
 from collections.abc import Collection, Mapping
 
@@ -15,16 +15,16 @@ _SECRETS = {SECRET_VARIABLE.encode(), TICKET_VARIABLE.encode()}
 
 
 def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collection[str] = ()) -> dict[bytes, bytes]:
-    """The environment of a program that answers `request`.
+    """Return the environment of the program that handles `request`.
 
     Args:
-        request: what is asked.
-        base: our own environment; variables of ours that hold a secret are left out.
-        kept: names of those that the program gets all the same.
+        request: the incoming request.
+        base: this process's environment; `RMB_` variables that hold a secret are removed.
+        kept: names of secret variables to pass on anyway.
 
     Returns:
-        `base` with RMB_SRC, RMB_CMD, RMB_REF, RMB_TAG and RMB_SCHEMA; absent optionals are empty. NUL bytes, which an
-        environment cannot hold, are left out. TRACEPARENT names the asker's trace, if it has one.
+        `base` plus RMB_SRC, RMB_CMD, RMB_REF, RMB_TAG and RMB_SCHEMA; absent optional values are empty, and NUL bytes
+        are removed. TRACEPARENT is the caller's trace context, if it has one.
     """
     fields = {
         "RMB_SRC": request.source,
@@ -41,16 +41,19 @@ def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collect
 
 
 def _is_secret(name: bytes, value: bytes) -> bool:
-    """The mnemonic, the ticket, and a URL with a login: who reaches the gateway's Redis is the twin."""
+    """Return whether a variable holds the mnemonic, the ticket, or an `RMB_` URL with credentials.
+
+    Access to the gateway's Redis is enough to act as the twin.
+    """
     if name in _SECRETS:
         return True
     return name.startswith(b"RMB_") and b"://" in value and (b"@" in value or b"password=" in value)
 
 
 def error_of(result: Result) -> tuple[int, str] | None:
-    """Code and text for a program that failed; `None` for exit code 0.
+    """Return the error code and message for a failed program, or None for exit code 0.
 
-    The code is the program's own exit code. Programs that did not get to choose one have a code as in HTTP.
+    The code is the program's exit code, or an HTTP-style code if the program did not exit by itself.
     """
     if result.ending is ProgramEnding.EXITED:
         if result.code == 0:

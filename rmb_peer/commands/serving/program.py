@@ -1,4 +1,4 @@
-"""Runs the program that answers a request: payload in, answer out, within limits of time and size."""
+"""Execution of the program that handles a request, with limits on time and output size."""
 
 import asyncio
 import os
@@ -10,10 +10,10 @@ from rmb_peer.runtime import program as programs
 from rmb_peer.runtime.executable import obstacle
 
 STDERR_TAIL_BYTES = 2000
-"""How much of the end of standard error is kept: enough for the last lines of a stack trace, little for a message."""
+"""Bytes kept from the end of standard error: enough for the end of a stack trace, small enough for a message."""
 
 _NOT_FOUND = 127
-"""Exit code of shells and of `env` for a program that is not there."""
+"""Exit code of shells and `env` for a program that is not found."""
 
 
 class ProgramEnding(Enum):
@@ -28,12 +28,12 @@ class ProgramEnding(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """How a run ended.
+    """The outcome of one run of a program.
 
     Attributes:
-        ending: why it ended.
-        code: exit code, or the signal's number; 0 when neither applies.
-        output: standard output; incomplete unless it exited by itself.
+        ending: why the program ended.
+        code: the exit code or signal number; 0 if neither applies.
+        output: standard output; incomplete unless the program exited by itself.
         complaint: the end of standard error, or why the program did not start.
     """
 
@@ -53,18 +53,17 @@ async def run_program(
 ) -> Result:
     """Run `program` without a shell.
 
-    What it left running in its process group is killed when it has ended; at the time limit or beyond the size limit
-    everything is killed at once. Cancelling kills it, too.
+    Its process group is killed when it exits, exceeds the time or output limit, or the call is cancelled.
 
     Args:
-        program: file and arguments.
-        payload: its standard input; a program that does not read it is not disturbed.
-        environment: all of its environment.
-        timeout_s: longest run.
-        output_bytes_max: most bytes of standard output.
+        program: the command and its arguments.
+        payload: standard input, which the program need not read.
+        environment: the program's complete environment.
+        timeout_s: the time limit.
+        output_bytes_max: maximum size of standard output.
 
     Returns:
-        the result; a failing program is a result, not an exception.
+        the result. A failure of the program is a result, not an exception.
     """
     output, errors, too_large = bytearray(), bytearray(), asyncio.Event()
 
@@ -94,7 +93,7 @@ async def run_program(
     elif code < 0:
         ending, code = ProgramEnding.KILLED_BY_SIGNAL, -code
     complaint = errors.decode(errors="replace").strip()
-    if code == _NOT_FOUND and (reason := _obstacle(program[0], environment)):  # what /usr/bin/env says is a riddle
+    if code == _NOT_FOUND and (reason := _obstacle(program[0], environment)):  # env's own error is cryptic
         complaint = f"{complaint}\ncannot start {program[0]}: {reason}"
     return Result(ending, code, bytes(output), complaint)
 

@@ -1,1 +1,1 @@
-"""What several subcommands use."""
+"""Helpers shared by several subcommands."""

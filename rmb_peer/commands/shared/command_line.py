@@ -20,7 +20,7 @@ EXIT_TIMEOUT = 3
 
 
 def make_parser(prog: str, description: str, epilog: str) -> ArgumentParser:
-    """A parser whose help keeps the lines of its examples."""
+    """Create a subcommand's parser. Its help preserves the epilog's line breaks, and its errors hide stray secrets."""
     return DiscreetParser(
         prog=prog,
         description=description,
@@ -31,13 +31,13 @@ def make_parser(prog: str, description: str, epilog: str) -> ArgumentParser:
 
 
 def add_action(actions: "_SubParsersAction[ArgumentParser]", name: str, text: str, epilog: str) -> ArgumentParser:
-    """Add an action such as `list` to a subcommand.
+    """Add an action such as `list` to a subcommand, and return its parser.
 
     Args:
-        actions: what `add_subparsers` returned.
-        name: of the action.
+        actions: the result of `add_subparsers`.
+        name: the action's name.
         text: one line of help.
-        epilog: of the subcommand. The action's help shows its own examples and the exit codes from there.
+        epilog: the subcommand's epilog, from which the action's examples and the exit codes are copied.
     """
     parts = epilog.split("\n\n")
     examples = [line for line in parts[0].splitlines()[1:] if name in line.split()]
@@ -53,13 +53,13 @@ def add_action(actions: "_SubParsersAction[ArgumentParser]", name: str, text: st
 
 
 def add_redis_flag(parser: ArgumentParser) -> None:
-    """Add `-r/--redis`, under the name of spec rmb 8.1."""
+    """Add the `-r/--redis` flag (spec rmb 8.1)."""
     parser.add_argument(
         "-r",
         "--redis",
         metavar="URL",
         default=default_redis(),
-        type=lambda text: text or default_redis(),  # a variable of a script that is not set
+        type=lambda text: text or default_redis(),  # empty when a script's variable is unset
         help=f"Redis or Valkey that the gateway uses; also the variable {REDIS_VARIABLE} (default: {REDIS_DEFAULT})",
     )
 
@@ -78,18 +78,18 @@ def add_log_flags(parser: ArgumentParser) -> None:
 
 
 def redis_unreachable(url: str, reason: object) -> str:
-    """The error text for a Redis that does not answer."""
+    """Return the error message for a Redis that cannot be used, without the URL's password."""
     why = printable(str(reason)).rstrip(".")
     return f"cannot use Redis at {public_url(url)}: {why}. Give the gateway's Redis with --redis URL"
 
 
 def complain(prog: str, text: str) -> None:
-    """One line on standard error."""
+    """Print `PROG: TEXT` to standard error."""
     print(f"{prog}: {text}", file=sys.stderr)
 
 
 def print_fields(fields: dict[str, str]) -> None:
-    """Names and values, one line each."""
+    """Print one `name value` line per field, with bold names on a terminal."""
     if not sys.stdout.isatty():
         for name, value in fields.items():
             print(f"{name + ':':22}{value}")
@@ -97,17 +97,17 @@ def print_fields(fields: dict[str, str]) -> None:
     from rich.console import Console
     from rich.text import Text
 
-    for name, value in fields.items():  # no table: a key that is folded into cells cannot be copied
+    for name, value in fields.items():  # no table: a wrapped key could not be copied
         Console().print(Text.assemble((f"{name:22}", "bold"), value), soft_wrap=True)
 
 
 def print_table(heads: Sequence[str], rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> None:
-    """Rows under heads: with colours on a terminal, else in plain columns.
+    """Print a table: styled on a terminal, else in plain aligned columns.
 
     Args:
-        heads: one for each column.
-        rows: texts, as many as heads.
-        numbers: columns that are aligned to the right.
+        heads: the column headings.
+        rows: one string per column in each row.
+        numbers: indexes of the right-aligned columns.
     """
     if sys.stdout.isatty():
         from rich.console import Console
@@ -131,9 +131,9 @@ def print_table(heads: Sequence[str], rows: Sequence[Sequence[str]], numbers: Co
 
 
 def exit_on_sigterm() -> None:
-    """Let SIGTERM unwind the stack as Ctrl-C does, so that clean-up runs; exit code 143.
+    """Make SIGTERM raise SystemExit(143), so that cleanup code runs as it does for Ctrl-C.
 
-    In a thread other than the main one this does nothing: signals do not arrive there.
+    Does nothing outside the main thread, where signals are not delivered.
     """
     if threading.current_thread() is not threading.main_thread():
         return

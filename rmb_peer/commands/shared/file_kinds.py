@@ -1,4 +1,4 @@
-"""Recognises the files that a command must not replace with its output."""
+"""Detection of files that a command must not overwrite: secrets, configurations and backups."""
 
 import json
 import re
@@ -14,7 +14,7 @@ from rmb_peer.store.archive import backup_of
 SECRET, CONFIGURATION, BACKUP = "a mnemonic or secret key", "a configuration", "a backup"
 
 TEXT_BYTES_MAX = 64 * 1024
-"""A larger file is neither a secret nor a configuration."""
+"""Files larger than this are assumed to be neither a secret nor a configuration."""
 
 _MNEMONIC_OR_SEED = re.compile(r"0x[0-9a-fA-F]{64}|[a-z]{3,8}( [a-z]{3,8}){11}(( [a-z]{3,8}){3}){0,4}")
 _TICKETS_BYTES_MAX = 16 * 1024 * 1024
@@ -23,10 +23,10 @@ _KEY = re.compile(rf"^(-----BEGIN [A-Z ]*PRIVATE KEY-----|{_TOPIC_TICKET})", re.
 
 
 def kind_of(path: Path) -> str | None:
-    """`SECRET`, `CONFIGURATION` (TOML or a JSON object), `BACKUP`, or `None` for any other regular file.
+    """Classify a regular file as `SECRET`, `CONFIGURATION` (TOML or a JSON object) or `BACKUP`; else return None.
 
     Raises:
-        OSError: it cannot be read.
+        OSError: the file cannot be read.
     """
     if backup_of(path) is not None:
         return BACKUP
@@ -41,10 +41,10 @@ def kind_of(path: Path) -> str | None:
 
 
 def is_relay_ticket(path: Path) -> bool:
-    """Whether a file holds at most one ticket, with or without the name of its relay.
+    """Return whether a file holds at most one relay ticket, with or without the relay's name.
 
     Raises:
-        OSError: it cannot be read.
+        OSError: the file cannot be read.
     """
     if (text := _text(path)) is None or _KEY.search(text):
         return False
@@ -53,10 +53,10 @@ def is_relay_ticket(path: Path) -> bool:
 
 
 def has_topic_tickets(path: Path) -> bool:
-    """Whether a file begins with a ticket of a topic, or has only comments.
+    """Return whether a file starts with a topic ticket, or has only comments.
 
     Raises:
-        OSError: it cannot be read.
+        OSError: the file cannot be read.
     """
     try:
         lines = read_text_file(path, _TICKETS_BYTES_MAX).splitlines()

@@ -1,6 +1,6 @@
-"""Shows any payload as text: for a terminal, on one line, or in a JSON field. Pure.
+"""Rendering of arbitrary payloads as text: for a terminal, on one line, or in a JSON field.
 
-The text holds no control characters, so it cannot steer a terminal.
+Control characters are escaped, to prevent terminal injection.
 """
 
 import base64
@@ -11,7 +11,7 @@ from rmb_peer.runtime.printable import printable as printable
 
 
 def as_text(payload: bytes) -> str | None:
-    """The payload as UTF-8, or `None` when it is not."""
+    """Decode the payload as UTF-8; return None if it is invalid."""
     try:
         return payload.decode()
     except UnicodeDecodeError:
@@ -19,12 +19,12 @@ def as_text(payload: bytes) -> str | None:
 
 
 def compact_json(payload: bytes) -> str | None:
-    """The payload as JSON on one line, or `None` when it is no JSON (or nested too deeply to be read)."""
+    """Return the payload as one-line JSON, or None if it is not JSON or is nested too deeply."""
     return _json(payload, separators=(",", ":"))
 
 
 def one_line(payload: bytes) -> str:
-    """JSON compact, text escaped, other bytes as base64."""
+    """Render a payload on one line: JSON compacted, text escaped, other bytes as base64."""
     text = as_text(payload)
     if text is None:
         return "base64:" + base64.b64encode(payload).decode()
@@ -33,12 +33,12 @@ def one_line(payload: bytes) -> str:
 
 
 def json_field(payload: bytes) -> str:
-    """JSON for a field that holds the payload: its JSON value, else its text, else null."""
+    """Return a JSON fragment for the payload: its JSON value, else its text as a string, else null."""
     return compact_json(payload) or json.dumps(as_text(payload), ensure_ascii=False)
 
 
 def for_eyes(payload: bytes) -> tuple[str, bool] | None:
-    """Text for a terminal, and whether it is JSON (then indented); `None` when the payload is no text at all."""
+    """Return the payload as terminal-safe text (indented if JSON) and whether it is JSON; None for binary data."""
     text = as_text(payload)
     if text is None:
         return None
@@ -50,7 +50,7 @@ def for_eyes(payload: bytes) -> tuple[str, bool] | None:
 def _json(payload: bytes, **form: Any) -> str | None:
     try:
         return json.dumps(json.loads(payload, parse_constant=_refuse), ensure_ascii=False, allow_nan=False, **form)
-    except (ValueError, RecursionError):  # no JSON, no UTF-8, a number that JSON cannot hold, or nested too deeply
+    except (ValueError, RecursionError):  # not JSON or UTF-8, a non-finite number, or nested too deeply
         return None
 
 

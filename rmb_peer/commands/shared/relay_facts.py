@@ -1,4 +1,4 @@
-"""Asks a relay what it says about itself at `/.well-known/rmb`, and sends a message through it to ourselves."""
+"""Relay probes: fetching its description from `/.well-known/rmb`, and sending a loopback message through it."""
 
 import time
 from typing import TYPE_CHECKING, Any
@@ -12,26 +12,26 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.handling import Request
 
 HELLO = "hello"
-"""The command of the message to ourselves; no service hears it, since it goes to our own session."""
+"""The command of the loopback message. No service receives it, since it is addressed to the sender's session."""
 
 HELLO_S_MAX = 10.0
-"""Longest wait for it."""
+"""Timeout in seconds for the loopback message."""
 
 
 class NoEcho(LocalError):
-    """A message to ourselves did not come back; the text says why."""
+    """A loopback message through a relay did not come back; the message gives the reason."""
 
 
 def facts_of(reply: "Reply") -> dict[str, Any]:
-    """A relay's self-description; empty for other implementations."""
+    """Return the relay's description from a `/.well-known/rmb` response; empty for other implementations."""
     return reply.body if reply.status == 200 and isinstance(reply.body, dict) else {}
 
 
 async def ask_relay(url: str) -> "Reply":
-    """Ask the relay at a WebSocket URL about itself; see `facts_of`.
+    """Fetch `/.well-known/rmb` from the relay at a WebSocket URL; see `facts_of`.
 
     Raises:
-        RegistryUnavailable: nobody answers there, or a web server in place of the relay.
+        RegistryUnavailable: there is no response, or a reverse proxy responded instead of the relay.
     """
     from rmb_peer.registry.discovered import WELL_KNOWN_PATH
     from rmb_peer.registry.http import JsonClient
@@ -45,10 +45,10 @@ async def ask_relay(url: str) -> "Reply":
 
 
 async def greet_ourselves(client: "DirectClient") -> float:
-    """Send a message to our own session, through the relay and back; returns the seconds that it took.
+    """Send a request through the relay to the client's own session, and return the round-trip time in seconds.
 
     Raises:
-        NoEcho: it did not come.
+        NoEcho: no response arrived.
     """
     from rmb_peer.sdk.calls import Call
     from rmb_peer.sdk.errors import CallError, RmbSdkError

@@ -1,6 +1,6 @@
-"""Reads the secret of an identity from a flag, a file, the environment, or a prompt.
+"""Reading of an identity's secret from a flag, a file, the environment, or a prompt.
 
-Every user who can list the processes of the machine sees a secret in a flag; the other ways are safe from that.
+A secret in a flag is visible to every user in the process list; the other sources are not.
 """
 
 import getpass
@@ -28,7 +28,7 @@ _LOG = get_logger("secret")
 
 
 def add_secret_flags(parser: ArgumentParser) -> None:
-    """Add `-m/--mnemonic` and `--mnemonic-file`, under the names of spec rmb 8.1."""
+    """Add the `-m/--mnemonic` and `--mnemonic-file` flags (spec rmb 8.1)."""
     parser.add_argument(
         "-m",
         "--mnemonic",
@@ -45,17 +45,17 @@ def add_secret_flags(parser: ArgumentParser) -> None:
 
 
 def read_secret(mnemonic: str | None, mnemonic_file: Path | None) -> str:
-    """The mnemonic or seed, from the first of: flag, file, `RMB_MNEMONIC`, a prompt on a terminal.
+    """Return the mnemonic or seed from the first of: flag, file, `RMB_MNEMONIC`, a prompt on a terminal.
 
     Args:
         mnemonic: value of `--mnemonic`, if given.
         mnemonic_file: value of `--mnemonic-file`, if given.
 
     Returns:
-        the secret without quotes and blanks around it; `secret.mini_secret` checks it.
+        the secret without surrounding quotes and whitespace; `secret.mini_secret` validates it.
 
     Raises:
-        BadSecret: there is none, or the file cannot be used; the text says what to do.
+        BadSecret: no secret is given, or the file is unusable; the message includes advice.
     """
     if mnemonic is not None and mnemonic_file is not None:
         raise BadSecret("give either --mnemonic or --mnemonic-file, not both")
@@ -64,7 +64,7 @@ def read_secret(mnemonic: str | None, mnemonic_file: Path | None) -> str:
     if mnemonic_file is not None:
         return _not_empty(_read_file(mnemonic_file), str(mnemonic_file))
     secret = secret_text(os.environ.get(SECRET_VARIABLE, ""))
-    if secret:  # set but empty is how compose files say "not set"
+    if secret:  # compose files use an empty value for "not set"
         return secret
     if sys.stdin is not None and sys.stdin.isatty():
         return _not_empty(_prompt(), "the prompt")
@@ -75,10 +75,10 @@ def read_secret(mnemonic: str | None, mnemonic_file: Path | None) -> str:
 
 
 def write_secret(path: Path, secret: str) -> None:
-    """Write a secret to a file that did not exist and that only we can read.
+    """Write a secret to a new file with mode 600, and sync it.
 
     Raises:
-        OSError: it exists already, or cannot be written.
+        OSError: the file exists already, or cannot be written.
     """
     check_file_name(path)
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -1,4 +1,4 @@
-"""Opens the store of a gateway for `where`, `status`, `queues` and `dead`."""
+"""Access to a gateway's Redis for `where`, `status`, `queues` and `dead`."""
 
 import argparse
 import json
@@ -11,17 +11,20 @@ if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
 
 EXIT_NO_STORE = 5
-"""Redis cannot be used. No result of a command has this code."""
+"""Exit code for a Redis that cannot be used; no other outcome has this code."""
 
 
 def add_store_flags(parser: argparse.ArgumentParser) -> None:
-    """Add `--redis` and `--json`."""
+    """Add the `--redis` and `--json` flags."""
     parser.add_argument("--json", action="store_true", help="machine-readable, nothing else on standard output")
     add_redis_flag(parser)
 
 
 def with_store(prog: str, url: str, work: "Callable[[StoreReader], int]") -> int:
-    """Open the store, call `work`, close it. If the store cannot be used: one line, and `EXIT_NO_STORE`."""
+    """Call `work` with a reader for the Redis at `url` and return its exit code.
+
+    If Redis cannot be used, print an error and return `EXIT_NO_STORE`.
+    """
     from redis.exceptions import RedisError
 
     from rmb_peer.inspection.store_reader import StoreReader
@@ -44,5 +47,5 @@ def with_store(prog: str, url: str, work: "Callable[[StoreReader], int]") -> int
 
 
 def print_json(value: Any) -> None:
-    """One JSON value on one line."""
+    """Print a value as one line of JSON."""
     print(json.dumps(value, ensure_ascii=False))

@@ -1,4 +1,4 @@
-"""The text of a systemd unit for a gateway, bridge or relay. Pure."""
+"""Generation of the systemd unit file for a gateway, bridge or relay."""
 
 import re
 from collections.abc import Sequence
@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from rmb_peer.runtime.service_manager import START_S
 
 WATCHDOG_S = 60
-"""A program whose event loop stands still for so long is started again. Longer than machines stall."""
+"""Watchdog timeout: systemd restarts a program whose event loop stalls this long. Longer than usual host stalls."""
 
 STOP_S = 60
-"""Time to stop in order: longer than a relay with the default `--drain-s` needs, and its store."""
+"""Shutdown timeout: longer than a relay with the default `--drain-s` and its Redis need."""
 
 _FORBIDDEN = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters except tab, and bytes of a file name that are not UTF-8."""
@@ -42,13 +42,13 @@ WorkingDirectory=%S/{name}
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """What a unit is made of.
+    """The parameters of a systemd unit.
 
     Attributes:
-        name: without `.service`.
-        purpose: one line.
-        words: program and arguments.
-        user: who runs it; `None` for a unit of the user's own service manager.
+        name: the unit's name without `.service`.
+        purpose: a one-line description.
+        words: the program and its arguments.
+        user: the account that runs it; None for a user unit.
         low_ports: whether it may listen on ports below 1024.
         sees_homes: whether it needs files below /home or /root.
     """
@@ -61,7 +61,7 @@ class Unit:
     sees_homes: bool = False
 
     def text(self) -> str:
-        """The content of the file."""
+        """Return the content of the unit file."""
         place = (_OF_USER if self.user is None else _SYSTEM).format(
             name=self.name, user=self.user, capabilities="CAP_NET_BIND_SERVICE" if self.low_ports else ""
         )
@@ -106,17 +106,17 @@ WantedBy={"default.target" if self.user is None else "multi-user.target"}
 
 
 def check_word(word: str) -> None:
-    """Reject text that could start a new line of a unit, or that systemd cannot read.
+    """Reject text that could inject a line into a unit file, or that systemd cannot read.
 
     Raises:
-        ValueError: it contains such a character.
+        ValueError: `word` contains a control character or invalid UTF-8.
     """
     if _FORBIDDEN.search(word):
         raise ValueError(f"{word!r} cannot be used in a unit: expected UTF-8 text without control characters")
 
 
 def quoted(word: str) -> str:
-    """A word of ExecStart, in which `%`, `$`, quotes and backslashes have a meaning (systemd.service(5)).
+    """Escape `%`, `$`, quotes and backslashes in an ExecStart argument, and quote it if needed (systemd.service(5)).
 
     Raises:
         ValueError: see `check_word`.
