@@ -14,7 +14,7 @@ def parse_address(text: str) -> tuple[str, int]:
     """
     match = _ADDRESS.fullmatch(text)
     if match is None or int(match[2]) > _PORT_MAX:
-        raise ValueError(f"{text!r} is no address: expected host:port or [IPv6]:port, for example [::]:8080")
+        raise ValueError(f"invalid address {text!r}: expected host:port or [IPv6]:port, for example [::]:8080")
     return "::" if match[1] == "*" else match[1].strip("[]"), int(match[2])
 
 

@@ -10,7 +10,7 @@ FAILED = 1
 INTERRUPTED, NO_READER = 130, 141
 """Shell convention for exit codes: 128 plus the number of SIGINT or SIGPIPE."""
 
-_NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_DISK_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _STDOUT = 1
 
 
@@ -27,7 +27,7 @@ def run_command(run: Callable[[], int]) -> int:
         _drop_output()
         return NO_READER
     except OSError as error:
-        if error.errno not in _NO_ROOM:
+        if error.errno not in _DISK_FULL:
             raise
         _drop_output()
         place = "the output" if error.filename is None else error.filename

@@ -32,7 +32,7 @@ def parse_copied(parse: Callable[[str], T], text: str, error: type[Exception] = 
         return parse(text)
     except error as problem:
         try:
-            return parse(_TOKEN.sub(_retyped, text))
+            return parse(_TOKEN.sub(_normalize_token, text))
         except (error, RecursionError):
             raise problem from None
 
@@ -51,7 +51,7 @@ def parse_toml(text: str) -> dict[str, Any]:
         raise ValueError("it is nested too deeply") from None
 
 
-def _retyped(token: re.Match[str]) -> str:
+def _normalize_token(token: re.Match[str]) -> str:
     if token["kept"] is not None:
         return token["kept"]
     if token["text"] is not None:

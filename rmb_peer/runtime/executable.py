@@ -23,9 +23,9 @@ def obstacle(name: str, search: str | None = None) -> str:
     """
     found = shutil.which(name, path=search) or shutil.which(name, os.F_OK, path=search)
     if found is None:
-        return "it is a folder" if "/" in name and Path(name).is_dir() else ""
+        return "it is a directory" if "/" in name and Path(name).is_dir() else ""
     if not os.access(found, os.X_OK):
-        return f"it may not be executed: chmod +x {found}"
+        return f"it is not executable: chmod +x {found}"
     try:
         with Path(found).open("rb") as file:
             head = file.read(HEAD_BYTES)
@@ -37,7 +37,7 @@ def obstacle(name: str, search: str | None = None) -> str:
         return "it begins with a byte order mark, so its first line is not seen: save it without one"
     if head.startswith(_ELF):
         return _machine_obstacle(head)
-    return "it is no program for this system, and its first line names no interpreter, such as #!/bin/sh"
+    return "it is not a binary for this system, and its first line names no interpreter, such as #!/bin/sh"
 
 
 def _script_obstacle(first_line: bytes) -> str:
@@ -47,9 +47,9 @@ def _script_obstacle(first_line: bytes) -> str:
     if searched and first_line.endswith(
         b"\r"
     ):  # after an argument, the CR is part of it; some interpreters accept that
-        return f"its lines end as on Windows, so {searched}\\r is looked for: save it with Unix line ends"
+        return f"it has Windows line endings, so {searched}\\r is looked up: save it with Unix line endings"
     if not interpreter:
-        return "its first line names no interpreter behind #!"
+        return "its first line names no interpreter after #!"
     if not Path(interpreter).exists():
         return f"its interpreter {interpreter}, named in its first line, does not exist"
     if not os.access(interpreter, os.X_OK) or Path(interpreter).is_dir():

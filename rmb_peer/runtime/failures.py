@@ -4,7 +4,7 @@ import ssl
 import time
 from datetime import UTC, datetime
 
-_OF_ANOTHER_TIME = {9: "is not valid yet", 10: "has expired"}
+_VALIDITY_ERRORS = {9: "is not valid yet", 10: "has expired"}
 """Descriptions of the OpenSSL codes X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 
 
@@ -13,7 +13,7 @@ def why_unreachable(error: BaseException) -> str:
     cause: BaseException | None = error
     while cause is not None and not hasattr(cause, "verify_code"):  # aiohttp's wrapper exception has no `verify_code`
         cause = cause.__cause__
-    if isinstance(cause, ssl.SSLCertVerificationError) and (wrong := _OF_ANOTHER_TIME.get(cause.verify_code)):
+    if isinstance(cause, ssl.SSLCertVerificationError) and (wrong := _VALIDITY_ERRORS.get(cause.verify_code)):
         now = datetime.fromtimestamp(time.time(), UTC)
         return f"its certificate {wrong}, or this machine has a wrong clock: it says {now:%Y-%m-%d %H:%M} UTC"
     return str(error) or type(error).__name__

@@ -8,7 +8,7 @@ signals and reaps zombies.
 import os
 import signal
 
-_PASSED_ON = {
+_FORWARDED = {
     *(signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT),
     *(signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH),
 }
@@ -23,10 +23,10 @@ def leave_process_1() -> None:
 
 def fork_below_init() -> None:
     """Fork and return only in the child. The parent acts as init and exits with the child's exit code."""
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {*_PASSED_ON, signal.SIGCHLD})
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
     child = os.fork()
     if child:
-        os._exit(_look_after(child))
+        os._exit(_run_init(child))
     _take_terminal()
     signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
@@ -44,9 +44,9 @@ def _take_terminal() -> None:
             signal.signal(signal.SIGTTOU, before)
 
 
-def _look_after(child: int) -> int:
+def _run_init(child: int) -> int:
     while True:
-        number = signal.sigwait({*_PASSED_ON, signal.SIGCHLD})
+        number = signal.sigwait({*_FORWARDED, signal.SIGCHLD})
         if number != signal.SIGCHLD:
             os.kill(child, number)  # the PID stays valid, at least as a zombie, until it is reaped
             continue

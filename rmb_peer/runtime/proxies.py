@@ -13,7 +13,7 @@ SOCKS_PACKAGE = "aiohttp-socks"
 """The package required for SOCKS proxies."""
 
 _PORTS = {"http": 80, "https": 443, "socks4": 1080, "socks4a": 1080, "socks5": 1080, "socks5h": 1080}
-_HERE = frozenset({"localhost", "127.0.0.1", "::1"})
+_LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 """Hosts that are never proxied: a remote proxy cannot reach this machine's loopback interface."""
 
 
@@ -45,7 +45,7 @@ class Proxy:
             ProxyFailed: the URL is invalid. The message omits it, since it may contain a password.
         """
         expected = ProxyFailed(
-            "the proxy in the environment has no URL such as http://HOST:PORT or socks5h://HOST:PORT"
+            "invalid proxy in the environment: expected a URL such as http://HOST:PORT or socks5h://HOST:PORT"
         )
         try:
             parts = urlsplit(url if "://" in url else f"http://{url}")
@@ -105,7 +105,7 @@ def proxy_for(host: str, port: int, *, secure: bool) -> Proxy | None:
     Raises:
         ProxyFailed: the proxy URL in the environment is invalid.
     """
-    if host.lower() in _HERE or proxy_bypass(f"{host}:{port}"):
+    if host.lower() in _LOOPBACK or proxy_bypass(f"{host}:{port}"):
         return None
     proxies = getproxies()
     names = ("wss", "socks", "https") if secure else ("ws", "socks", "https", "http")

@@ -77,14 +77,14 @@ async def kept_alive() -> AsyncIterator[None]:
     """Send systemd watchdog keepalives from the event loop while the block runs."""
     period_s = watchdog_s()
 
-    async def say_so(period_s: float) -> None:
+    async def send_keepalives(period_s: float) -> None:
         while True:
             tell(ALIVE)
             await asyncio.sleep(period_s)
 
-    saying = None if period_s is None else asyncio.create_task(say_so(period_s))
+    keepalives = None if period_s is None else asyncio.create_task(send_keepalives(period_s))
     try:
         yield
     finally:
-        if saying is not None:
-            saying.cancel()
+        if keepalives is not None:
+            keepalives.cancel()

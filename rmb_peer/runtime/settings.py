@@ -22,7 +22,7 @@ CONFIG_BYTES_MAX = 1024 * 1024
 DEFAULT = "default"
 """Origin of a setting that no layer sets."""
 
-_ADDING_UP = ("_AppendAction", "_ExtendAction", "_CountAction", "Several")
+_ACCUMULATING = ("_AppendAction", "_ExtendAction", "_CountAction", "Several")
 _UNSET = object()
 _DIGITS_MAX = 18  # fits into 64 bits
 
@@ -114,7 +114,7 @@ def read_positive(text: str) -> int:
         ValueError: `text` is not a positive integer.
     """
     if not (text.isascii() and text.isdigit()) or len(text) > _DIGITS_MAX or int(text) < 1:
-        raise ValueError(f"{text[:20]!r} is no whole number above 0")
+        raise ValueError(f"expected a positive integer, got {text[:20]!r}")
     return int(text)
 
 
@@ -129,7 +129,7 @@ def read_seconds(text: str, most_s: float) -> float:
     except ValueError:
         seconds = -1.0
     if not 0 <= seconds <= most_s:
-        raise ValueError(f"{text[:20]!r} is no number of seconds from 0 to {most_s:g}")
+        raise ValueError(f"expected a number of seconds from 0 to {most_s:g}, got {text[:20]!r}")
     return seconds
 
 
@@ -142,7 +142,7 @@ def read_flags(parser: argparse.ArgumentParser, argv: Sequence[str] | None) -> d
         parser: defines the flags and reports usage errors.
         argv: arguments without the program name; those of the process by default.
     """
-    blank = {action.dest: None if type(action).__name__ in _ADDING_UP else _UNSET for action in parser._actions}
+    blank = {action.dest: None if type(action).__name__ in _ACCUMULATING else _UNSET for action in parser._actions}
     read = vars(parser.parse_args(argv, argparse.Namespace(**blank)))
     return {name: read[name] for name, unset in blank.items() if read[name] is not unset}
 

@@ -49,12 +49,12 @@ def watch_signals(
     """
     loop, log = asyncio.get_running_loop(), get_logger(log_name)
     started_from = terminal or Terminal()
-    asked = False
+    stopping = False
 
     def on_stop(number: signal.Signals) -> None:
-        nonlocal asked
-        if not asked:
-            asked = True
+        nonlocal stopping
+        if not stopping:
+            stopping = True
             event(log, logging.INFO, "stopping", signal=number.name)
             tell(STOPPING_STATE)
             stop()
@@ -67,12 +67,12 @@ def watch_signals(
 
     def on_hangup() -> None:
         if started_from.gone:
-            if not asked:
+            if not stopping:
                 on_stop(signal.SIGHUP)
         elif reload is not None:
             reload()
         else:
-            event(log, logging.INFO, "nothing is read again on SIGHUP: restart to change settings")
+            event(log, logging.INFO, "SIGHUP is ignored: restart to change settings")
 
     for number in STOPPING:
         loop.add_signal_handler(number, on_stop, number)

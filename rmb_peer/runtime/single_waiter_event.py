@@ -6,26 +6,26 @@ import asyncio
 class SingleWaiterEvent:
     """A smaller `asyncio.Event` that supports only one waiting task."""
 
-    __slots__ = ("_rung", "_waiter")
+    __slots__ = ("_is_set", "_waiter")
 
     def __init__(self, rung: bool = False) -> None:
         """Create the event, already set if `rung` is true."""
-        self._rung = rung
+        self._is_set = rung
         self._waiter: asyncio.Future[None] | None = None
 
     def is_set(self) -> bool:
         """Return whether the event is set."""
-        return self._rung
+        return self._is_set
 
     def set(self) -> None:
         """Set the event and wake the waiting task. `wait` returns immediately until `clear` is called."""
-        self._rung = True
+        self._is_set = True
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
     def clear(self) -> None:
         """Reset the event."""
-        self._rung = False
+        self._is_set = False
 
     async def wait(self) -> None:
         """Wait until the event is set.
@@ -33,10 +33,10 @@ class SingleWaiterEvent:
         Raises:
             RuntimeError: another task is waiting already.
         """
-        if self._rung:
+        if self._is_set:
             return
         if self._waiter is not None:
-            raise RuntimeError("a bell wakes one task")
+            raise RuntimeError("another task is already waiting for this event")
         self._waiter = asyncio.get_running_loop().create_future()
         try:
             await self._waiter

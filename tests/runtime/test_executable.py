@@ -18,7 +18,7 @@ def _for_another_processor() -> bytes:
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (b"#!/bin/sh\r\necho ok\r\n", "its lines end as on Windows, so /bin/sh\\r is looked for"),
+        (b"#!/bin/sh\r\necho ok\r\n", "it has Windows line endings, so /bin/sh\\r is looked up"),
         (b"#!\r\n", "its first line names no interpreter"),
         (b"#! /no/python2 -u\n", "its interpreter /no/python2, named in its first line, does not exist"),
         (b"#!/etc/passwd\n", "its interpreter /etc/passwd, named in its first line, cannot be executed"),
@@ -47,8 +47,8 @@ def test_a_file_without_the_right_to_execute(tmp_path: Path) -> None:
     path = tmp_path / "program"
     path.write_text("#!/bin/sh\n")
     path.chmod(0o644)
-    assert obstacle(str(path)) == obstacle("program", str(tmp_path)) == f"it may not be executed: chmod +x {path}"
-    assert obstacle(str(tmp_path)) == "it is a folder"
+    assert obstacle(str(path)) == obstacle("program", str(tmp_path)) == f"it is not executable: chmod +x {path}"
+    assert obstacle(str(tmp_path)) == "it is a directory"
 
 
 def test_nothing_is_said_of_what_starts(tmp_path: Path) -> None:
