@@ -86,7 +86,7 @@ def review(restored: Access, replaced: Access | None) -> list[str]:
 
 def _everything(restored: Access) -> list[str]:
     return [
-        "Withdrawals of access made after that time are undone. Start the relay, then check what is valid now:",
+        "Revocations made after that time are undone. Start the relay, then check what is valid now:",
         *_invitations(list(restored.invitations.values())),
         *_section(
             "twins that are neither suspended nor deleted",
@@ -106,7 +106,7 @@ def _difference(restored: Access, replaced: Access) -> list[str]:
     if not (withdrawn or revoked or unsuspended or undeleted):
         return ["No revocation, suspension or withdrawal in the replaced data was undone."]
     return [
-        "This access had been withdrawn in the replaced data and is valid again. Start the relay, then withdraw it:",
+        "This access had been revoked in the replaced data and is valid again. Start the relay, then revoke it:",
         *_invitations(withdrawn),
         *_section("twins that were suspended", "rmb-relay twins suspend ID", _ids(unsuspended)),
         *_section("twins that were deleted", "rmb-relay twins delete ID", _ids(undeleted)),

@@ -16,18 +16,18 @@ examples:
   rmb-relay backup relay.backup --data /var/lib/rmb-relay
   rmb-relay backup relay.backup --redis redis://10.0.0.5:6379
 
-The file has the twin ids, what waits in mailboxes, and the relay's secret key unless --key-file holds it.
+The file contains the twin ids, the queued messages, and the relay's secret key unless that is in a --key-file.
 
 exit codes:
-  0  everything is in the file, which has been read again
-  1  it is not; the last line says why
+  0  the backup was written and verified
+  1  the backup failed; the last line gives the reason
   2  wrong usage
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-relay backup`."""
-    parser = make_parser(NAME, "Write everything that a relay keeps into a file, while it runs or not.", _EPILOG)
+    parser = make_parser(NAME, "Back up a running or stopped relay to a file.", _EPILOG)
     add_backup_flags(parser)
     add_store_flags(parser)
     return parser

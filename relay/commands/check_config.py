@@ -24,7 +24,7 @@ keep_former_names(__name__)
 NAME = "check-config"
 
 _EPILOG = """\
-Takes the flags of rmb-relay, and reads the files that they name. Prints what holds, as a configuration file; secrets
+Accepts the flags of rmb-relay and reads the files that they name. Prints the settings as a configuration file; secrets
 are masked. A line that begins with # is a setting that has no value.
 
 examples:
@@ -32,8 +32,8 @@ examples:
   rmb-relay check-config --config /etc/rmb-relay.toml && systemctl reload rmb-relay
 
 exit codes:
-  0  everything is right
-  2  something is not; the last line says what
+  0  the configuration is valid
+  2  the configuration is invalid; the last line gives the reason
 """
 
 
@@ -41,7 +41,7 @@ def build_parser() -> SettingsParser:
     """Build the relay's own argument parser, with the help text of `check-config`."""
     parser = relay_parser()
     parser.prog = f"rmb-relay {NAME}"
-    parser.description = "Check flags and the configuration file, and show what holds."
+    parser.description = "Validate the configuration and print the effective settings."
     parser.epilog = _EPILOG
     return parser
 

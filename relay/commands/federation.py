@@ -31,16 +31,16 @@ examples:
   rmb-relay federation list --data /var/lib/rmb-relay
   rmb-relay federation pause relay.example.org --redis redis://10.0.0.5:6379
 
-With none of --data and --redis it looks into ./rmb-relay-data, like the relay itself."""
+Without --data or --redis, the command uses ./rmb-relay-data, as the relay does."""
 
 _HELP = {
-    "list": "what waits for which relay, and how that relay is doing",
-    "retry": "try relays at once, without waiting for the end of a pause",
-    "pause": "send nothing to relays; what comes waits, or goes by another relay of its receiver",
-    "resume": "end a pause",
-    "drain": "empty outboxes now: what waits goes by another relay of its receiver, or its sender gets an error",
+    "list": "show the backlog and health of each remote relay",
+    "retry": "retry relays immediately, skipping the backoff",
+    "pause": "stop sending to relays; new messages are queued, or routed through another relay of the recipient",
+    "resume": "resume sending to paused relays",
+    "drain": "empty outboxes now: reroute each message through another relay of its recipient, or return an error",
 }
-_DONE = {"retry": "is tried at once", "pause": "is paused", "resume": "is resumed", "drain": "is drained"}
+_DONE = {"retry": "is retried immediately", "pause": "is paused", "resume": "is resumed", "drain": "is drained"}
 
 
 def main(argv: Sequence[str]) -> int:
@@ -67,7 +67,7 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-relay federation` and its actions."""
     parser = SuggestingParser(
         prog="rmb-relay federation",
-        description="What waits for other relays, and what shall be done about it.",
+        description="Show and manage the messages queued for other relays.",
         epilog=_EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -78,7 +78,7 @@ def build_parser() -> argparse.ArgumentParser:
             command.add_argument("relay", nargs="*", type=flag_type(relay_name), help="names of relays")
             command.add_argument("--all", action="store_true", help="all relays in the list")
         add_store_flags(command)
-        command.add_argument("--json", action="store_true", help="machine-readable, nothing else on standard output")
+        command.add_argument("--json", action="store_true", help="print only JSON on standard output")
     return parser
 
 
@@ -86,19 +86,19 @@ async def _run(flags: argparse.Namespace) -> int:
     async with opened_store(flags) as client:
         outboxes = Outboxes(client, process="command", entries_max=0, bytes_max=0)
         try:
-            return await (_list(flags, outboxes) if flags.command == "list" else _order(flags, outboxes))
+            return await (_list(flags, outboxes) if flags.command == "list" else _set_flags(flags, outboxes))
         finally:
             await outboxes.close()
 
 
-async def _order(flags: argparse.Namespace, outboxes: Outboxes) -> int:
+async def _set_flags(flags: argparse.Namespace, outboxes: Outboxes) -> int:
     known = await outboxes.names()
     if not flags.relay and not flags.all:
         sys.stderr.write(f"rmb-relay federation {flags.command}: name a relay, or give --all\n")
         return EXIT_USAGE
     unknown = [name for name in flags.relay if name not in known]
     if unknown and flags.command != "pause":  # a relay may be paused before anything is queued for it
-        sys.stderr.write(f"rmb-relay federation {flags.command}: nothing waits for {', '.join(unknown)}\n")
+        sys.stderr.write(f"rmb-relay federation {flags.command}: no messages are queued for {', '.join(unknown)}\n")
         return EXIT_FAILED
     names = known if flags.all else list(dict.fromkeys(flags.relay))
     orders: dict[str, Callable[[str], Any]] = {
@@ -115,7 +115,7 @@ async def _order(flags: argparse.Namespace, outboxes: Outboxes) -> int:
         return EXIT_OK
     for name, view in zip(names, views, strict=True):
         idle = not view.count or view.owner
-        _write(f"{name} {_DONE[flags.command]}" + ("" if idle else ", as soon as a relay runs on this store"))
+        _write(f"{name} {_DONE[flags.command]}" + ("" if idle else ", as soon as a relay runs on this Redis"))
     return EXIT_OK
 
 
@@ -178,7 +178,7 @@ def _show_table(rows: list[dict[str, Any]]) -> None:
     from rich.text import Text
 
     if not rows:
-        _write("nothing waits for other relays")
+        _write("no messages are queued for other relays")
         return
     table = Table(box=box.SIMPLE_HEAD)
     for column in _COLUMNS:

@@ -44,41 +44,49 @@ _SPAN = re.compile(rf"([0-9]{{1,5}}) ?({'|'.join(_UNITS_S)})")
 
 _EPILOG = f"""\
 examples:
-  rmb-relay invite --for workshop --expires 7d        print a text; your guests type: rmb-peer join TEXT
+  rmb-relay invite --for workshop --expires 7d        print an invitation; guests run: rmb-peer join INVITATION
   rmb-relay invite --for ann --data /var/lib/rmb-relay
-  rmb-relay invite --list                             who was invited, and which twins came
-  rmb-relay invite --revoke workshop                  take it back; those who came by it are sent away
+  rmb-relay invite --list                             list the invitations and the twins that used them
+  rmb-relay invite --revoke workshop                  revoke it and disconnect the twins that used it
 
-Everybody who has the text may join until it expires; who has joined by then stays. With none of --data and --redis it
-looks into ./rmb-relay-data, like the relay itself.
+Anyone with the invitation can join until it expires; twins that have joined keep their access. Without --data or
+--redis, the command uses ./rmb-relay-data, as the relay does.
 
-The text holds a ticket when the relay runs with --admission ticket. Without that everybody may come anyway.
+The invitation contains a ticket if the relay runs with --admission ticket. An open relay needs none.
 
 exit codes:
   {EXIT_OK}  done
-  {EXIT_FAILED}  the store cannot be used, or no relay has run on it
+  {EXIT_FAILED}  Redis cannot be used, or no relay has run on it
   {EXIT_USAGE}  wrong usage
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-relay invite`."""
-    parser = make_parser(NAME, "Invite somebody to this relay.", _EPILOG)
-    parser.add_argument("--for", dest="name", type=flag_type(_name), default="guests", help="whom (default: guests)")
+    parser = make_parser(NAME, "Create an invitation to this relay.", _EPILOG)
+    parser.add_argument(
+        "--for",
+        dest="name",
+        type=flag_type(_name),
+        default="guests",
+        help="name of the invited person or group (default: guests)",
+    )
     parser.add_argument(
         "--expires",
         type=flag_type(read_span),
         default=_UNITS_S["w"],
         metavar="SPAN",
-        help="until when somebody new may come: 30min, 12h, 7d, 2w or never (default: 7d)",
+        help="how long new twins can join: 30min, 12h, 7d, 2w or never (default: 7d)",
     )
     parser.add_argument(
-        "--relay", type=flag_type(_url), metavar="URL", help="where guests reach it (default: its first --domain)"
+        "--relay", type=flag_type(_url), metavar="URL", help="the relay's URL for guests (default: its first --domain)"
     )
     what = parser.add_mutually_exclusive_group()
     what.add_argument("--list", action="store_true", help="show all invitations")
-    what.add_argument("--revoke", type=flag_type(_name), metavar="NAME", help="take back what was made with --for NAME")
-    parser.add_argument("--json", action="store_true", help="machine-readable, nothing else on standard output")
+    what.add_argument(
+        "--revoke", type=flag_type(_name), metavar="NAME", help="revoke the invitations created with --for NAME"
+    )
+    parser.add_argument("--json", action="store_true", help="print only JSON on standard output")
     add_store_flags(parser)
     return parser
 
@@ -93,7 +101,9 @@ def read_span(text: str) -> int | None:
         return None
     match = _SPAN.fullmatch(text.lower())
     if match is None or not int(match[1]):
-        raise ValueError(f"{text[:20]!r} is no span: expected a number with {', '.join(_UNITS_S)}, as in 7d; or never")
+        raise ValueError(
+            f"invalid duration {text[:20]!r}: expected a number with {', '.join(_UNITS_S)}, as in 7d; or never"
+        )
     return int(match[1]) * _UNITS_S[match[2]]
 
 
@@ -118,11 +128,11 @@ async def _run(flags: argparse.Namespace) -> int:
         about = await invitations.about()
         if about is None:
             complain(
-                NAME, "no relay of this release has run on this store: start it first, or name its --data or --redis"
+                NAME, "no relay of this release has run on this Redis: start it first, or give its --data or --redis"
             )
             return EXIT_FAILED
         if about.admission == "list":
-            complain(NAME, "this relay admits twins of a list only: start it with --admission ticket to invite others")
+            complain(NAME, "this relay admits only listed twins: start it with --admission ticket to invite others")
             return EXIT_FAILED
         ticket = None
         now_s = int(time.time())
@@ -149,12 +159,12 @@ def _explain(text: str, about: About, url: str, *, open_to_all: bool, named: boo
     if about.at_home and not named:
         complain(NAME, f"only this machine reaches {url}: start the relay with --domain, or give --relay")
     if open_to_all:
-        complain(NAME, "the relay lets everybody in, so the text has no ticket and never expires (--admission ticket)")
+        complain(NAME, "the relay is open, so the invitation has no ticket and never expires (see --admission)")
     if sys.stdout.isatty() and sys.stderr.isatty():
-        sys.stderr.write(f"{_code(text)}\nYour guests type: {coloured(f'rmb-peer join {text[:12]}…', '1')}\n")
+        sys.stderr.write(f"{_qr_code(text)}\nYour guests type: {coloured(f'rmb-peer join {text[:12]}…', '1')}\n")
 
 
-def _code(text: str) -> str:
+def _qr_code(text: str) -> str:
     """Render `text` as a QR code; return an empty string if the terminal is too small or segno is not installed."""
     try:
         import segno
@@ -176,7 +186,7 @@ def _revoked(flags: argparse.Namespace, count: int) -> int:
     if flags.json:
         print(json.dumps({"revoked": flags.revoke, "count": count}))
     else:
-        print(f"{count} taken back; twins that came by it are sent away within seconds")
+        print(f"{count} revoked; twins that used it are disconnected within seconds")
     return EXIT_OK
 
 
@@ -189,19 +199,19 @@ def _show(rows: list[dict[str, Any]], as_json: bool) -> None:
         print(json.dumps(rows))
         return
     texts = [
-        (row["for"], _day(row["made_s"]), _day(row["until_s"]), " ".join(map(str, row["twins"])) or "nobody yet")
+        (row["for"], _day(row["made_s"]), _day(row["until_s"]), " ".join(map(str, row["twins"])) or "none yet")
         for row in rows
     ]
-    print_table(("for", "made", "open until", "twins that came"), texts)
+    print_table(("for", "created", "expires", "twins"), texts)
 
 
 def _day(at_s: int | None) -> str:
-    return "for ever" if at_s is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(at_s))
+    return "never" if at_s is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(at_s))
 
 
 def _name(text: str) -> str:
     if not text or len(text) > NAME_CHARS_MAX or printable(text) != text:
-        raise ValueError(f"a name has 1 to {NAME_CHARS_MAX} letters on one line")
+        raise ValueError(f"expected a name of 1 to {NAME_CHARS_MAX} characters on one line")
     return text
 
 

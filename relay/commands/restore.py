@@ -25,21 +25,21 @@ examples:
   rmb-relay restore relay.backup --redis redis://10.0.0.5:6379
   rmb-relay restore relay.backup --data /var/lib/rmb-relay --replace
 
-Start the relay afterwards. Without --replace, a store that holds something of a relay is left as it is.
-Revocations, suspensions and withdrawals of invitations made after the backup are undone: the output lists what is
-valid again, and how to withdraw it.
+Start the relay afterwards. Without --replace, a Redis that already has relay data is left unchanged.
+Key revocations, suspensions and invitation revocations made after the backup are undone: the output lists what is
+valid again, and how to revoke it.
 
 exit codes:
   0  everything is restored
-  1  it is not; the last line says why
+  1  the restore failed; the last line gives the reason
   2  wrong usage
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-relay restore`."""
-    parser = make_parser(NAME, "Fill an empty store from a backup of a relay.", _EPILOG)
-    parser.add_argument("file", metavar="FILE", type=path_type, help="what rmb-relay backup wrote")
+    parser = make_parser(NAME, "Restore a relay's backup into an empty Redis.", _EPILOG)
+    parser.add_argument("file", metavar="FILE", type=path_type, help="a file written by rmb-relay backup")
     parser.add_argument(
         "--replace", action="store_true", help="delete the data of the stopped relay, if the backup can be restored"
     )
@@ -66,4 +66,4 @@ def main(argv: list[str]) -> int:
 def _check_stopped(redis: "Redis") -> None:
     seconds, _ = redis.time()
     if redis.zcount(PROCESSES, seconds * 1000, "+inf"):
-        raise BackupFailed("a relay is running on this store: stop it, wait a few seconds, and try again")
+        raise BackupFailed("a relay is running on this Redis: stop it, wait a few seconds, and try again")

@@ -30,20 +30,20 @@ def main(words: list[str]) -> int:
     Returns:
         0 after a graceful shutdown, 1 if the relay cannot start.
     """
-    place = WorkerInfo.from_environment()
+    worker = WorkerInfo.from_environment()
     SuggestingParser(prog="rmb-relay", usage=flags.USAGE).suggest_command(words, COMMANDS)
     config = parse_arguments(words)
     setup_logging(config.debug, config.log_format)
     try:
         with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
-            if place is not None:
-                runner.run(_run_as_one_of_many(config, words, place))
+            if worker is not None:
+                runner.run(_run_worker(config, words, worker))
             elif config.processes > 1:
                 runner.run(_supervise(config, words))
             else:
                 runner.run(_run(config, words))
     except asyncio.CancelledError:
-        event(get_logger("relay"), logging.INFO, "stopped before it ran")
+        event(get_logger("relay"), logging.INFO, "stopped during startup")
     except LocalError as error:
         sys.stderr.write(f"rmb-relay: {error}\n")
         return 1
@@ -80,22 +80,22 @@ async def _run(config: RelayConfig, words: Sequence[str]) -> None:
             await stop.wait()
 
 
-async def _run_as_one_of_many(config: RelayConfig, words: Sequence[str], place: WorkerInfo) -> None:
+async def _run_worker(config: RelayConfig, words: Sequence[str], worker: WorkerInfo) -> None:
     from relay.app import RelayApp
 
     stop, started = asyncio.Event(), asyncio.Event()
-    relay = RelayApp(place.configure(config), probe_seed=place.probe_seed)
-    _watch(relay, stop_or_give_up(stop, started), lambda: place.configure(parse_arguments(words, raises=True)))
+    relay = RelayApp(worker.configure(config), probe_seed=worker.probe_seed)
+    _watch(relay, stop_or_give_up(stop, started), lambda: worker.configure(parse_arguments(words, raises=True)))
     async with relay:
         started.set()
-        control = await Control.open(place, relay.metrics.text, stop.set)
+        control = await Control.open(worker, relay.metrics.text, stop.set)
         relay.scrape_with(control.scrape)
         control.ready(relay.address)
         collect_seldom()
         reuse_memory()
-        answering = asyncio.create_task(control.run())
+        control_task = asyncio.create_task(control.run())
         await stop.wait()
-    await end_tasks([answering])
+    await end_tasks([control_task])
     control.close()
 
 

@@ -86,7 +86,7 @@ def get(url: str, path: str) -> tuple[int, bytes]:
     except ValueError:
         host, port, parts = None, None, urlsplit("")
     if parts.scheme not in ("http", "https") or not host:
-        raise Unreachable(f"{url!r} is no address of a relay: expected http://host:port")
+        raise Unreachable(f"invalid relay address {url!r}: expected http://host:port")
     connection = (
         http.client.HTTPSConnection(host, port, timeout=ANSWER_S_MAX, context=ssl.create_default_context())
         if parts.scheme == "https"
@@ -94,16 +94,16 @@ def get(url: str, path: str) -> tuple[int, bytes]:
     )
     try:
         connection.request("GET", parts.path.rstrip("/") + path)
-        answer = connection.getresponse()
-        body = answer.read(ANSWER_BYTES_MAX + 1)
+        response = connection.getresponse()
+        body = response.read(ANSWER_BYTES_MAX + 1)
     except (OSError, http.client.HTTPException) as error:
         reason = (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__
-        raise Unreachable(f"no relay answers at {url}: {reason}; is it running, and is --url right?") from None
+        raise Unreachable(f"no relay responds at {url}: {reason}; is it running, and is --url right?") from None
     finally:
         connection.close()
     if len(body) > ANSWER_BYTES_MAX:
-        raise Unreachable(f"what answers at {url} says too much to be a relay")
-    return answer.status, body
+        raise Unreachable(f"the response from {url} is too large; check that the URL points to a relay")
+    return response.status, body
 
 
 def get_samples(url: str) -> Samples:
@@ -118,8 +118,8 @@ def get_samples(url: str) -> Samples:
             return parse_samples(body.decode())
     except ValueError:
         status = 0
-    why = f"answers {status} to /metrics" if status else "does not speak of metrics as a relay does"
-    raise Unreachable(f"{url} {why}; a relay with --admin-listen has them there: give that address as --admin-url")
+    why = f"returned {status} for /metrics" if status else "returned invalid metrics"
+    raise Unreachable(f"{url} {why}; if the relay runs with --admin-listen, give that address as --admin-url")
 
 
 def get_json(url: str, path: str) -> tuple[int, dict[str, Any]]:

@@ -47,24 +47,26 @@ examples:
 store_may_evict, refusals, federation (per remote relay), registry.
 
 exit codes:
-  {EXIT_OK}  ready: messages travel through it
+  {EXIT_OK}  ready: the relay delivers messages
   {EXIT_FAILED}  not ready; the line "readiness" says why
-  {EXIT_USAGE}  wrong usage, or no relay answers
+  {EXIT_USAGE}  wrong usage, or no relay responds
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-relay status`."""
-    parser = make_parser(NAME, "Show how a running relay is doing.", _EPILOG)
-    parser.add_argument("--url", default=URL, help="of the relay (default: %(default)s)")
-    parser.add_argument("--admin-url", metavar="URL", help="where its metrics are, if not there (default: --url)")
-    parser.add_argument("--json", action="store_true", help="one JSON object")
+    parser = make_parser(NAME, "Show the status of a running relay.", _EPILOG)
+    parser.add_argument("--url", default=URL, help="the relay's URL (default: %(default)s)")
+    parser.add_argument(
+        "--admin-url", metavar="URL", help="URL of the relay's --admin-listen address, for metrics (default: --url)"
+    )
+    parser.add_argument("--json", action="store_true", help="print one JSON object")
     parser.add_argument(
         "--interval-s",
         type=flag_type(partial(read_seconds, most_s=INTERVAL_S_MAX)),
         default=1.0,
         metavar="SECONDS",
-        help="time between the two looks that rates are made of; 0: look once (default: %(default)g)",
+        help="seconds between the two samples used to compute rates; 0: sample once (default: %(default)g)",
     )
     return parser
 
@@ -85,7 +87,7 @@ def main(argv: list[str]) -> int:
         complain(NAME, str(error))
         return EXIT_USAGE
     if code not in (200, 503):
-        ready = {"status": "unknown", "reason": f"it answers {code} to /readyz"}
+        ready = {"status": "unknown", "reason": f"/readyz returned {code}"}
     status = summary(first, second, span_s, ready, well_known, time.time())
     if arguments.json:
         print(json.dumps(status, indent=2))
@@ -136,11 +138,13 @@ def summary(
 
 def _remote(samples: Samples, remote: str, row: dict[str, float], now_s: float) -> dict[str, Any]:
     """Return all metrics labelled with one remote relay, including its last error."""
-    told: dict[str, Any] = {_short(name): value for name, value in sorted(row.items()) if not name.endswith("_created")}
+    metrics: dict[str, Any] = {
+        _short(name): value for name, value in sorted(row.items()) if not name.endswith("_created")
+    }
     if (failure := samples.newest(LAST_ERROR, "relay", remote)) is not None:
         at_s, labels = failure
-        told[_short(LAST_ERROR)] = {"ago_s": max(0.0, round(now_s - at_s, 1)), "reason": labels.get("reason", "")}
-    return told
+        metrics[_short(LAST_ERROR)] = {"ago_s": max(0.0, round(now_s - at_s, 1)), "reason": labels.get("reason", "")}
+    return metrics
 
 
 def _rate(first: Samples, second: Samples, way: Literal["in", "out"], span_s: float) -> float | None:
@@ -174,12 +178,12 @@ def _print(status: dict[str, Any]) -> None:
     if good:
         state = f"ready: a message travelled through it in {ready.get('latency_ms')} ms"
     else:
-        state = f"{ready.get('status', 'unknown')}: {ready.get('reason', 'it does not say why')}"
+        state = f"{ready.get('status', 'unknown')}: {ready.get('reason', 'no reason given')}"
         if "step" in ready:
             state += f" (step: {ready['step']})"
     registry = status["registry"]
     chain = registry["chain"]
-    twins = f"{_number(registry['twins_remembered'])} twins remembered"
+    twins = f"{_number(registry['twins_remembered'])} twins cached"
     where = f"at {registry['offered']}" if registry["offered"] else "not offered to clients"
     fields = [
         ("readiness", state, GREEN if good else RED),
@@ -196,7 +200,7 @@ def _print(status: dict[str, Any]) -> None:
     if status["stored"]:
         fields.append(("stored", ", ".join(f"{_number(n)} {name}" for name, n in status["stored"].items()), ""))
     if status["store_may_evict"]:
-        advice = "may throw messages away when its memory is full: set its maxmemory-policy to noeviction"
+        advice = "may evict messages when its memory is full: set its maxmemory-policy to noeviction"
         fields.append(("store", advice, RED))
     if not status["refusals"]:
         fields.append(("refusals", "none", ""))
@@ -204,7 +208,7 @@ def _print(status: dict[str, Any]) -> None:
     if status["refusals"]:
         print()
         rows = sorted(status["refusals"].items(), key=lambda row: -row[1])
-        print_table(("refused because of", "times"), [(reason, _number(n)) for reason, n in rows], numbers={1})
+        print_table(("rejection reason", "count"), [(reason, _number(n)) for reason, n in rows], numbers={1})
     if federation := status["federation"]:
         names = sorted({name for row in federation.values() for name in row})
         print()

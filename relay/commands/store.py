@@ -15,9 +15,9 @@ ANSWER_S_MAX = 30.0
 
 def add_store_flags(parser: argparse.ArgumentParser) -> None:
     """Add the `--redis` and `--data` flags to `parser`."""
-    parser.add_argument("-r", "--redis", metavar="URL", help="the relay's store, if it is not in a data folder")
+    parser.add_argument("-r", "--redis", metavar="URL", help="URL of the relay's Redis, if it is not embedded")
     parser.add_argument(
-        "--data", type=path_type, default=Path("rmb-relay-data"), metavar="FOLDER", help="the relay's data folder"
+        "--data", type=path_type, default=Path("rmb-relay-data"), metavar="FOLDER", help="the relay's data directory"
     )
 
 
@@ -38,5 +38,5 @@ async def opened_store(flags: argparse.Namespace) -> AsyncIterator[Store]:
 
 def no_store(flags: argparse.Namespace, reason: object) -> str:
     """Return the error message for a Redis that cannot be used."""
-    where = "the store given by --redis" if flags.redis else f"the store in {flags.data}: does a relay run there?"
+    where = "the Redis given by --redis" if flags.redis else f"the Redis in {flags.data}: is a relay running there?"
     return f"cannot use {where} ({reason})"

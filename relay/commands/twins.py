@@ -33,15 +33,15 @@ examples:
   rmb-relay twins add 5DAprR72N6s7AWGwN7TzV9MyuyGk9ifrq8kVxoXG9EYWpic4
   rmb-relay twins suspend 7 12 --redis redis://10.0.0.5:6379
 
-With none of --data and --redis it looks into ./rmb-relay-data, like the relay itself."""
+Without --data or --redis, the command uses ./rmb-relay-data, as the relay does."""
 
 _HELP = {
-    "list": "every twin with its account and its relays, by id",
-    "add": "give accounts their ids, also when strangers get none",
-    "suspend": "shut twins out: they may not sign in, and nothing is kept for them",
-    "resume": "let them in again",
-    "delete": "delete the records of twins, and shut their ids out",
-    "detach": "make the copy of a shared registry this relay's own; for that, run the relay with --registry none",
+    "list": "list all twins by id, with their accounts and relays",
+    "add": "assign twin ids to accounts, even if self-registration is closed",
+    "suspend": "suspend twins: they cannot connect, and no messages are stored for them",
+    "resume": "lift the suspension of twins",
+    "delete": "delete the records of twins, and suspend their ids",
+    "detach": "turn the replica of a shared registry into a standalone one; first run the relay with --registry none",
 }
 
 
@@ -66,7 +66,7 @@ def main(argv: Sequence[str]) -> int:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-relay twins` and its actions."""
-    parser = make_parser("twins", "The twins of a registry that this relay hosts, and who is shut out.", _EXAMPLES)
+    parser = make_parser("twins", "List, add, suspend and delete the twins of this relay's registry.", _EXAMPLES)
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, text in _HELP.items():
         command = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
@@ -76,7 +76,7 @@ def build_parser() -> argparse.ArgumentParser:
         elif name not in ("list", "detach"):
             command.add_argument("twin", nargs="+", type=flag_type(parse_twin), help="ids of twins")
         add_store_flags(command)
-        command.add_argument("--json", action="store_true", help="machine-readable, nothing else on standard output")
+        command.add_argument("--json", action="store_true", help="print only JSON on standard output")
     return parser
 
 
@@ -96,12 +96,12 @@ async def _run(flags: argparse.Namespace) -> int:
             registry = AgreedRegistry(store, Path(os.fsdecode(socket or b"")))
         if flags.command == "add":
             return await _add(flags, registry)
-        return await _order(flags, registry, suspensions)
+        return await _change(flags, registry, suspensions)
 
 
 async def _detach(flags: argparse.Namespace, store: Store) -> int:
     if await answer_of(store.hget(keys.AGREED_POSITION, "whole")) != b"1":
-        raise RegistryRefused("this store holds no whole copy of a shared registry; nothing was changed")
+        raise RegistryRefused("this Redis has no complete replica of a shared registry; nothing was changed")
     await answer_of(store.delete(keys.AGREED_POSITION, keys.REGISTRY_FEED))
     print('{"command":"detach"}' if flags.json else "the registry is this relay's own: start it with --registry hosted")
     return EXIT_OK
@@ -121,7 +121,7 @@ async def _add(flags: argparse.Namespace, registry: RegistryStore) -> int:
     return EXIT_OK
 
 
-async def _order(flags: argparse.Namespace, registry: RegistryStore, suspensions: Suspensions) -> int:
+async def _change(flags: argparse.Namespace, registry: RegistryStore, suspensions: Suspensions) -> int:
     missing: list[int] = []
     if flags.command == "resume":
         await suspensions.resume(flags.twin)
@@ -134,7 +134,7 @@ async def _order(flags: argparse.Namespace, registry: RegistryStore, suspensions
         print(orjson.dumps({"command": flags.command, "twins": flags.twin, "without_record": missing}).decode())
     else:
         for twin in flags.twin:
-            print(f"twin {twin} had no record, and is shut out" if twin in missing else f"twin {twin} is {done}")
+            print(f"twin {twin} had no record, and is suspended" if twin in missing else f"twin {twin} is {done}")
     return EXIT_FAILED if missing else EXIT_OK
 
 

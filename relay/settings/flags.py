@@ -54,7 +54,7 @@ examples:
       mailboxes in a Redis of yours; at most 600 messages and 64 MiB per minute from each twin
 
   rmb-relay federation list
-      what waits for other relays; see rmb-relay federation --help
+      show the messages queued for other relays; see rmb-relay federation --help
 
   rmb-relay -m relay.example.org --listen [::]:443 --tls-cert fullchain.pem --tls-key privkey.pem
       without a web server in front; renewed certificates are loaded automatically
@@ -198,7 +198,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         nargs=2,
         type=_positive,
         metavar=("COUNT", "SIZE"),
-        help="most messages, and most bytes, that a twin may send per minute, as other relays count them (default: no "
+        help="maximum messages and bytes per twin and minute, counted as other relays do (default: no "
         "limit; see --rate-messages)",
     )
     capacity.add_argument(
@@ -214,7 +214,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         type=_positive,
         default=WORKERS,
         metavar="N",
-        help="workers * users per worker is how many sessions may be connected at once; it means nothing else here "
+        help="multiplied by --user-per-worker, the maximum number of concurrent sessions; no other effect "
         "(default: %(default)s)",
     )
     capacity.add_argument(
@@ -223,7 +223,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         type=_positive,
         default=USERS_PER_WORKER,
         metavar="N",
-        help="see --workers (default: %(default)s)",
+        help="multiplied by --workers, the maximum number of concurrent sessions (default: %(default)s)",
     )
     registry.add_argument(
         "-s",
@@ -239,8 +239,8 @@ def build_parser(more_help: str = "") -> SettingsParser:
         type=_catchup,
         default=CATCHUP_BLOCKS_MAX,
         metavar="BLOCKS",
-        help="with --substrate: after an outage, ask for the events of up to this many missed blocks; after a longer "
-        "one, ask for each twin again (default: %(default)s)",
+        help="with --substrate: after an outage, fetch the events of up to this many missed blocks; after a longer "
+        "one, look up each twin again (default: %(default)s)",
     )
     add_retention_flags(parser)
     add_federation_flags(parser)
@@ -255,9 +255,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         help="auto is text on a terminal, else one JSON object per line (default: %(default)s)",
     )
     add_limit_flags(parser)
-    logs.add_argument(
-        "-d", "--debug", action="count", default=0, help="a line per step of each message; twice shows more"
-    )
+    logs.add_argument("-d", "--debug", action="count", default=0, help="log each step of each message; -dd logs more")
     parser.add_argument("-V", "--version", action="version", version=f"rmb-relay {__version__}")
     return parser
 
@@ -269,7 +267,7 @@ def _read_store_url(text: str) -> str:
 
 def _read_catchup(text: str) -> int:
     if not (text.isascii() and text.isdigit()) or len(text) > 18 or int(text) > CATCHUP_MAX:
-        raise ValueError(f"{text[:20]!r} is no whole number up to {CATCHUP_MAX}")
+        raise ValueError(f"expected an integer from 0 to {CATCHUP_MAX}, got {text[:20]!r}")
     return int(text)
 
 

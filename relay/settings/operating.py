@@ -48,22 +48,22 @@ def add_operating_flags(parser: argparse.ArgumentParser) -> None:
         type=_SECONDS,
         default=DRAIN_S,
         metavar="SECONDS",
-        help="when stopping, tell clients one after another over this time to go elsewhere, fewer in less (default: "
-        "%(default)g; give the supervisor 7 more until it kills)",
+        help="at shutdown, disconnect clients gradually over at most this many seconds; set the supervisor's kill "
+        "timeout 7 s higher (default: %(default)g)",
     )
     add(
         "--drain-notice-s",
         type=_SECONDS,
         default=0.0,
         metavar="SECONDS",
-        help="before that, let /readyz say 503 for so long, for load balancers to look away (default: %(default)g)",
+        help="seconds for which /readyz returns 503 before draining starts, so that load balancers stop sending "
+        "traffic (default: %(default)g)",
     )
     add(
         "--admin-listen",
         type=flag_type(listen_address),
         metavar="ADDRESS",
-        help="host:port for the status page, /metrics, /healthz and /readyz, which then are nowhere else (default: "
-        "with all the rest)",
+        help="serve the status page, /metrics, /healthz and /readyz only on this host:port (default: on --listen)",
     )
     add(
         "--status-token-file",

@@ -155,5 +155,5 @@ def _times(name: str, value: Any, is_switch: bool) -> int:
 
 def _text_of(name: str, value: Any) -> str:
     if isinstance(value, bool) or not isinstance(value, (str, int, float)):
-        raise WrongSetting(f"{name} must be a text or a number, or a list of them where the flag takes several")
+        raise WrongSetting(f"{name} must be a string or a number, or a list of them where the flag takes several")
     return str(value)

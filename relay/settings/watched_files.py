@@ -53,9 +53,9 @@ class WatchedFiles:
         try:
             await asyncio.to_thread(self._read)
         except LocalError as error:
-            event(_LOG, logging.ERROR, f"{self._what}: what was read before stays in use", reason=str(error))
+            event(_LOG, logging.ERROR, f"{self._what}: reload failed, keeping the previous version", reason=str(error))
             return False
-        event(_LOG, logging.INFO, f"{self._what}: read again", files=[str(path) for path in self._files])
+        event(_LOG, logging.INFO, f"{self._what}: reloaded", files=[str(path) for path in self._files])
         return True
 
     def _stamps(self) -> tuple[_Stamp, ...]:

@@ -73,14 +73,14 @@ def test_the_flags_of_the_chain() -> None:
         (["--substrate", "a", "b"], "'a' is no URL of a node: expected ws://host[:port] or wss://host[:port]"),
         (["-s", "wss://tfchain.grid.tf:443", "--registry", "none"], "give either --substrate or --registry, not both"),
         (["-s", "ws://a", "--registry", "hosted"], "give either --substrate or --registry, not both"),
-        (["--catchup-threshold", "100001"], "'100001' is no whole number up to 100000"),
+        (["--catchup-threshold", "100001"], "from 0 to 100000, got '100001'"),
         (["--catchup-threshold", "-1"], "--catchup-threshold"),
         (["--listen", "example.org"], "expected host:port"),
-        (["--workers", "0"], "'0' is no whole number above 0"),
-        (["-u", "1.5"], "no whole number"),
+        (["--workers", "0"], "expected a positive integer, got '0'"),
+        (["-u", "1.5"], "expected a positive integer"),
         (["--limit", "5"], "expected 2 arguments"),
         (["--limit", "5", "-1"], "--limit"),
-        (["--message-bytes-max", "x"], "no whole number"),
+        (["--message-bytes-max", "x"], "expected a positive integer"),
         (["--message-bytes-max", "127"], "less than the 128 bytes of the smallest message"),
         (["--redis", "localhost:6379"], "expected redis://"),
         (["--domain", "not a relay!"], "expected host or host:port"),
@@ -105,7 +105,7 @@ def test_help_and_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--help"]) == 0
     text = " ".join(capsys.readouterr().out.split())
     assert "rmb-relay --domain relay.example.org --listen 127.0.0.1:8080" in text
-    assert "workers * users per worker is how many sessions may be connected at once" in text
+    assert "the maximum number of concurrent sessions" in text
 
 
 def start(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:

@@ -38,7 +38,7 @@ async def test_a_store_without_a_relay(tmp_path: Path, capsys: pytest.CaptureFix
         row = capsys.readouterr().out.splitlines()[1].split("\t")
         assert [*row[:3], row[4], row[6]] == [B, "1", "101", "open", "relay b.test answered 503: ?[2J"]
         assert await run("pause", B, *where) == 0
-        assert capsys.readouterr().out == f"{B} is paused, as soon as a relay runs on this store\n"
+        assert capsys.readouterr().out == f"{B} is paused, as soon as a relay runs on this Redis\n"
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "relay", "federation", "list", *where, "--json", stdout=asyncio.subprocess.PIPE
         )
@@ -57,7 +57,7 @@ async def test_mistakes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
         assert await run("retry", "--redis", server.url) == 2
         assert "name a relay, or give --all" in capsys.readouterr().err
         assert await run("retry", B, "--redis", server.url) == 1
-        assert "nothing waits for b.test" in capsys.readouterr().err
+        assert "no messages are queued for b.test" in capsys.readouterr().err
         assert await run("pause", "not a relay!", "--redis", server.url) == 2
         assert "expected host or host:port" in capsys.readouterr().err
     assert await run("list", "--redis", "redis://127.0.0.1:1") == 1
@@ -96,7 +96,7 @@ async def test_a_table_for_people(
         store: Any = raw
         monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
         assert await run("list", "--redis", server.url) == 0
-        assert "nothing waits for other relays" in capsys.readouterr().out
+        assert "no messages are queued for other relays" in capsys.readouterr().out
         await store.sadd("relay.outboxes", "[::1]:80")
         assert await run("list", "--redis", server.url) == 0
         out = capsys.readouterr().out

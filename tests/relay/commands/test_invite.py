@@ -33,7 +33,7 @@ def test_no_spans(text: str) -> None:
 async def test_without_a_relay(tmp_path: Path, store_of_worker: str) -> None:
     """It says what is missing."""
     ended = await run_here(main, "invite", "--data", str(tmp_path))
-    assert ended.code == 1 and "does a relay run there?" in ended.err
+    assert ended.code == 1 and "is a relay running there?" in ended.err
     async with emptied(store_of_worker):
         ended = await run_here(main, "invite", "--redis", store_of_worker)
         assert ended.code == 1 and "start it first" in ended.err and not ended.out
@@ -48,7 +48,7 @@ async def test_by_admission(store_of_worker: str) -> None:
         await invitations.tell(About("wss://a.test", KEY.hex(), (), "open", False))
         ended = await run_here(main, "invite", "--redis", store_of_worker, "--relay", "b.test")
         assert read_invitation(ended.out.decode()) == Invitation("wss://b.test", KEY)
-        assert ended.err.startswith("rmb-relay invite: the relay lets everybody in")
+        assert ended.err.startswith("rmb-relay invite: the relay is open")
         await invitations.tell(About("wss://a.test", KEY.hex(), (), "list", False))
         ended = await run_here(main, "invite", "--redis", store_of_worker)
         assert ended.code == 1 and "--admission ticket" in ended.err
@@ -64,6 +64,6 @@ def test_the_code(monkeypatch: pytest.MonkeyPatch) -> None:
     text = Invitation("wss://relay.example.org", KEY, ticket="gUfRNEzQ0-vZk3gM0p3nSw").text()
     monkeypatch.setenv("COLUMNS", "100")
     monkeypatch.setenv("LINES", "50")
-    assert invite._code(text).count("\n") > 15
+    assert invite._qr_code(text).count("\n") > 15
     monkeypatch.setenv("LINES", "20")
-    assert invite._code(text) == ""
+    assert invite._qr_code(text) == ""

@@ -48,5 +48,5 @@ def test_noise_is_no_metrics(text: str) -> None:
 @pytest.mark.parametrize("url", ["", "http://", "ftp://x", "http://[", "http://x:99999", "redis://h:1"])
 def test_addresses_that_are_none(url: str) -> None:
     """They are said to be none."""
-    with pytest.raises(Unreachable, match="is no address of a relay"):
+    with pytest.raises(Unreachable, match="invalid relay address"):
         get(url, "/")

@@ -70,7 +70,7 @@ async def test_nobody_answers(capsys: pytest.CaptureFixture[str]) -> None:
     """Exit code 2, and one line that says what to try."""
     assert await run("--url", "http://127.0.0.1:1") == 2
     assert capsys.readouterr().err == (
-        "rmb-relay status: no relay answers at http://127.0.0.1:1: Connection refused; "
+        "rmb-relay status: no relay responds at http://127.0.0.1:1: Connection refused; "
         "is it running, and is --url right?\n"
     )
 
@@ -79,7 +79,7 @@ async def test_metrics_that_are_elsewhere(capsys: pytest.CaptureFixture[str]) ->
     """Exit code 2, and the flag that helps."""
     async with serve(web.Application()) as url:
         assert await run("--url", url) == 2
-    assert "a relay with --admin-listen has them there: give that address as --admin-url" in capsys.readouterr().err
+    assert "--admin-listen, give that address as --admin-url" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("arguments", [["--interval-s", "-1"], ["--interval-s", "x"], ["surplus"], ["--what"]])

@@ -48,7 +48,7 @@ async def test_the_life_of_a_twin(tmp_path: Path, capsys: pytest.CaptureFixture[
             {"twin": 1, "account": None, "relays": [], "suspended": True},
         ]
         assert await run("delete", "1", *where) == 1
-        assert capsys.readouterr().out == "twin 1 had no record, and is shut out\n"
+        assert capsys.readouterr().out == "twin 1 had no record, and is suspended\n"
 
 
 async def test_a_running_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -82,6 +82,6 @@ async def test_mistakes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
     assert await run("add", "nobody") == 2
     assert await run() == 2
     assert await run("list", "--data", str(tmp_path / "none")) == 1
-    assert "does a relay run there?" in capsys.readouterr().err
+    assert "is a relay running there?" in capsys.readouterr().err
     assert await run("list", "--redis", "redis://127.0.0.1:1") == 1
     assert capsys.readouterr().err.count("\n") == 1

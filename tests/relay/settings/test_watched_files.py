@@ -56,10 +56,10 @@ async def test_what_cannot_be_read_is_told_once(tmp_path: Path) -> None:
     with LogLines("rmb.relay") as lines:
         await files.look()
         await files.look()
-        (line,) = lines.named("certificate: what was read before stays in use")
+        (line,) = lines.named("certificate: reload failed, keeping the previous version")
         assert (line["level"], line["reason"]) == (logging.ERROR, "line 3 makes no sense")
         assert not await files.reload()
         read.bad = False
         assert await files.reload()
-        assert lines.named("certificate: read again")[0]["files"] == [str(path)]
+        assert lines.named("certificate: reloaded")[0]["files"] == [str(path)]
     assert read.count == 3
