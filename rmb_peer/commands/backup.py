@@ -17,22 +17,22 @@ examples:
   rmb-peer backup gateway.backup
   rmb-peer backup gateway.backup --data /var/lib/rmb-peer
 
-The file has the whole database, lists of programs included. It has no mnemonic: keep that yourself.
+The file contains the whole database, including the applications' lists, but not the mnemonic: back that up separately.
 
 exit codes:
-  0  everything is in the file, which has been read again
-  1  it is not; the last line says why
+  0  the backup was written and verified
+  1  the backup failed; the last line gives the reason
   2  wrong usage
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer backup`."""
-    parser = make_parser(PROG, "Write everything in the store of a gateway into a file, while it runs or not.", _EPILOG)
+    parser = make_parser(PROG, "Back up the Redis database of a running or stopped gateway to a file.", _EPILOG)
     add_backup_flags(parser)
     add_redis_flag(parser)
     parser.add_argument(
-        "--data", type=path_type, metavar="DIR", help="the data folder of a gateway with --redis embedded"
+        "--data", type=path_type, metavar="DIR", help="data directory of a gateway with --redis embedded"
     )
     return parser
 

@@ -27,7 +27,7 @@ examples:
 
 repair over a network:
   rmb-peer bao repair disk.img disk.img.bao4 --root HASH --plan          prints the damaged chunks, such as 768-783
-  rmb-peer bao slice disk.img disk.img.bao4 --root HASH --chunks 768-783 -o part        where the content is whole
+  rmb-peer bao slice disk.img disk.img.bao4 --root HASH --chunks 768-783 -o part        run on an intact copy
   rmb-peer bao repair disk.img disk.img.bao4 --root HASH --from-slice part
 
 The root hash is the ordinary BLAKE3 hash of the content. An outboard holds 64 bytes for each group of 16 KiB (chunk log
@@ -38,22 +38,24 @@ The root hash is the ordinary BLAKE3 hash of the content. An outboard holds 64 b
 seconds, bytes. Damage: kind, item, start, length, number, text.
 
 exit codes:
-  0  done, and everything is proven
-  1  damage (standard error says what and where), or a file cannot be read or written
+  0  success; all content was verified
+  1  the content is damaged (details on standard error), or a file cannot be read or written
   2  wrong usage
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer bao`."""
-    parser = make_parser(PROG, "Build, check, cut, decode and repair verified content.", _EPILOG)
+    parser = make_parser(
+        PROG, "Encode, verify, slice, decode and repair content with BLAKE3 hash trees (Bao).", _EPILOG
+    )
     actions = parser.add_subparsers(dest="action", required=True, metavar="encode|hash|verify|slice|decode|repair")
-    _add_encode(_action(actions, "encode", "compute the root hash and write the outboard"))
+    _add_encode(_action(actions, "encode", "compute the root hash and write the outboard (hash tree)"))
     _add_hash(_action(actions, "hash", "compute the root hash only"))
     _add_verify(_action(actions, "verify", "check a file against its outboard"))
-    _add_slice(_action(actions, "slice", "cut out a part that can be verified by itself"))
+    _add_slice(_action(actions, "slice", "extract a range that can be verified on its own"))
     _add_decode(_action(actions, "decode", "verify an encoding and write the content"))
-    _add_repair(_action(actions, "repair", "heal a damaged file and its outboard"))
+    _add_repair(_action(actions, "repair", "repair a damaged file and its outboard"))
     return parser
 
 
@@ -100,14 +102,14 @@ def _action(
     action = actions.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".", allow_abbrev=False)
     action.add_argument("--json", action="store_true", help="report as one JSON object")
     action.add_argument(
-        "--engine", choices=_ENGINES, default="auto", help="what computes (default: the fastest there is)"
+        "--engine", choices=_ENGINES, default="auto", help="hashing engine (default: the fastest available)"
     )
     action.add_argument("--quiet", action="store_true", help="no progress bar")
     return action
 
 
 def _add_threads(action: argparse.ArgumentParser) -> None:
-    action.add_argument("--threads", metavar="N", type=_threads, help="how many work at once (default: up to 4)")
+    action.add_argument("--threads", metavar="N", type=_threads, help="number of threads (default: up to 4)")
 
 
 def _add_format(action: argparse.ArgumentParser, what: str) -> None:
@@ -118,9 +120,11 @@ def _add_format(action: argparse.ArgumentParser, what: str) -> None:
 
 def _add_outboard_format(action: argparse.ArgumentParser) -> None:
     _add_format(action, "outboard")
-    action.add_argument("--order", choices=("pre", "post"), default="pre", help="order of its pairs (default pre)")
     action.add_argument(
-        "--with-size", action="store_true", help="it holds the size: before the pairs (pre) or behind them (post)"
+        "--order", choices=("pre", "post"), default="pre", help="order of the outboard's hash pairs (default pre)"
+    )
+    action.add_argument(
+        "--with-size", action="store_true", help="the outboard includes the content size: first (pre) or last (post)"
     )
 
 
@@ -130,9 +134,7 @@ def _add_stored(action: argparse.ArgumentParser) -> None:
     action.add_argument("outboard", metavar="OUTBOARD", type=Path)
     _add_root(action)
     _add_outboard_format(action)
-    action.add_argument(
-        "--size", metavar="BYTES", type=_count, help="size that FILE should have (default: the size that it has)"
-    )
+    action.add_argument("--size", metavar="BYTES", type=_count, help="expected size of FILE (default: its actual size)")
 
 
 def _add_root(action: argparse.ArgumentParser) -> None:
@@ -142,14 +144,16 @@ def _add_root(action: argparse.ArgumentParser) -> None:
 def _add_selection(action: argparse.ArgumentParser) -> None:
     action.add_argument("--start", metavar="BYTE", type=_count, help="first byte (default 0)")
     action.add_argument("--len", metavar="BYTES", type=_count, help="how many bytes (default: to the end)")
-    action.add_argument("--chunks", metavar="LIST", type=_chunks, help="chunks of 1 KiB instead, such as 0-15,40,96-")
+    action.add_argument(
+        "--chunks", metavar="LIST", type=_chunks, help="1 KiB chunks instead of --start and --len, such as 0-15,40,96-"
+    )
 
 
 def _add_encode(action: argparse.ArgumentParser) -> None:
     action.add_argument("file", metavar="FILE", help="content; - for standard input")
     action.add_argument("-o", "--out", metavar="OUT", help="where to write (default: FILE.baoN, N being the chunk log)")
     _add_outboard_format(action)
-    action.add_argument("--combined", action="store_true", help="write content and pairs in one, with the size before")
+    action.add_argument("--combined", action="store_true", help="write the size, hash pairs and content as one stream")
     _add_threads(action)
 
 
@@ -169,9 +173,7 @@ def _add_slice(action: argparse.ArgumentParser) -> None:
     action.add_argument("outboard", metavar="OUTBOARD", type=Path, nargs="?", help="leave out for a combined encoding")
     _add_root(action)
     _add_outboard_format(action)
-    action.add_argument(
-        "--size", metavar="BYTES", type=_count, help="size that FILE should have (default: the size that it has)"
-    )
+    action.add_argument("--size", metavar="BYTES", type=_count, help="expected size of FILE (default: its actual size)")
     _add_selection(action)
     action.add_argument(
         "--slice-log", metavar="N", type=_chunk_log, help="group size of the slice (default: that of the outboard)"
@@ -212,7 +214,7 @@ def _count(text: str) -> int:
 
 def _number(text: str, low: int, high: int) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 20 and low <= int(text) <= high):
-        raise argparse.ArgumentTypeError(f"{text!r} is no number between {low} and {high}")
+        raise argparse.ArgumentTypeError(f"expected an integer between {low} and {high}, got {text!r}")
     return int(text)
 
 
@@ -228,7 +230,7 @@ def _chunks(text: str) -> list[tuple[int, int | None]]:
     for part in text.split(","):
         match = re.fullmatch(r"([0-9]{1,19})(-([0-9]{1,19})?)?", part)
         if match is None:
-            raise argparse.ArgumentTypeError(f"{part!r} is no range of chunks, such as 40, 0-15 or 96-")
+            raise argparse.ArgumentTypeError(f"expected a chunk range such as 40, 0-15 or 96-, got {part!r}")
         first, dash, last = match.groups()
         end = None if dash and last is None else int(last or first) + 1
         if end is not None and end <= int(first):

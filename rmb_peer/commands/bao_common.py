@@ -100,7 +100,7 @@ def output(name: str, keep_part: bool = False, inputs: Iterable[str | Path | Non
     """
     if name == STREAM:
         if sys.stdout.isatty():
-            raise WrongArgument("this would write bytes to a terminal: say with -o where they shall go")
+            raise WrongArgument("cannot write binary data to a terminal: give an output file with -o")
         try:
             yield sys.stdout.buffer
         finally:
@@ -134,7 +134,7 @@ def selection_of(arguments: argparse.Namespace) -> tuple[ChunkRanges, tuple[int,
     """Return the chunks that the flags select, and the byte range if `--start` or `--len` was given."""
     if arguments.chunks is not None:
         if arguments.start is not None or arguments.len is not None:
-            raise WrongArgument("name the part by --chunks, or by --start and --len, not by both")
+            raise WrongArgument("give either --chunks, or --start and --len, not both")
         return ChunkRanges.of(arguments.chunks), None
     if arguments.start is None and arguments.len is None:
         return EVERYTHING, None

@@ -86,7 +86,7 @@ def decode(arguments: argparse.Namespace) -> int:
     if damage is not None:
         outcome.fields["damage"] = [damage_fields(damage)]
         unchanged = f"; {arguments.out} was not changed" if replaces else ""
-        complain(PROG, f"{source_name(arguments)}{damage}; {written} bytes before it are proven{unchanged}")
+        complain(PROG, f"{source_name(arguments)}{damage}; {written} bytes before it are verified{unchanged}")
     lines = [f"{written} bytes written to {arguments.out}"] if arguments.out != STREAM and damage is None else []
     outcome.tell(written, lines, output_is_taken=arguments.out == STREAM)
     return EXIT_OK if damage is None else EXIT_FAILED

@@ -24,13 +24,13 @@ def encode(arguments: argparse.Namespace) -> int:
     engine = engine_of(arguments)
     source: str = arguments.file
     if source == STREAM and arguments.combined:
-        raise WrongArgument("a combined encoding needs a file: its first pair is known when everything was read")
+        raise WrongArgument("a combined encoding needs a file: its first hash pair depends on the whole content")
     if source == STREAM and arguments.out is None:
-        raise WrongArgument("say with -o where to write the outboard of standard input")
+        raise WrongArgument("give an output file with -o for the outboard of standard input")
     if arguments.combined and (arguments.with_size or arguments.order != "pre"):
-        raise WrongArgument("a combined encoding always has its size before it, and pre-order")
+        raise WrongArgument("a combined encoding always starts with its size and is in pre-order")
     if arguments.combined and arguments.out is None:
-        raise WrongArgument("say with -o where to write the combined encoding")
+        raise WrongArgument("give an output file with -o for the combined encoding")
     out = arguments.out or f"{source}.bao{arguments.chunk_log}"
     outcome = JsonReport(arguments, engine.name)
     with ExitStack() as stack:

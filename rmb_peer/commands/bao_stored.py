@@ -62,7 +62,7 @@ def open_stored(
         return Check(store(size, of), arguments.root, engine).edge(last)
 
     front = HEADER_BYTES if arguments.with_size else 0
-    size = _said_size(arguments, outboard)
+    size = _declared_size(arguments, outboard)
     if size is None:
         size = content.size
         fits = pairs_bytes(size, log) == has
@@ -84,12 +84,12 @@ def open_stored(
     if pairs_bytes(size, log) + front != has and (logs := _fitting_logs(size, has - front)):
         raise WrongArgument(
             f"{printable(str(arguments.outboard))} has {has} bytes, and for chunk log {log} it should have "
-            f"{pairs_bytes(size, log) + front}: say --chunk-log {logs[0]}"
+            f"{pairs_bytes(size, log) + front}: use --chunk-log {logs[0]}"
         )
     return Stored(store(size))
 
 
-def _said_size(arguments: argparse.Namespace, outboard: FileBytes) -> int | None:
+def _declared_size(arguments: argparse.Namespace, outboard: FileBytes) -> int | None:
     """Return the content size given by `--size` or by the outboard's header, or None if there is neither."""
     header = b""
     if arguments.with_size:
@@ -115,6 +115,6 @@ def _fitting_logs(size: int, pairs: int) -> list[int]:
 def _wrong_size_text(arguments: argparse.Namespace, has: int, above: int, most: int) -> str:
     what = "short, perhaps a copy that was cut off" if has <= above else "long"
     return (
-        f"{source_name(arguments)}the file is too {what}: it has {has} bytes, and its outboard is for {above + 1} to "
-        f"{most}; say the right size with --size, or repair it with --from and a whole copy"
+        f"{source_name(arguments)}the file is too {what}: it has {has} bytes, but its outboard is for {above + 1} to "
+        f"{most}; give the right size with --size, or repair it with --from and an intact copy"
     )

@@ -52,7 +52,7 @@ def verify(arguments: argparse.Namespace) -> int:
         complain(PROG, stored.wrong_size)
     _complain_about(arguments, bad, store.size, report)
     if surplus:
-        complain(PROG, f"{source_name(arguments)}{surplus} bytes more than the {store.size} that are proven")
+        complain(PROG, f"{source_name(arguments)}{surplus} bytes more than the {store.size} that are verified")
     return EXIT_OK if report.is_good and not surplus else EXIT_FAILED
 
 
@@ -76,7 +76,7 @@ def _complain_about(arguments: argparse.Namespace, bad: list[BadRange], size: in
     name = source_name(arguments)
     for damaged in bad[:_RANGES_SHOWN]:
         start, end = _byte_range(damaged.first, damaged.end, size)
-        complain(PROG, f"{name}bytes {start} to {end} are not proven: {damaged.damage}")
+        complain(PROG, f"{name}bytes {start} to {end} failed verification: {damaged.damage}")
     if len(bad) > _RANGES_SHOWN:
         complain(PROG, f"{name}{len(bad) - _RANGES_SHOWN} more damaged ranges; list them with --ranges")
     if report.is_full:

@@ -22,9 +22,9 @@ PROG = "rmb-peer bridge"
 EXIT_TROUBLE = 3
 
 _EPILOG = f"""\
-The file is that of the gateway, with a table [bridge]: see docs/guides/nats-bridge.md. The bridge runs beside
+FILE is the gateway's configuration plus a table [bridge]: see docs/guides/nats-bridge.md. The bridge runs alongside
 the gateway, with the same identity and relays.
-SIGHUP, or a change of the file, makes it take other publications and subscriptions.
+SIGHUP, or a change of the file, reloads the publications and subscriptions.
 
 commands (`rmb-peer bridge COMMAND --help` has more examples):
 {{commands}}
@@ -34,15 +34,15 @@ examples:
 
 exit codes:
   {EXIT_OK}  success; `status`, `sync` and `check`: everything was verified
-  {EXIT_FAILED}  it could not start or was stopped; `status`, `rewind` and `skip`: no bridge runs with this file
-  {EXIT_USAGE}  wrong usage, or settings that cannot be used
-  {EXIT_TROUBLE}  `status`, `sync` and `check`: something is wrong, and the table says what
+  {EXIT_FAILED}  the bridge could not start or was stopped; `status`, `rewind` and `skip`: no bridge runs with this file
+  {EXIT_USAGE}  wrong usage, or invalid settings
+  {EXIT_TROUBLE}  `status`, `sync` and `check`: a problem was found; see the table
 """
 
 _COMMANDS = {
     "run": ("run the bridge (the default)", ("",)),
     "status": (
-        "show each publication and subscription of the running bridge, and what is stuck or left out",
+        "show each publication and subscription of the running bridge, and any stuck or skipped items",
         ("", "--json | jq '.subscribed[] | {subject, behind_messages}'"),
     ),
     "sync": (
@@ -50,7 +50,7 @@ _COMMANDS = {
         ("", "--dry-run", "--bucket reports --json"),
     ),
     "check": (
-        "compare the local buckets with what should be in them, with or without a running bridge",
+        "compare the local buckets with their expected content, with or without a running bridge",
         ("", "--bucket reports --repair", "--json | jq '.[].differences'"),
     ),
     "confirm": (
@@ -85,7 +85,7 @@ def _epilog(command: str | None) -> str:
 
 def build_parser(command: str | None = None) -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer bridge`. The help covers only `command`, if one is given."""
-    parser = make_parser(PROG, "Bridge NATS subjects and S3 buckets to other clusters.", _epilog(command))
+    parser = make_parser(PROG, "Replicate NATS streams and S3 buckets between sites.", _epilog(command))
     parser.add_argument("what", nargs="?", choices=tuple(_COMMANDS), default="run", help="the command; see below")
     parser.add_argument(
         "--config", type=path_type, required=True, metavar="FILE", help="TOML file with a table [bridge]"
@@ -94,19 +94,19 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
     parser.add_argument(
         "--direct-listen",
         metavar="[IP]:PORT",
-        help="UDP port for direct links, past the relays; your router is asked to forward it. Needs "
+        help="UDP port for direct links that bypass relays; your router is asked to forward it. Needs "
         "`pip install 'rmb-peer[direct]'`",
     )
     parser.add_argument(
         "--iroh-relay",
         action="append",
         metavar="URL",
-        help="iroh relay that brings two sides behind NAT together; both name the same one (default: none)",
+        help="iroh relay for NAT traversal; both sides must use the same one (default: none)",
     )
     parser.add_argument(
         "--relay-bytes",
         metavar="SIZE",
-        help="larger objects wait for a direct link, unless their subscription says otherwise (default: 64MiB)",
+        help="objects above this size wait for a direct link, unless their subscription overrides it (default: 64MiB)",
     )
     parser.add_argument("--json", action="store_true", help="print the result as JSON, and nothing else")
     parser.add_argument(

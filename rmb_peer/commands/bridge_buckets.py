@@ -19,7 +19,7 @@ _COUNTS = {
 def print_buckets(buckets: dict[str, Any]) -> None:
     """Print published and subscribed buckets, if there are any. A bridge of an earlier release lacks some keys."""
     rows = [*map(_published, buckets["published"]), *map(_subscribed, buckets["subscribed"])]
-    print_rows(("", "bucket", "with", "over", "here", "to come", "speed", "verified", "trouble"), rows)
+    print_rows(("", "bucket", "peer", "via", "local", "pending", "speed", "verified", "error"), rows)
     problems = [
         (one["bucket"], problem["key"], problem["state"], problem["reason"])
         for one in (*buckets["published"], *buckets["subscribed"])

@@ -81,9 +81,9 @@ def _print(status: dict[str, Any]) -> None:
         position = " ".join(f"{stream}:{sequence}" for stream, sequence in one["positions"].items())
         behind = f"{one['behind_messages']}, {seconds_text(one['behind_s'])}" if one["behind_messages"] else "nothing"
         source = f"from {one['source'][:20]}"
-        way = _way(one.get("direct_link"), status["relay"])
+        way = _route_text(one.get("direct_link"), status["relay"])
         rows.append(("wants", one["subject"], one["stream"], source, way, position, behind, last, one["last_error"]))
-    head = ("", "subject", "stream", "with", "over", "position", "behind", "last message", "trouble")
+    head = ("", "subject", "stream", "peer", "via", "position", "behind", "last message", "error")
     print_rows(head, rows)
     for one in status["subscribed"]:
         for blocked in one.get("blocked", ()):
@@ -105,7 +105,7 @@ def _print_skipped(subscription: dict[str, Any]) -> None:
         print(printable(f"  {one['stream']}:{one['sequence']}  {one['reason']}"))
 
 
-def _way(direct: dict[str, Any] | None, relay: bool | None) -> str:
+def _route_text(direct: dict[str, Any] | None, relay: bool | None) -> str:
     if direct is not None and direct["is_open"]:
         return f"direct link, {direct['round_trip_ms']} ms"
     return "no link" if relay is None else "relay"

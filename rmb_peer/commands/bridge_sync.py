@@ -153,10 +153,10 @@ def sync(
         LocalError: the bridge cannot start.
     """
     if settings.buckets is None or not settings.buckets.subscribe:
-        complain(PROG, "no bucket is wanted: name one in [[bridge.subscribe.buckets]]")
+        complain(PROG, "no bucket is subscribed: add one in [[bridge.subscribe.buckets]]")
         return EXIT_USAGE
     if running_status(settings) is not None:
-        complain(PROG, "a bridge runs with this file and brings the objects by itself: see `rmb-peer bridge status`")
+        complain(PROG, "a running bridge already synchronizes these buckets: see `rmb-peer bridge status`")
         return EXIT_FAILED
     plan = _Plan(as_json) if dry_run else None
     subscribed = run_once(settings, identity, bucket, None if plan is None else plan.add)

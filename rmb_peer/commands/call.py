@@ -53,33 +53,33 @@ examples:
 
 DATA is the payload itself, - for standard input, or @FILE. Without DATA the payload is empty.
 
-One destination: the payload is printed as it came (a line end is added to text that has none; --raw adds nothing).
-Several: one line per answer, `SOURCE<tab>PAYLOAD`, in the order in which they come.
+One destination: the payload is printed unchanged (a newline is added to text that has none; --raw adds nothing).
+Several: one line per response, `SOURCE<tab>PAYLOAD`, in order of arrival.
 --json: one object per line: src, shm, dat (base64), payload (the JSON value or text, null for other bytes), err, ms.
 
 exit codes:
-  0  every destination answered
-  1  an answer is an error (its code and text are on standard error), or Redis cannot be used
+  0  every destination responded
+  1  a response is an error (its code and message are on standard error), or Redis cannot be used
   2  wrong usage
-  3  no answer in time
+  3  no response before the timeout
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer call`."""
-    parser = make_parser(PROG, "Send a request through the gateway on this Redis and print the answer.", _EPILOG)
+    parser = make_parser(PROG, "Send a request through the gateway on this Redis and print the response.", _EPILOG)
     parser.add_argument("twin", metavar="TWIN", type=_destinations, help="twin id, or several separated by commas")
-    parser.add_argument("command", metavar="COMMAND", type=_command, help="such as zos.system.version")
+    parser.add_argument("command", metavar="COMMAND", type=_command, help="command to call, such as zos.system.version")
     parser.add_argument("data", metavar="DATA", nargs="?", help="payload, - for standard input, @FILE for a file")
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
         type=_timeout,
         default=TIMEOUT_S_DEFAULT,
-        help=f"how long to wait, and how long the request lives (default {TIMEOUT_S_DEFAULT:g})",
+        help=f"how long to wait; also the request's lifetime (default {TIMEOUT_S_DEFAULT:g})",
     )
     parser.add_argument("--tag", metavar="TEXT", help="tag of the request; `fail-fast` asks relays not to store it")
-    parser.add_argument("--sign", action="store_true", help="give the service a proof for third parties")
+    parser.add_argument("--sign", action="store_true", help="attach a signature that third parties can verify")
     parser.add_argument(
         "--schema",
         metavar="TYPE",
@@ -87,7 +87,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     form = parser.add_mutually_exclusive_group()
     form.add_argument("--raw", action="store_true", help="write the payload's bytes and nothing else")
-    form.add_argument("--json", action="store_true", help="print each answer as one JSON object")
+    form.add_argument("--json", action="store_true", help="print each response as one JSON object")
     add_redis_flag(parser)
     return parser
 
@@ -193,8 +193,8 @@ class _Report:
     def exit_code(self) -> int:
         if self._missing:
             count = len(self._arguments.twin)
-            which = "no answer" if count == 1 else f"{self._missing} of {count} answers missing"
-            taken = f": nobody took the request from {LOCAL_REQUESTS}; is a gateway running on this Redis?"
+            which = "no response" if count == 1 else f"{self._missing} of {count} responses missing"
+            taken = f": the request was never dequeued from {LOCAL_REQUESTS}; is a gateway running on this Redis?"
             complain(PROG, f"{which} within {self._arguments.timeout:g} s{taken if self._not_taken else ''}")
         if self._failed:
             return EXIT_FAILED
@@ -206,7 +206,7 @@ class _Report:
         if isinstance(error, BadAnswer):
             complain(PROG, printable(error.text))
         else:
-            complain(PROG, f"{_who(error.source)}: error {error.code}: {printable(error.text)}")
+            complain(PROG, f"{_source_name(error.source)}: error {error.code}: {printable(error.text)}")
 
 
 def _print_json(answer: "Answer | None", error: "CallError | None") -> None:
@@ -259,7 +259,7 @@ def _print_on_terminal(answer: "Answer") -> None:
     Console().print(text, soft_wrap=True)
 
 
-def _who(source: str) -> str:
+def _source_name(source: str) -> str:
     return {"": "gateway", "0": "relay"}.get(source, f"twin {printable(source)}")
 
 
@@ -274,7 +274,7 @@ def _read_data(data: str | None) -> bytes:
     else:
         payload = data.encode(errors="surrogateescape")  # the bytes as the shell passed them
     if len(payload) > DATA_BYTES_MAX:
-        raise ValueError(f"it is longer than {DATA_BYTES_MAX} bytes, the most that a link carries")
+        raise ValueError(f"it is longer than {DATA_BYTES_MAX} bytes, the maximum message size")
     return payload
 
 
@@ -282,7 +282,9 @@ def _destinations(text: str) -> list[int]:
     twins: list[int] = []
     for part in text.split(","):
         if not (part.isascii() and part.isdigit()) or len(part) > 10 or not 1 <= int(part) <= _TWIN_ID_MAX:
-            raise argparse.ArgumentTypeError(f"{part[:20]!r} is no twin id: expected numbers from 1 to {_TWIN_ID_MAX}")
+            raise argparse.ArgumentTypeError(
+                f"invalid twin id {part[:20]!r}: expected numbers from 1 to {_TWIN_ID_MAX}"
+            )
         if int(part) not in twins:
             twins.append(int(part))
     if len(twins) > DESTINATIONS_MAX:

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 PROG = "rmb-peer check-config"
 
 _EPILOG = """\
-Takes the flags of rmb-peer, and reads the variables and files that a gateway would read: mnemonic, tickets, registry,
-and the table [bridge] with what it names. Prints what holds, as a configuration file; secrets are masked. A line that
+Accepts the flags of rmb-peer and reads the variables and files that a gateway would read: mnemonic, tickets, registry,
+and the table [bridge] with its files. Prints the settings as a configuration file; secrets are masked. A line that
 begins with # is a setting that has no value.
 
 examples:
@@ -28,8 +28,8 @@ examples:
   rmb-peer check-config --config gateway.toml && systemctl restart rmb-peer
 
 exit codes:
-  0  everything is right
-  2  something is not; the last line says what
+  0  the configuration is valid
+  2  the configuration is invalid; the last line gives the reason
 """
 
 UNNAMED = "no mnemonic is named"
@@ -39,7 +39,7 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the gateway's own argument parser, with the help text of `check-config`."""
     parser = run.build_parser()
     parser.prog = PROG
-    parser.description = "Check the settings of a gateway, and show what holds."
+    parser.description = "Validate the configuration and print the effective settings."
     parser.epilog = _EPILOG
     return parser
 

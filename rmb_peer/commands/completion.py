@@ -19,10 +19,10 @@ WORDS = "words"
 _EPILOG = """\
 examples:
   echo 'source <(rmb-peer completion bash)' >> ~/.bashrc
-  echo 'source <(rmb-peer completion zsh)' >> ~/.zshrc           behind compinit
+  echo 'source <(rmb-peer completion zsh)' >> ~/.zshrc           after compinit
   echo 'rmb-peer completion fish | source' >> ~/.config/fish/config.fish
 
-Commands, flags and their values; for `rmb-peer call` also twins that were asked before, and what they were asked, from
+Completes commands, flags and their values; for `rmb-peer call` also previously called twins and commands, read from
 the gateway's Redis.
 
 exit codes:
@@ -37,7 +37,7 @@ _rmb_peer() {
   read -ra words <<< "$line"  # bash's own words also end at : and =
   [[ $line == *[[:space:]] ]] && words+=("")
   local last=$((${#words[@]} - 1)) IFS=$'\\n'
-  local kept=$((${#words[last]} - ${#2}))  # what stands before such a sign is not replaced
+  local kept=$((${#words[last]} - ${#2}))  # the text before such a character is not replaced
   COMPREPLY=($(rmb-peer completion words $((last - 1)) "${words[@]:1}" 2>/dev/null |
     cut -f 1 | cut -c $((kept > 0 ? kept + 1 : 1))-))
 }
@@ -73,7 +73,7 @@ complete -c rmb-peer -f -a '(__rmb_peer)'
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer completion`."""
-    parser = make_parser(PROG, "Print a script by which a shell completes the words behind rmb-peer.", _EPILOG)
+    parser = make_parser(PROG, "Print a shell completion script for rmb-peer.", _EPILOG)
     parser.add_argument("shell", choices=SCRIPTS, help="the shell that reads the script")
     return parser
 
@@ -117,7 +117,7 @@ def _offered(before: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
                 yield from ((option, _one_line(action)) for option in action.option_strings)
         return
     if name == "call" and len(given) < 2:
-        yield from _asked(before, given, current)
+        yield from _call_candidates(before, given, current)
         return
     places = [action for action in parser._actions if not action.option_strings]
     if len(given) < len(places):
@@ -144,7 +144,7 @@ def _read(
     return flag, given, parser
 
 
-def _asked(before: Sequence[str], given: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
+def _call_candidates(before: Sequence[str], given: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
     """Yield completions for `call` from the gateway's history: twin ids, or commands once the twins are given."""
     from rmb_peer.inspection.asked import Asked, read_asked
     from rmb_peer.queues.redis_url import default_redis

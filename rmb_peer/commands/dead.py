@@ -37,17 +37,17 @@ examples:
   rmb-peer dead purge --all
   test -z "$(rmb-peer dead list --json)" || echo "something could not be delivered" | mail -s rmb root
 
-A letter is a request or a response of a program here, something received for a list here that could not take it, work
-that no worker could finish, or a record of the gateway that was found damaged. The newest 10,000 are kept;
+A dead letter is a local program's request or response, a received message that its list could not accept, work
+that no worker could finish, or a corrupt record of the gateway. The newest 10,000 are kept;
 see --dead-age and --dead-bytes of the gateway.
 
-retry puts a letter back into the list it came from, or was for, and removes it here, at one instant. A request gets a
-new id, and its `now` and `exp` still count. What came from another gateway and could not be checked stays here: its
+retry atomically moves a dead letter back to its source or target list. A request gets a new id, and its `now` and
+`exp` still apply. A message from another gateway that could not be verified cannot be retried: its
 sender has to send it again.
 
 exit codes:
   0  done
-  1  a letter is not there, or could not be put back
+  1  a dead letter does not exist, or could not be requeued
   2  wrong usage
   {EXIT_NO_STORE}  Redis cannot be used
 """
@@ -55,26 +55,28 @@ exit codes:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer dead`."""
-    parser = make_parser(PROG, "Look after messages that could not be delivered.", _EPILOG)
+    parser = make_parser(PROG, "Manage dead letters: messages that could not be delivered.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="list|show|retry|purge")
     for name, text in (
         ("list", "list dead letters, the oldest first"),
-        ("show", "show one with its content"),
-        ("retry", "put them back"),
-        ("purge", "throw them away"),
+        ("show", "show a dead letter with its content"),
+        ("retry", "requeue dead letters"),
+        ("purge", "delete dead letters"),
     ):
         action = add_action(actions, name, text, _EPILOG)
         if name == "show":
-            action.add_argument("ids", metavar="ID", nargs=1, help="as `list` shows it")
+            action.add_argument("ids", metavar="ID", nargs=1, help="the id shown by `list`")
         elif name != "list":
             which = action.add_mutually_exclusive_group(required=True)
-            which.add_argument("ids", metavar="ID", nargs="*", default=[], help="as `list` shows them")
-            which.add_argument("--all", action="store_true", help="every letter (of --kind)")
+            which.add_argument("ids", metavar="ID", nargs="*", default=[], help="ids shown by `list`")
+            which.add_argument("--all", action="store_true", help="every dead letter (of --kind)")
             if name == "purge":
-                which.add_argument("--older-than", metavar="SECONDS", type=_seconds, help="those that are older")
+                which.add_argument(
+                    "--older-than", metavar="SECONDS", type=_seconds, help="dead letters older than this"
+                )
         if name != "show":
             action.add_argument(
-                "--kind", choices=("request", "response", "received", "record", "unfinished"), help="only these"
+                "--kind", choices=("request", "response", "received", "record", "unfinished"), help="only this kind"
             )
         add_store_flags(action)
     return parser
@@ -143,7 +145,7 @@ def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
         if why_not is None:
             retried.append(letter.id)
         else:
-            complain(PROG, f"{letter.id} stays: {printable(why_not)}")
+            complain(PROG, f"{letter.id} was not retried: {printable(why_not)}")
             code = EXIT_FAILED
     _report(arguments, "retried", retried)
     return code

@@ -26,22 +26,22 @@ PROG = "rmb-peer dev"
 _EPILOG = """\
 examples:
   rmb-peer dev                     start, show, keep running until Ctrl-C
-  rmb-peer dev --once              send one message, show its way, stop
+  rmb-peer dev --once              send one message, show its path, stop
   rmb-peer dev --keep ./net        keep data and identities for the next time
   rmb-peer dev --json >net.json &  addresses and examples for a script
-  rmb-peer dev --bridges           with NATS and S3 on each side, bridged; a message and an object cross
+  rmb-peer dev --bridges           with NATS and S3 on each side, bridged; replicates a message and an object
 
-Everything listens on 127.0.0.1 only, on free ports. Two stores (Valkey), a relay that keeps the registry of twins, two
-gateways with fresh identities, and an echo service on side B are started as processes of their own. A store that dies
-is started again; any other part that dies ends the whole.
+Everything listens on 127.0.0.1 only, on free ports. Two Redis servers (Valkey), a relay with a twin registry, two
+gateways with fresh identities, and an echo service on side B are started as separate processes. A Redis that dies
+is restarted; if any other process dies, the whole network stops.
 
 --json: one object: folder, parts (name, pid, address, twin, purpose), pages (URL by part), examples (shell text by
-tool), ms, steps (ms, part, what), again_ms (a second message), answer, problem (null when the answer is what was sent);
+tool), ms, steps (ms, part, what), again_ms (a second message), answer, problem (null if the payload was echoed);
 with --bridges also bridges: nats_urls, steps, again_ms, s3_urls, object_ms.
 
 exit codes:
   0  stopped by Ctrl-C or SIGTERM; with --once: the message came back
-  1  a part did not start or died, or the message did not come back
+  1  a process did not start or died, or the message did not come back
   2  wrong usage
 """
 
@@ -51,10 +51,15 @@ def build_parser() -> argparse.ArgumentParser:
     parser = make_parser(PROG, "Start a whole network on this machine and send a message through it.", _EPILOG)
     parser.add_argument("--once", action="store_true", help="stop after the message came back")
     parser.add_argument(
-        "-k", "--key-type", type=str.lower, choices=KEY_TYPES, default=KEY_TYPES[0], help="(default sr25519)"
+        "-k",
+        "--key-type",
+        type=str.lower,
+        choices=KEY_TYPES,
+        default=KEY_TYPES[0],
+        help="key type of the gateways (default sr25519)",
     )
     parser.add_argument(
-        "--keep", metavar="DIR", type=Path, help="keep data and identities here (default: a temporary folder)"
+        "--keep", metavar="DIR", type=Path, help="keep data and identities here (default: a temporary directory)"
     )
     parser.add_argument(
         "--bridges",
@@ -83,7 +88,7 @@ class _Dev:
         self._quiet = False
         self._signals = 0
         self._stop = asyncio.Event()
-        self._network: Network = Network(self._heard)
+        self._network: Network = Network(self._on_log_line)
         self._crossing: Crossing | None = None
 
     async def run(self) -> int:
@@ -108,14 +113,14 @@ class _Dev:
         except BrokenPipeError:
             raise  # a closed standard output, not a data directory error
         except OSError as error:
-            complain(PROG, f"cannot use the folder: {error}")
+            complain(PROG, f"cannot use the data directory: {error}")
         return EXIT_FAILED
 
     async def _run(self, stack: AsyncExitStack, folder: Path) -> int:
         from rmb_peer.commands.demo.network import start_network
 
         arguments = self._arguments
-        self._say("starting ...")
+        self._print("starting ...")
         keep = arguments.keep is not None
         stopped = asyncio.create_task(self._stop.wait())
         starting = start_network(stack, self._network, folder, arguments.key_type, keep, pages=not arguments.once)
@@ -136,7 +141,7 @@ class _Dev:
                 code = await work
                 if code != EXIT_OK or arguments.once:
                     return code
-                self._say("\nCtrl-C stops everything.")
+                self._print("\nCtrl-C stops everything.")
                 await asyncio.wait({stopped, died}, return_when=asyncio.FIRST_COMPLETED)
             elif stopped.done():
                 return self._stopped_early()
@@ -146,7 +151,7 @@ class _Dev:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
-        self._say("stopping ...")
+        self._print("stopping ...")
         return EXIT_OK
 
     async def _bridge(self, stack: AsyncExitStack, folder: Path) -> None:
@@ -157,7 +162,7 @@ class _Dev:
         try:
             self._crossing = await bridge_sides(stack, network, folder, network.relay_url, self._arguments.key_type)
         except TimeoutError:
-            raise PartFailed("the message or the object did not cross from one side to the other") from None
+            raise PartFailed("the message or the object was not replicated from one side to the other") from None
 
     def _stopped_early(self) -> int:
         if self._arguments.once:
@@ -201,7 +206,7 @@ class _Dev:
     def _crossed(self) -> dict[str, Any]:
         return {} if self._crossing is None else {"bridges": asdict(self._crossing)}
 
-    def _heard(self, line: "LogLine") -> None:
+    def _on_log_line(self, line: "LogLine") -> None:
         """Handle a child's log line: record it while tracing a request, and print it if it is a warning or error."""
         if self._following:
             self._recorder.add(line)
@@ -224,7 +229,7 @@ class _Dev:
         with tempfile.TemporaryDirectory(prefix="rmb-dev-", ignore_cleanup_errors=True) as name:
             yield Path(name).resolve()
 
-    def _say(self, text: str) -> None:
+    def _print(self, text: str) -> None:
         if not self._arguments.json:
             print(text, flush=True)
 
@@ -251,17 +256,17 @@ def _print_parts(parts: "list[PartInfo]") -> None:
         (part.name, str(part.pid), part.address, "" if part.twin is None else str(part.twin), part.purpose)
         for part in parts
     ]
-    print_table(("part", "pid", "address", "twin", "what it is"), rows)
+    print_table(("part", "pid", "address", "twin", "purpose"), rows)
 
 
 def _print_pages(pages: dict[str, str]) -> None:
-    print("\nSee in a browser how they are doing:")
+    print("\nStatus pages:")
     for name, url in pages.items():
         print(f"  {url}  {name}")
 
 
 def _print_examples(examples: dict[str, str], twin: int) -> None:
-    print(f"\nAsk twin {twin} from another terminal, in whichever way you like:")
+    print(f"\nCall twin {twin} from another terminal with any of these:")
     for tool, text in examples.items():
         print(f"\n# {tool}\n{text}")
     print(flush=True)
@@ -272,19 +277,19 @@ def _print_crossing(crossing: "Crossing") -> None:
     print_table(("ms", "what happens"), [(f"{ms:.1f}", printable(what)) for ms, what in crossing.steps], numbers=(0,))
     print(f"The next one, while the bridge waits for it: {crossing.again_ms:.1f} ms.")
     a, b = crossing.nats_urls
-    print(f"What is published on demo.> at {a} goes into the stream DEMO at {b}.")
+    print(f"Messages published on demo.> at {a} are replicated to the stream DEMO at {b}.")
     a, b = crossing.s3_urls
-    print(f"An object went from the bucket demo at {a} to that at {b} in {crossing.object_ms:.0f} ms.\n")
+    print(f"An object in the bucket demo was replicated from {a} to {b} in {crossing.object_ms:.0f} ms.\n")
 
 
 def _print_steps(trip: "RoundTrip") -> None:
     print("One message, step by step:")
     rows = [("-" if step.ms is None else f"{step.ms:.2f}", step.part, printable(step.what)) for step in trip.steps]
     print_table(("ms", "part", "what it does"), rows, numbers=(0,))
-    print("(Each part notes a step just after it, so neighbouring times may cross.)")
+    print("(Each process logs just after its step, so adjacent times may be out of order.)")
     if trip.answer is not None:
-        print(f"\nThere and back in {trip.ms:.1f} ms. The answer: {one_line(trip.answer)}", flush=True)
+        print(f"\nRound trip: {trip.ms:.1f} ms. Response: {one_line(trip.answer)}", flush=True)
 
 
 def _print_again(trip: "RoundTrip") -> None:
-    print(f"The same once more, now that both sides know each other's keys: {trip.ms:.1f} ms.", flush=True)
+    print(f"A second request, now that both sides know each other's keys: {trip.ms:.1f} ms.", flush=True)

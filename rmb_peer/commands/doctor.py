@@ -25,15 +25,15 @@ PROG = "rmb-peer doctor"
 
 _EPILOG = f"""\
 examples:
-  rmb-peer doctor --config gateway.toml               with the flags that the gateway has
-  rmb-peer doctor --config gateway.toml --to 12       and a message to twin 12
+  rmb-peer doctor --config gateway.toml               use the same flags as the gateway
+  rmb-peer doctor --config gateway.toml --to 12       also send a message to twin 12
   rmb-peer doctor --config gateway.toml --json | jq '.[] | select(.result != "ok")'
 
-It may run beside the gateway, and changes nothing. --json: a list of result (ok, warning, wrong), what, text, advice.
+It can run beside the gateway, and changes nothing. --json: a list of result (ok, warning, wrong), what, text, advice.
 
 exit codes:
-  {EXIT_OK}  messages flow; there may be warnings
-  {EXIT_FAILED}  something is wrong
+  {EXIT_OK}  messages are delivered; there may be warnings
+  {EXIT_FAILED}  a check failed
   {EXIT_USAGE}  wrong usage, or the gateway could not start with these settings
 """
 
@@ -44,10 +44,12 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer doctor`: the gateway's flags, plus `--to` and `--json`."""
     parser = run.build_parser()
     parser.prog = PROG
-    parser.description = "Look for what keeps messages from flowing, and say what to do."
+    parser.description = "Diagnose delivery problems and suggest fixes."
     parser.epilog = _EPILOG
-    parser.add_argument("--to", action="append", type=_twin, metavar="TWIN", help="send a message to it, too; repeat")
-    parser.add_argument("--json", action="store_true", help="machine-readable, nothing else on standard output")
+    parser.add_argument(
+        "--to", action="append", type=_twin, metavar="TWIN", help="also send a test message to this twin; repeatable"
+    )
+    parser.add_argument("--json", action="store_true", help="print only JSON on standard output")
     return parser
 
 
@@ -68,7 +70,7 @@ def main(argv: list[str]) -> int:
         identity = Identity.from_secret(read_secret(mnemonic, config.mnemonic_file), config.key_type, os.urandom)
         findings = asyncio.run(_examine(config, identity, twins, quiet=as_json))
     except LocalError as error:
-        complain(PROG, f"{error} (`rmb-peer check-config` looks at the settings alone)")
+        complain(PROG, f"{error} (`rmb-peer check-config` validates only the settings)")
         return EXIT_USAGE
     if as_json:
         print(json.dumps([{name: getattr(one, name) for name in one.__slots__} for one in findings]))
@@ -137,5 +139,5 @@ def _twin(text: str) -> int:
     from rmb_peer.protocol.address import TWIN_ID_MAX
 
     if not (text.isascii() and text.isdigit()) or len(text) > 10 or not 0 < int(text) <= TWIN_ID_MAX:
-        raise argparse.ArgumentTypeError(f"{text[:20]!r} is no twin id")
+        raise argparse.ArgumentTypeError(f"invalid twin id {text[:20]!r}")
     return int(text)

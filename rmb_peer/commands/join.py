@@ -47,20 +47,20 @@ INPUT_CHARS_MAX = 64 * 1024
 
 _EPILOG = f"""\
 examples:
-  rmb-peer join rmbjoin2Vh…                       the text that the relay's operator sent you
+  rmb-peer join rmbjoin2Vh…                       the invitation from the relay's operator
   rmb-peer join rmbjoin2Vh… --folder /etc/rmb --redis redis://localhost:6379/1
   pbpaste | rmb-peer join -                       from standard input
 
-Makes a folder with {CONFIG}, {MNEMONIC} and, if the relay asks for one, a {TICKET}; registers a twin, connects to the
+Creates a directory with {CONFIG}, {MNEMONIC} and, if the relay needs one, a {TICKET}; registers a twin, connects to the
 relay, and sends a message to itself. Then start the gateway with the command that it prints.
 
 {MNEMONIC} is your identity: keep a copy in a safe place.
 
 exit codes:
-  {EXIT_OK}  done: messages travel
-  {EXIT_FAILED}  the relay does not let you in, or the files cannot be written
-  {EXIT_USAGE}  this is no invitation, or the folder is that of another gateway
-  {EXIT_TIMEOUT}  the relay does not answer
+  {EXIT_OK}  success: the test message was delivered
+  {EXIT_FAILED}  the relay denied access, or the files cannot be written
+  {EXIT_USAGE}  the invitation is invalid, or the directory belongs to another gateway
+  {EXIT_TIMEOUT}  the relay does not respond
 """
 
 
@@ -70,13 +70,20 @@ class _OtherRelay(Exception):
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer join`."""
-    parser = make_parser(PROG, "Join a relay by an invitation.", _EPILOG)
+    parser = make_parser(PROG, "Accept an invitation to a relay and set up a gateway for it.", _EPILOG)
     parser.add_argument("invitation", nargs="+", metavar="TEXT", help="the invitation; - reads it from standard input")
     parser.add_argument(
-        "--folder", type=path_type, default=Path("rmb-gateway"), metavar="DIR", help="(default ./%(default)s)"
+        "--folder",
+        type=path_type,
+        default=Path("rmb-gateway"),
+        metavar="DIR",
+        help="directory for the gateway's files (default ./%(default)s)",
     )
     parser.add_argument(
-        "-r", "--redis", metavar="URL", help="store of your programs (default: the one on port 6379, or one is started)"
+        "-r",
+        "--redis",
+        metavar="URL",
+        help="Redis that your programs use (default: the one on port 6379, else embedded)",
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     return parser
@@ -110,7 +117,7 @@ def main(argv: list[str]) -> int:
         complain(PROG, f"cannot write {error.filename or folder}: {error.strerror}")
         return EXIT_FAILED
     except RegistryUnavailable as error:
-        complain(PROG, f"the relay does not answer: {printable(error.detail).rstrip('.')}. Type the same again later")
+        complain(PROG, f"the relay does not respond: {printable(error.detail).rstrip('.')}. Try again later")
         return EXIT_TIMEOUT
     except (LocalError, RelayUnavailable, _OtherRelay) as error:
         complain(PROG, printable(str(error)))
@@ -123,11 +130,11 @@ def main(argv: list[str]) -> int:
     print_fields(
         {
             "your twin": str(twin),
-            "relay": f"{printable(invitation.relay)}; a message went there and back in {took_s * 1000:.0f} ms",
-            "registry": f"{printable(', '.join(registry)) or 'chosen by the relay'}; it says which key each twin has",
+            "relay": f"{printable(invitation.relay)}; round trip {took_s * 1000:.0f} ms",
+            "registry": f"{printable(', '.join(registry)) or 'chosen by the relay'}; it is trusted for each twin's key",
             "your identity": f"{folder / MNEMONIC}: keep a copy in a safe place",
             "start your gateway": start,
-            "or let systemd do it": start.replace("rmb-peer", "rmb-peer service install", 1),
+            "or run it by systemd": start.replace("rmb-peer", "rmb-peer service install", 1),
         }
     )
     return offer_service(config)
@@ -138,7 +145,7 @@ def offer_service(config: Path) -> int:
     if not (SYSTEMD.exists() and sys.stdin.isatty() and sys.stdout.isatty()):
         return EXIT_OK
     try:
-        answer = input("\nLet systemd start it now, and with this machine? [y/N] ")
+        answer = input("\nStart it as a systemd service, now and at every boot? [y/N] ")
     except EOFError:
         return EXIT_OK
     if answer.strip().lower() not in ("y", "yes"):
@@ -206,7 +213,7 @@ def _prepare_identity(folder: Path, invitation: "Invitation", redis: str | None)
 
         if config_of([(str(config), read_config_file(config))]).relay != (relay_url(invitation.relay),):
             raise BadRequest(
-                f"{config} is of a gateway on another relay: name a new folder with --folder, or add "
+                f"{config} is for a gateway on another relay: give a new directory with --folder, or add "
                 f"{invitation.relay} to `relay` in that file"
             )
     else:
@@ -293,7 +300,7 @@ async def _check_relay(invitation: "Invitation") -> None:
     shown = facts_of(await ask_relay(invitation.relay)).get("relay_key")
     if shown != invitation.relay_key.hex():
         raise _OtherRelay(
-            f"{invitation.relay} is not the relay of this invitation: it shows another key. Ask who invited you"
+            f"{invitation.relay} is not the relay of this invitation: it has another key. Contact the sender"
         )
 
 

@@ -31,45 +31,52 @@ examples:
   rmb-peer keys new --out gateway.mnemonic  keep the mnemonic in a file that only you can read
   rmb-peer keys show --mnemonic-file gateway.mnemonic
   RMB_MNEMONIC="word word ..." rmb-peer keys show -k ed25519 --json
-  rmb-peer keys show                        ask for the mnemonic
+  rmb-peer keys show                        prompt for the mnemonic
   rmb-peer keys rotate --mnemonic-file root.mnemonic --out gateway.key --relay wss://relay.example.org
   rmb-peer keys revoke --all --mnemonic-file root.mnemonic --relay wss://relay.example.org
   rmb-peer keys root --mnemonic-file root.mnemonic --out new-root.mnemonic --relay wss://relay.example.org
   rmb-peer keys verify --relay wss://relay.example.org < request.json
 
-The mnemonic is the identity: everybody who has it can use your twin. Keep a copy in a safe place. With a registry that
-relays host, or a file, `rotate` gives the gateway a key of its own that can be revoked.
+The mnemonic is the identity: anyone who has it can use your twin. Keep a copy in a safe place. With a relay-hosted or
+file registry, `rotate` gives the gateway a key of its own that can be revoked.
 
 --json: one object: key_type, account (SS58), account_hex, public_key (hex; the encryption key that the gateway
 publishes); with `new` mnemonic or mnemonic_file; with `show --secret` mnemonic (null for a seed) and seed.
 With `rotate`, `revoke` and `root` the record, as from `rmb-peer twin show`; with `verify` twin, cmd, dst and key.
-For a registry in a file these three print the entry to put in (--json: entry), and end with 1.
+For a file registry, `rotate`, `revoke` and `root` print the entry to add (--json: entry) and exit with 1.
 
 exit codes:
   0  done
-  1  the secret cannot be used, the file cannot be written, the registry refuses, or the proof does not hold
+  1  the secret cannot be used, the file cannot be written, the registry rejects the change, or the proof is invalid
   2  wrong usage
-  3  the registry does not answer
+  3  the registry does not respond
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer keys`."""
-    parser = make_parser(PROG, "Make an identity, show its public parts, or change its keys.", _EPILOG)
+    parser = make_parser(PROG, "Create an identity, show its public parts, or change its keys.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="new|show|rotate|revoke|root|verify")
-    new = add_action(actions, "new", "make a new identity", _EPILOG)
-    new.add_argument("--words", type=int, choices=tuple(ENTROPY_BYTES), default=12, help="words (default 12)")
+    new = add_action(actions, "new", "create a new identity", _EPILOG)
+    new.add_argument(
+        "--words", type=int, choices=tuple(ENTROPY_BYTES), default=12, help="length of the mnemonic (default 12)"
+    )
     new.add_argument("--out", type=Path, metavar="FILE", help="write the mnemonic to a new file instead of printing it")
     show = add_action(actions, "show", "show the public parts of an identity", _EPILOG)
     add_secret_flags(show)
     show.add_argument("--secret", action="store_true", help="show the secret parts, too")
     for action in (new, show):
         action.add_argument(
-            "-k", "--key-type", type=str.lower, choices=KEY_TYPES, default=KEY_TYPES[0], help="(default sr25519)"
+            "-k",
+            "--key-type",
+            type=str.lower,
+            choices=KEY_TYPES,
+            default=KEY_TYPES[0],
+            help="key type (default sr25519)",
         )
         action.add_argument("--json", action="store_true", help="print one JSON object")
     add_changes(actions, _EPILOG)
-    add_verify(add_action(actions, "verify", "check the proof of a request on standard input", _EPILOG))
+    add_verify(add_action(actions, "verify", "verify the signature of a request on standard input", _EPILOG))
     return parser
 
 

@@ -45,15 +45,19 @@ class _Change(NamedTuple):
 
 def add_changes(actions: "argparse._SubParsersAction[argparse.ArgumentParser]", epilog: str) -> None:
     """Add the actions `rotate`, `revoke` and `root`, each of which needs the root key's mnemonic."""
-    rotate = add_action(actions, "rotate", "make a working key, so that the root can lie in a safe", epilog)
-    rotate.add_argument("--days", type=_days, default=365, metavar="N", help="how long it counts (default 365)")
-    rotate.add_argument("--keep", action="store_true", help="leave other working keys (default: they end in a day)")
-    revoke = add_action(actions, "revoke", "end working keys at once", epilog)
-    revoke.add_argument("key", nargs="*", type=account_type, metavar="KEY", help="as `rmb-peer twin show` lists it")
+    rotate = add_action(actions, "rotate", "create a working key, so that the root key can stay offline", epilog)
+    rotate.add_argument(
+        "--days", type=_days, default=365, metavar="N", help="days for which the key is valid (default 365)"
+    )
+    rotate.add_argument("--keep", action="store_true", help="keep other working keys (default: they expire in a day)")
+    revoke = add_action(actions, "revoke", "revoke working keys immediately", epilog)
+    revoke.add_argument("key", nargs="*", type=account_type, metavar="KEY", help="a key listed by `rmb-peer twin show`")
     revoke.add_argument("--all", action="store_true", help="every working key")
-    root = add_action(actions, "root", "replace the root key by a new one", epilog)
+    root = add_action(actions, "root", "replace the root key with a new one", epilog)
     for action in (rotate, root):
-        action.add_argument("--out", type=path_type, required=True, metavar="FILE", help="new file for its mnemonic")
+        action.add_argument(
+            "--out", type=path_type, required=True, metavar="FILE", help="new file for the new key's mnemonic"
+        )
     for action, plan in ((rotate, _rotate), (revoke, _revoke), (root, _root)):
         add_twin_flags(action)
         action.set_defaults(run=lambda arguments, plan=plan: told_failures(lambda: _change(arguments, plan), PROG))
@@ -63,7 +67,7 @@ def add_twin_flags(action: argparse.ArgumentParser) -> None:
     """Add the flags that select the registry and the caller's identity, and `--json`."""
     add_registry_flags(action)
     action.add_argument(
-        "--relay", action=Several, type=list_type(relay_url), metavar="URL", help="relay to ask for its registry"
+        "--relay", action=Several, type=list_type(relay_url), metavar="URL", help="relay whose registry to use"
     )
     add_identity_flags(action)
     action.add_argument("--json", action="store_true", help="print one JSON object")
@@ -86,7 +90,7 @@ async def _change(
     try:
         twin = await registry.get_by_account(root.account)
         if twin is None:
-            raise RegistryRefused("this key has no twin: check --key-type, or make one with `rmb-peer twin create`")
+            raise RegistryRefused("this key has no twin: check --key-type, or create one with `rmb-peer twin create`")
         if twin.account != root.account:
             account = encode_account(twin.account)
             raise RegistryRefused(f"this is a working key of twin {twin.id}: give the mnemonic of its root, {account}")
@@ -141,9 +145,9 @@ def _rotate(arguments: argparse.Namespace, twin: "Twin", root: "Identity", now_s
     changed = with_new_key(twin, key.signer, now_s, now_s + arguments.days * DAY_S, others_until_s)
     advice = f"restart the gateway with --mnemonic-file {arguments.out}"
     if not twin.keys:
-        advice += ", and put the root away. It then speaks only with gateways that know sealed format 2"
+        advice += ", and store the root key offline. The twin then requires peers that support sealed format 2"
     elif not arguments.keep:
-        advice += " within a day: then the other working keys end"
+        advice += " within a day: then the other working keys expire"
     return _Change(changed, root, mnemonic, advice)
 
 
@@ -159,14 +163,14 @@ def _revoke(arguments: argparse.Namespace, twin: "Twin", root: "Identity", now_s
     if bool(arguments.key) == arguments.all:
         raise BadRequest(f"name working keys, or give --all; {there}")
     if unknown := set(arguments.key) - listed:
-        raise BadRequest(f"{encode_account(min(unknown))} is no working key; {there}")
+        raise BadRequest(f"{encode_account(min(unknown))} is not a working key; {there}")
     changed = without_keys(twin, set(arguments.key) or listed, now_s)
-    return _Change(changed, root, None, "revoked: relays and gateways hear of it within seconds")
+    return _Change(changed, root, None, "revoked: relays and gateways are notified within seconds")
 
 
 def _root(arguments: argparse.Namespace, twin: "Twin", root: "Identity", now_s: int) -> _Change:
     from rmb_peer.protocol.working_keys import with_new_root
 
     new, mnemonic = _new_key(root)
-    advice = f"the root is in {arguments.out} now, and the old one counts no longer: restart what ran with it"
+    advice = f"the root is in {arguments.out} now, and the old one is invalid: restart programs that use it"
     return _Change(with_new_root(twin, root.signer, new.account, new.public_key, now_s), new, mnemonic, advice)

@@ -33,7 +33,7 @@ async def _verify(arguments: argparse.Namespace) -> int:
     try:
         proof = check_proof(request, request.plain, signature, key)
     except InvalidSignature:
-        complain(PROG, "the signature does not fit: this is not the request that was signed")
+        complain(PROG, "the signature does not match: this is not the request that was signed")
         return EXIT_FAILED
     registry = open_named(arguments, arguments.relay or default_relays(), optional_identity(arguments))
     try:

@@ -46,31 +46,39 @@ The gateway needs a px member on its machine: rmb-peer --order cluster/alpha.jso
 
 exit codes:
   {EXIT_OK}  done
-  {EXIT_FAILED}  the gateway refused; `listen`: messages are missing; `status`: something waits for you
+  {EXIT_FAILED}  rejected by the gateway; `listen`: messages are missing; `status`: the cluster or a list is blocked
   {EXIT_USAGE}  wrong usage
-  {EXIT_TIMEOUT}  nobody took the message, and it may be sent again; `status`: no gateway runs
-  {EXIT_NO_NUMBER}  no number in time; the message will still be ordered
+  {EXIT_TIMEOUT}  no gateway dequeued the message, so it is safe to resend; `status`: no gateway runs
+  {EXIT_NO_NUMBER}  no sequence number before the timeout; the message will still be ordered
   {EXIT_NO_STORE}  Redis cannot be used
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer order`."""
-    parser = make_parser(PROG, "The same messages in the same sequence on every gateway of a group.", _EPILOG)
+    parser = make_parser(
+        PROG, "Total-order broadcast: every gateway of a group gets the same messages in the same order.", _EPILOG
+    )
     actions = parser.add_subparsers(dest="action", required=True, metavar="send|listen|status")
-    send = add_action(actions, "send", "put messages into the order, and print their numbers", _EPILOG)
-    listen = add_action(actions, "listen", "take messages from this gateway's list, and print them", _EPILOG)
+    send = add_action(actions, "send", "submit messages and print their sequence numbers", _EPILOG)
+    listen = add_action(actions, "listen", "dequeue messages from this gateway's list, and print them", _EPILOG)
     for action in (send, listen):
-        action.add_argument("group", metavar="GROUP")
+        action.add_argument("group", metavar="GROUP", help="name of the group")
         add_redis_flag(action)
     send.add_argument("text", metavar="TEXT", help="the message; - for each line of standard input")
-    send.add_argument("--timeout", type=_positive, default=30, metavar="SECONDS", help="for a number (default: 30)")
-    listen.add_argument("--count", type=_positive, metavar="N", help="end after so many messages")
-    listen.add_argument("--skip-gaps", action="store_true", help="where messages are missing, say so and go on")
+    send.add_argument(
+        "--timeout",
+        type=_positive,
+        default=30,
+        metavar="SECONDS",
+        help="how long to wait for a sequence number (default: 30)",
+    )
+    listen.add_argument("--count", type=_positive, metavar="N", help="exit after N messages")
+    listen.add_argument("--skip-gaps", action="store_true", help="report missing messages and continue")
     form = listen.add_mutually_exclusive_group()
     form.add_argument("--raw", action="store_true", help="write the bytes of the messages and nothing else")
     form.add_argument("--json", action="store_true", help="one JSON object per message")
-    add_store_flags(add_action(actions, "status", "show whether messages are agreed, and each list", _EPILOG))
+    add_store_flags(add_action(actions, "status", "show the state of the cluster and of each list", _EPILOG))
     return parser
 
 
@@ -92,7 +100,7 @@ def main(argv: list[str]) -> int:
         complain(PROG, redis_unreachable(arguments.redis, error.reason))
         return EXIT_NO_STORE
     except (OrderGap, BadAnswer) as error:
-        complain(PROG, f"{printable(error.text)}; --skip-gaps goes on behind that")
+        complain(PROG, f"{printable(error.text)}; --skip-gaps continues after it")
     except CallError as error:
         complain(PROG, printable(error.text))
     return EXIT_FAILED
@@ -133,7 +141,7 @@ async def _send_lines(order: "Order", lines: list[bytes], first: int, arguments:
             print(outcome)
     sys.stdout.flush()
     if code and arguments.text == "-":
-        complain(PROG, f"nothing behind line {first + len(lines) - 1} was sent")
+        complain(PROG, f"nothing after line {first + len(lines) - 1} was sent")
     return code
 
 
@@ -188,21 +196,24 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
         complain(PROG, "no gateway runs on this Redis")
         return EXIT_TIMEOUT
     if order is None:
-        complain(PROG, "this gateway orders nothing: start it with --order CONFIG.json")
+        complain(PROG, "this gateway has no ordered lists: start it with --order CONFIG.json")
         return EXIT_FAILED
     if arguments.json:
         print_json(order)
     else:
         fields = {
             "px member": order["socket"],
-            "cluster": order["trouble"] or f"agrees; the last number is {order['number']}",
-            "wait for a number": str(order["waiting"]),
+            "cluster": order["trouble"] or f"healthy; the last number is {order['number']}",
+            "uncommitted": str(order["waiting"]),
             "since the start": ", ".join(f"{count} {name}" for name, count in order["counts"].items()),
         }
         print_fields({name: printable(value) for name, value in fields.items()})
         print()
         rows = [
-            [*(str(group[name]) for name in ("name", "number", "behind", "entries")), group["obstacle"] or "has room"]
+            [
+                *(str(group[name]) for name in ("name", "number", "behind", "entries")),
+                group["obstacle"] or "has capacity",
+            ]
             for group in order["groups"]
         ]
         print_table(("group", "at number", "behind", "unread", "list"), rows, numbers={1, 2, 3})
@@ -211,5 +222,5 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 def _positive(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
-        raise argparse.ArgumentTypeError(f"{text[:40]!r}: expected a whole number from 1")
+        raise argparse.ArgumentTypeError(f"{text[:40]!r}: expected a positive integer")
     return int(text)

@@ -18,13 +18,13 @@ examples:
   rmb-peer queues --json | jq -r 'select(.what == "service") | "\\(.entries) \\(.name)"'
   rmb-peer queues --limit 1000 > /dev/null || echo "a queue is long"
 
-service: requests that wait for a service, and since when their senders wait. answers: lists that programs named in
-`ret`; one without a reader stays there. The gateway never trims a list; at 10,000 entries it answers with error 429.
+service: requests queued for a service, aged from when they were sent. answers: reply lists that programs named in
+`ret`; one without a reader is not deleted. The gateway never trims a list; at 10,000 entries it returns error 429.
 
---json: one object per queue: name, what, entries, oldest_s (null where it cannot be told).
+--json: one object per queue: name, what, entries, oldest_s (null if unknown).
 
 exit codes:
-  0  read
+  0  success
   1  a queue holds more than --limit
   2  wrong usage
   {EXIT_NO_STORE}  Redis cannot be used
@@ -33,8 +33,8 @@ exit codes:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer queues`."""
-    parser = make_parser(PROG, "Show what waits in the lists of programs and in the gateway's own.", _EPILOG)
-    parser.add_argument("--limit", metavar="N", type=_whole, help="exit with 1 if a queue holds more")
+    parser = make_parser(PROG, "Show the backlog of the applications' lists and the gateway's own queues.", _EPILOG)
+    parser.add_argument("--limit", metavar="N", type=_count, help="exit with 1 if a queue has more than N entries")
     add_store_flags(parser)
     return parser
 
@@ -59,7 +59,7 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
     return EXIT_FAILED if over else EXIT_OK
 
 
-def _whole(text: str) -> int:
+def _count(text: str) -> int:
     if not (text.isascii() and text.isdigit()) or len(text) > 9:
-        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected a whole number")
+        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected a non-negative integer")
     return int(text)

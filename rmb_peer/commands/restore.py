@@ -14,22 +14,22 @@ examples:
   rmb-peer restore gateway.backup --redis redis://10.0.0.5:6379/1
   rmb-peer restore gateway.backup --data /var/lib/rmb-peer
 
-Start the gateway afterwards, with the same mnemonic. A database that holds something is left as it is.
+Start the gateway afterwards, with the same mnemonic. A database that is not empty is left unchanged.
 
 exit codes:
   0  everything is restored
-  1  it is not; the last line says why
+  1  the restore failed; the last line gives the reason
   2  wrong usage
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer restore`."""
-    parser = make_parser(PROG, "Fill an empty store from a backup of a gateway.", _EPILOG)
-    parser.add_argument("file", metavar="FILE", type=path_type, help="what rmb-peer backup wrote")
+    parser = make_parser(PROG, "Restore a gateway's backup into an empty Redis.", _EPILOG)
+    parser.add_argument("file", metavar="FILE", type=path_type, help="a file written by rmb-peer backup")
     add_redis_flag(parser)
     parser.add_argument(
-        "--data", type=path_type, metavar="DIR", help="the data folder of a gateway with --redis embedded"
+        "--data", type=path_type, metavar="DIR", help="data directory of a gateway with --redis embedded"
     )
     return parser
 

@@ -22,10 +22,10 @@ KEY_BYTES_MAX = 4096
 LEVELS = {"ERROR": 0, "WARN": 0, "INFO": 0, "DEBUG": 1, "TRACE": 2}
 
 _EPILOG = f"""\
-Takes a configuration of rhio as it is. Nodes link directly, which needs `pip install 'rmb-peer[direct]'`. With one more
+Accepts rhio's configuration unchanged. Nodes link directly, which needs `pip install 'rmb-peer[direct]'`. With one more
 key, `relay: wss://HOST`, messages go through a relay instead, and no port has to be open.
-The key file holds 64 hex digits; PRIVATE_KEY may hold them instead. SIGHUP, or a change of the file, makes it take
-other publications and subscriptions.
+The key file holds 64 hex digits; PRIVATE_KEY may hold them instead. SIGHUP, or a change of the file, reloads the
+publications and subscriptions.
 
 examples:
   rhio -c config.yaml -k private-key.txt
@@ -34,8 +34,8 @@ examples:
 
 exit codes:
   {EXIT_OK}  shut down gracefully; with --check-config: the configuration is valid
-  {EXIT_FAILED}  it could not start
-  {EXIT_USAGE}  wrong usage, or settings that cannot be used
+  {EXIT_FAILED}  the bridge could not start
+  {EXIT_USAGE}  wrong usage, or invalid settings
 """
 
 
@@ -43,7 +43,9 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser, with rhio's flags (spec bridge 6)."""
     from rmb_peer import __version__
 
-    parser = make_parser(PROG, "Bridge NATS subjects to other clusters, as rhio's configuration says.", _EPILOG)
+    parser = make_parser(
+        PROG, "Replicate NATS streams and S3 buckets between sites, using rhio's configuration.", _EPILOG
+    )
     add = parser.add_argument
     add(
         "-c",

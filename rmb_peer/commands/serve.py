@@ -41,30 +41,30 @@ examples:
 
 The program is started without a shell, once per request. It gets
   standard input   the payload
-  RMB_SRC          who asks: a twin id, or twin id and session as 7:web; verified by the gateway
+  RMB_SRC          the caller: a twin id, or twin id and session as 7:web; verified by the gateway
   RMB_CMD          the command
   RMB_REF          the request's id
   RMB_TAG          its tag, empty when it has none
-  RMB_SCHEMA       content type of the payload, empty when it says none
+  RMB_SCHEMA       content type of the payload, empty when it has none
 and the environment of serve, without the mnemonic, the ticket, and URLs with a password in variables called RMB_….
 
-Exit code 0: what it wrote to standard output is the answer, declared as application/json when it is JSON (or empty),
-else as application/octet-stream, unless --schema says otherwise. Peers in TypeScript read only JSON answers.
-Other exit codes: the asker gets an error with that code and the end of standard error as text. Errors with codes of
-ours: 400 the entry is no request, 102 its lifetime is over, 413 too much output, 500 the program did not start or was
-ended by a signal, 503 the service was stopped, 504 it took too long. When the program ends, or its time is over,
+Exit code 0: its standard output is the response, declared as application/json when it is JSON (or empty),
+else as application/octet-stream, unless --schema is given. TypeScript peers read only JSON responses.
+Other exit codes: the caller gets an error with that code and the end of standard error as its message. Errors from
+serve itself: 400 malformed request, 102 request expired, 413 too much output, 500 the program did not start or was
+killed by a signal, 503 the service was stopped, 504 timeout. When the program exits or times out,
 everything left in its process group is killed.
 
-Requests are taken with a lease. When this process dies, even by kill -9 or with its machine, what it had not answered
-is tried again --lease seconds later, by any other service of this command or by the next run of this one; a program
-that runs long keeps its lease. After --retries repetitions the asker gets error 502, and the request is kept in the
-stream rmb:dead. A program may therefore run more than once for one request, but only one answer leaves.
+Requests are leased. If this process dies, even by kill -9 or with its machine, each unfinished request
+is retried --lease seconds later, by any other service of this command or by the next run of this one; a program
+that runs long keeps its lease. After --retries retries the caller gets error 502, and the request is kept in the
+stream rmb:dead. A program may therefore run more than once for one request, but only one response is sent.
 
-Ctrl-C or SIGTERM: what runs is finished and answered, then serve ends. A second one kills what runs; those who asked
-get error 503. SIGHUP does nothing.
+Ctrl-C or SIGTERM: running requests are completed, then serve exits. A second signal kills the programs; their callers
+get error 503. SIGHUP is ignored.
 
 exit codes:
-  0  stopped by a signal, everything taken was answered
+  0  stopped by a signal, all dequeued requests were completed
   1  stopped by a second signal, or the Redis URL cannot be used
   2  wrong usage
 limits: {WORKERS_MAX} workers, {OUTPUT_BYTES_MAX} bytes of output
@@ -73,9 +73,9 @@ limits: {WORKERS_MAX} workers, {OUTPUT_BYTES_MAX} bytes of output
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer serve`, which does not cover `-- PROGRAM ARGS`."""
-    parser = make_parser(PROG, "Answer requests by running a program for each of them.", _EPILOG)
+    parser = make_parser(PROG, "Handle requests by running a program for each of them.", _EPILOG)
     parser.usage = f"{PROG} COMMAND [options] -- PROGRAM [ARGS...]"
-    parser.add_argument("command", metavar="COMMAND", type=_command, help="requests for this command are answered")
+    parser.add_argument("command", metavar="COMMAND", type=_command, help="the command to handle")
     parser.add_argument(
         "--workers", metavar="N", type=_workers, default=1, help="programs that run at the same time (default 1)"
     )
@@ -84,36 +84,36 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="SECONDS",
         type=_seconds,
         default=TIMEOUT_S_DEFAULT,
-        help=f"longest run of the program; then it is killed (default {TIMEOUT_S_DEFAULT:g})",
+        help=f"time limit after which the program is killed (default {TIMEOUT_S_DEFAULT:g})",
     )
-    parser.add_argument("--schema", metavar="TYPE", help="content type of every answer")
+    parser.add_argument("--schema", metavar="TYPE", help="content type of every response")
     parser.add_argument(
         "--output-max",
         metavar="BYTES",
         type=_output_bytes,
         default=OUTPUT_BYTES_DEFAULT,
-        help=f"largest answer (default {OUTPUT_BYTES_DEFAULT})",
+        help=f"maximum response size (default {OUTPUT_BYTES_DEFAULT})",
     )
     parser.add_argument(
         "--retries",
         metavar="N",
         type=_retries,
         default=RETRIES_DEFAULT,
-        help=f"repetitions of a request whose worker died (default {RETRIES_DEFAULT})",
+        help=f"retries of a request whose worker died (default {RETRIES_DEFAULT})",
     )
     parser.add_argument(
         "--lease",
         metavar="SECONDS",
         type=_lease,
         default=LEASE_S_DEFAULT,
-        help=f"how long after its last sign of life a worker counts as dead (default {LEASE_S_DEFAULT:g})",
+        help=f"time without a heartbeat after which a worker counts as dead (default {LEASE_S_DEFAULT:g})",
     )
     parser.add_argument(
         "--pass-variable",
         metavar="NAME",
         action="append",
         default=[],
-        help="give the program this variable, although it holds a secret of ours, such as RMB_REDIS with a password",
+        help="pass this variable to the program even if it holds a secret, such as RMB_REDIS with a password",
     )
     add_redis_flag(parser)
     add_log_flags(parser)
@@ -126,13 +126,13 @@ def main(argv: list[str]) -> int:
     split = argv.index("--") if "--" in argv else len(argv)  # by hand: argparse versions differ on "--"
     arguments, program = parser.parse_args(argv[:split]), argv[split + 1 :]
     if not program:
-        parser.error("say which program answers: -- PROGRAM [ARGS...]")
+        parser.error("specify the program to run: -- PROGRAM [ARGS...]")
     reason = obstacle(program[0])
     if shutil.which(program[0]) is None:
         complain(PROG, f"program not found, or not executable: {program[0]}" + (f": {reason}" if reason else ""))
         return EXIT_USAGE
     if reason:  # only warn: it may be fixed later, and some systems can start it anyway
-        complain(PROG, f"{program[0]} can probably not be started: {reason}")
+        complain(PROG, f"{program[0]} probably cannot be started: {reason}")
 
     from rmb_peer.runtime.logs import setup_logging
 
@@ -178,11 +178,11 @@ def _command(text: str) -> str:
 
 
 def _workers(text: str) -> int:
-    return _whole(text, 1, WORKERS_MAX)
+    return _integer(text, 1, WORKERS_MAX)
 
 
 def _retries(text: str) -> int:
-    return _whole(text, 0, RETRIES_MAX)
+    return _integer(text, 0, RETRIES_MAX)
 
 
 def _lease(text: str) -> float:
@@ -193,12 +193,12 @@ def _lease(text: str) -> float:
 
 
 def _output_bytes(text: str) -> int:
-    return _whole(text, 1, OUTPUT_BYTES_MAX)
+    return _integer(text, 1, OUTPUT_BYTES_MAX)
 
 
-def _whole(text: str, least: int, most: int) -> int:
+def _integer(text: str, least: int, most: int) -> int:
     if not (text.isascii() and text.isdigit()) or len(text) > 12 or not least <= int(text) <= most:
-        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected a whole number from {least} to {most}")
+        raise argparse.ArgumentTypeError(f"{text[:20]!r}: expected an integer from {least} to {most}")
     return int(text)
 
 

@@ -26,7 +26,7 @@ _EPILOG = """\
 examples:
   sudo rmb-peer service install --config /etc/rmb/gateway.toml
   sudo rmb-peer service install relay --config /etc/rmb/relay.toml --user rmb
-  rmb-peer service install --config ~/gateway.toml      without root: a service of your own
+  rmb-peer service install --config ~/gateway.toml      without root: a user service
   rmb-peer service show relay --config /etc/rmb/relay.toml
   sudo rmb-peer service remove relay
 
@@ -35,7 +35,7 @@ otherwise, and stays there after remove.
 
 exit codes:
   0  done
-  1  not done; the last line says why
+  1  failure; the last line gives the reason
   2  wrong usage
 """
 
@@ -62,7 +62,9 @@ class CannotServe(Exception):
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer service` and its actions."""
     parser = make_parser(
-        PROG, "Let systemd run a gateway, bridge or relay: at every start, and again when it dies.", _EPILOG
+        PROG,
+        "Run a gateway, bridge or relay as a systemd service that starts at boot and restarts on failure.",
+        _EPILOG,
     )
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
     for name, text in (
@@ -71,11 +73,17 @@ def build_parser() -> argparse.ArgumentParser:
         ("remove", "stop the service and remove its unit"),
     ):
         action = add_action(actions, name, text, _EPILOG)
-        action.add_argument("kind", nargs="?", choices=_KINDS, default="gateway", help="what runs (default gateway)")
-        action.add_argument("--name", help="of the service, for a second one (default rmb-peer, rmb-bridge, rmb-relay)")
+        action.add_argument(
+            "kind", nargs="?", choices=_KINDS, default="gateway", help="the program to run (default gateway)"
+        )
+        action.add_argument("--name", help="service name, to run several (default rmb-peer, rmb-bridge, rmb-relay)")
         if name != "remove":
-            action.add_argument("--config", type=path_type, metavar="FILE", required=True, help="its settings file")
-            action.add_argument("--user", help="who runs it, when root installs it (default: who called sudo)")
+            action.add_argument(
+                "--config", type=path_type, metavar="FILE", required=True, help="the program's configuration file"
+            )
+            action.add_argument(
+                "--user", help="user that runs the service, when root installs it (default: the user of sudo)"
+            )
     return parser
 
 
@@ -111,7 +119,7 @@ def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root:
     """
     runs_as = _account(user) if is_root else None
     if not is_root and user is not None:
-        raise CannotServe("--user is for root, whose services run as somebody else: use sudo, or leave it out")
+        raise CannotServe("--user requires root: use sudo, or leave it out")
     program = Path(sys.executable).with_name(kind.words[0])
     path = config.expanduser().absolute()
     try:
@@ -153,11 +161,11 @@ def _strings(value: object) -> Iterator[str]:
 def _account(user: str | None) -> pwd.struct_passwd:
     name = user or os.environ.get("SUDO_USER", "")
     if not name:
-        raise CannotServe("name who runs the service with --user; useradd --system rmb makes a user for that alone")
+        raise CannotServe("give the service's user with --user; useradd --system rmb creates a dedicated one")
     try:
         return pwd.getpwnam(name)
     except KeyError:
-        raise CannotServe(f"there is no user {name!r}: useradd --system {name} makes one") from None
+        raise CannotServe(f"there is no user {name!r}: useradd --system {name} creates one") from None
 
 
 def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
@@ -181,7 +189,7 @@ def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
         ) from None
     if checked.returncode or UNNAMED in checked.stderr:  # a service has no terminal to prompt for the mnemonic
         reason = checked.stderr.strip().splitlines()[-1:] or [f"exit code {checked.returncode}"]
-        raise CannotServe(f"the settings are not right for a service: {reason[0].rpartition(' check-config: ')[2]}")
+        raise CannotServe(f"the settings are invalid for a service: {reason[0].rpartition(' check-config: ')[2]}")
     return str(checked.stdout)
 
 
@@ -226,11 +234,13 @@ class Manager:
             raise CannotServe(f"{error}; the unit was not installed") from None
         flags = "" if self.is_root else "--user "
         status = self._systemctl("show", "--property=StatusText", "--value", unit.name)
-        print(f"{path}: runs. Look with: systemctl {flags}status {unit.name}; journalctl {flags}-u {unit.name}")
+        print(
+            f"{path}: running. Inspect it with: systemctl {flags}status {unit.name}; journalctl {flags}-u {unit.name}"
+        )
         if status:
             print(f"Status: {status}")
         if not self.is_root:
-            print("It ends when you log out, unless you run: loginctl enable-linger")
+            print("It stops when you log out, unless you run: loginctl enable-linger")
 
     def _write(self, path: Path, text: str) -> None:
         with replacing(path, 0o644) as part:

@@ -23,26 +23,26 @@ examples:
   rmb-peer status --json | jq '.live.relays[] | {{url, connected, rtt_ms}}'
   rmb-peer status > /dev/null || systemctl restart rmb-peer
 
-Facts that change are written by the gateway every five seconds, and when a relay comes or goes. When they are older
-than fifteen they are called stale.
-For "do messages really flow" see /readyz of --http.
+The gateway publishes its state every five seconds, and when a relay connects or disconnects. State that is older
+than fifteen seconds is reported as stale.
+For an end-to-end delivery check, see /readyz of --http.
 
 --json: running, connected, stale, seen_s_ago, identity, live (relays, in_flight, counts, last_error, ...), depths,
 oldest_s, store_problem.
 
 exit codes:
   {EXIT_OK}  running, and connected to a relay
-  {EXIT_NOT_RUNNING}  not running, or silent
+  {EXIT_NOT_RUNNING}  not running, or its state is stale
   2  wrong usage
   {EXIT_NOT_CONNECTED}  running, but no relay is connected
-  {EXIT_STORE_REFUSES}  running, but Redis refuses writes
+  {EXIT_STORE_REFUSES}  running, but Redis rejects writes
   {EXIT_NO_STORE}  Redis cannot be used
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer status`."""
-    parser = make_parser(PROG, "Show how the gateway on this Redis is doing.", _EPILOG)
+    parser = make_parser(PROG, "Show the status of the gateway on this Redis.", _EPILOG)
     add_store_flags(parser)
     return parser
 
@@ -78,7 +78,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         state = f"{running}; it never published a status"
     else:
         stale = "; what follows is stale" if status["stale"] else ""
-        state = f"{running}, heard {span_text(status['seen_s_ago'])} ago{stale}"
+        state = f"{running}, last seen {span_text(status['seen_s_ago'])} ago{stale}"
     last_error = live.get("last_error") or {}
     depths, oldest_s = status["depths"], status["oldest_s"]
     store_problem = status["store_problem"] or live.get("store_trouble")
@@ -100,7 +100,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
             for name, number in depths.items()
         },
         "last error": f"{clock_text(last_error['at_s'])} {last_error['text']}" if "at_s" in last_error else "none",
-        "store": store_problem or "takes writes",
+        "store": store_problem or "accepts writes",
         **({"store lost data": f"{lost} since the start"} if (lost := live.get("store_rollbacks")) else {}),
         **({"wrong clock": str(clock)} if (clock := live.get("clock_problem")) else {}),
     }
@@ -126,7 +126,9 @@ def _workers(workers: Any) -> dict[str, str]:
     if not isinstance(workers, dict):
         return {}
     running, wanted, jobs = (workers.get(name, 0) for name in ("running", "wanted", "jobs"))
-    return {"workers": f"{running} of {wanted} run, {jobs} messages with them, {workers.get('replaced', 0)} replaced"}
+    return {
+        "workers": f"{running} of {wanted} running, {jobs} messages in progress, {workers.get('replaced', 0)} replaced"
+    }
 
 
 def _topics(topics: Any, counts: Any) -> dict[str, str]:
@@ -134,11 +136,11 @@ def _topics(topics: Any, counts: Any) -> dict[str, str]:
     if not (isinstance(topics, list) and topics and isinstance(counts, dict)):
         return {}
     alone = sum(not topic.get("neighbors") for topic in topics)
-    shown = ", ".join(f"{number} {name}" for name, number in counts.items() if number) or "nothing said yet"
+    shown = ", ".join(f"{number} {name}" for name, number in counts.items() if number) or "no messages yet"
     neighbors, direct = ({peer for topic in topics for peer in topic.get(name, ())} for name in ("neighbors", "direct"))
     per_s = sum(topic.get("per_s", 0) for topic in topics)
     now = f"{len(neighbors)} neighbors ({len(direct)} direct), {per_s:.1f} messages a second"
-    return {"topics": f"{len(topics)}{f', {alone} of them without others' if alone else ''}; {now}; {shown}"}
+    return {"topics": f"{len(topics)}{f', {alone} of them without neighbors' if alone else ''}; {now}; {shown}"}
 
 
 def _order(order: Any) -> dict[str, str]:
@@ -147,7 +149,7 @@ def _order(order: Any) -> dict[str, str]:
         return {}
     state = order.get("trouble") or f"at number {order.get('number')}"
     held = (f"{group['name']}: {group['obstacle']}" for group in order.get("groups", ()) if group["obstacle"])
-    return {"ordered lists": "; ".join([state, f"{order.get('waiting')} wait for a number", *held])}
+    return {"ordered lists": "; ".join([state, f"{order.get('waiting')} uncommitted", *held])}
 
 
 def _refused(refused: Any) -> dict[str, str]:

@@ -48,12 +48,12 @@ examples:
   rmb-peer topic ticket payroll --peer 7 --out topic-tickets
 
 Gateways find each other through the registry that their relay hosts. In large networks, and on tfchain, name one twin
-that takes part with --peer.
+on the topic with --peer.
 
 exit codes:
   {EXIT_OK}  done
-  {EXIT_FAILED}  the gateway refused, or Redis cannot be used; `say -`: a line was skipped or not confirmed;
-     `peers`: nobody else takes part
+  {EXIT_FAILED}  rejected by the gateway, or Redis cannot be used; `say -`: a line was skipped or not acknowledged;
+     `peers`: there are no neighbors
   {EXIT_USAGE}  wrong usage
   {EXIT_NO_GATEWAY}  no gateway runs on this Redis; `say` has published nothing
 """
@@ -61,30 +61,38 @@ exit codes:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer topic`."""
-    parser = make_parser(PROG, "One message to everybody who listens.", _EPILOG)
+    parser = make_parser(PROG, "Publish/subscribe: each message is delivered to all subscribers of its topic.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="listen|say|join|ticket|peers")
-    listen = add_action(actions, "listen", "print what is said", _EPILOG)
-    listen.add_argument("topic", metavar="TOPIC")
-    listen.add_argument("--last", type=int, default=0, metavar="N", help="so many earlier messages first, up to 256")
-    listen.add_argument("--from", type=_twins, default=(), dest="authors", metavar="TWINS", help="only these authors")
-    listen.add_argument("--count", type=int, metavar="N", help="end after so many messages")
+    listen = add_action(actions, "listen", "subscribe to a topic and print its messages", _EPILOG)
+    listen.add_argument("topic", metavar="TOPIC", help="name of the topic")
+    listen.add_argument("--last", type=int, default=0, metavar="N", help="first replay the last N messages, up to 256")
+    listen.add_argument(
+        "--from", type=_twins, default=(), dest="authors", metavar="TWINS", help="only these publishers"
+    )
+    listen.add_argument("--count", type=int, metavar="N", help="exit after N messages")
     form = listen.add_mutually_exclusive_group()
     form.add_argument("--raw", action="store_true", help="write the bytes of the messages and nothing else")
     form.add_argument("--json", action="store_true", help="one JSON object per message")
-    say = add_action(actions, "say", "say something", _EPILOG)
-    say.add_argument("topic", metavar="TOPIC")
-    say.add_argument("text", metavar="TEXT", help="what to say; - for each line of standard input")
+    say = add_action(actions, "say", "publish a message", _EPILOG)
+    say.add_argument("topic", metavar="TOPIC", help="name of the topic")
+    say.add_argument("text", metavar="TEXT", help="the message; - for each line of standard input")
     for action in (listen, say):
-        action.add_argument("--peer", type=_twins, default=(), metavar="TWINS", help="twins that take part")
+        action.add_argument(
+            "--peer", type=_twins, default=(), metavar="TWINS", help="twins on the topic to bootstrap from"
+        )
         add_redis_flag(action)
-    joining = add_action(actions, "join", "carry a topic of iroh-gossip to gateways and back", _EPILOG)
+    joining = add_action(actions, "join", "bridge an iroh-gossip topic and a gateway topic in both directions", _EPILOG)
     add_join(joining)
-    ticket = add_action(actions, "ticket", "make a ticket that closes a topic, for --topic-ticket-file", _EPILOG)
-    ticket.add_argument("topic", metavar="TOPIC")
-    ticket.add_argument("--peer", type=_twins, default=(), metavar="TWINS", help="twins that its holders ask first")
+    ticket = add_action(
+        actions, "ticket", "create a ticket that makes a topic private, for --topic-ticket-file", _EPILOG
+    )
+    ticket.add_argument("topic", metavar="TOPIC", help="name of the topic")
+    ticket.add_argument(
+        "--peer", type=_twins, default=(), metavar="TWINS", help="bootstrap twins to include in the ticket"
+    )
     ticket.add_argument("--out", type=path_type, metavar="FILE", help="add it to this file instead of printing it")
-    peers = add_action(actions, "peers", "show topics of this gateway, and its neighbors there", _EPILOG)
-    peers.add_argument("topic", metavar="TOPIC", nargs="?", help="only this one")
+    peers = add_action(actions, "peers", "show this gateway's topics and its neighbors in each", _EPILOG)
+    peers.add_argument("topic", metavar="TOPIC", nargs="?", help="only this topic")
     add_store_flags(peers)
     return parser
 
@@ -100,7 +108,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.sdk.errors import CallError, NotTaken, StoreUnavailable
 
     try:
-        return asyncio.run({"listen": _listen, "say": _say, "join": join}[arguments.action](arguments))
+        return asyncio.run({"listen": _listen, "say": _publish, "join": join}[arguments.action](arguments))
     except CannotListen as error:
         complain(PROG, printable(str(error)))
         return EXIT_USAGE
@@ -166,21 +174,21 @@ def _time_of_day(unix_s: float) -> str:
         return "??:??:??"
 
 
-async def _say(arguments: argparse.Namespace) -> int:
+async def _publish(arguments: argparse.Namespace) -> int:
     from rmb_peer.sdk.client import Client
 
     client = Client(arguments.redis)
     topic = client.topic(arguments.topic, via=arguments.peer)
     try:
         if arguments.text == "-":
-            return await _say_lines(topic)
+            return await _publish_lines(topic)
         await topic.say(os.fsencode(arguments.text))
     finally:
         await topic.close()
     return EXIT_OK
 
 
-async def _say_lines(topic: "Topic") -> int:
+async def _publish_lines(topic: "Topic") -> int:
     """Publish each line of standard input and return the exit code.
 
     Once a gateway has acknowledged a line, later outages are waited out instead of raising.
@@ -255,7 +263,7 @@ def _ticket(arguments: argparse.Namespace) -> int:
     except OSError as error:
         complain(PROG, f"cannot write {arguments.out or 'the ticket'}: {error.strerror}")
         return EXIT_FAILED
-    print(f"copy {arguments.out} to each member, and name it to the gateway with --topic-ticket-file", file=sys.stderr)
+    print(f"copy {arguments.out} to each member, and pass it to the gateway with --topic-ticket-file", file=sys.stderr)
     return EXIT_OK
 
 
@@ -281,7 +289,7 @@ def _peers(store: "StoreReader", arguments: argparse.Namespace) -> int:
         )
         print_table(heads, rows, numbers={2, 3, 4, 5, 6, 7})
     if not status["running"]:
-        complain(PROG, "the gateway does not run")
+        complain(PROG, "the gateway is not running")
         return EXIT_NO_GATEWAY
     return EXIT_OK if any(topic["neighbors"] for topic in topics) else EXIT_FAILED
 

@@ -33,11 +33,11 @@ RETRY_S = 1.0
 
 def add_join(parser: argparse.ArgumentParser) -> None:
     """Add the flags of `topic join`."""
-    parser.add_argument("topic", metavar="TOPIC", nargs="?", help="its name among gateways (default: its 64 digits)")
+    parser.add_argument("topic", metavar="TOPIC", nargs="?", help="name of the gateway topic (default: the iroh id)")
     which = parser.add_mutually_exclusive_group(required=True)
-    which.add_argument("--iroh", type=key, metavar="ID", help="the topic: 64 hexadecimal digits")
+    which.add_argument("--iroh", type=key, metavar="ID", help="id of the iroh topic: 64 hexadecimal digits")
     which.add_argument(
-        "--ticket", help="topic and nodes in one word, as a node prints it; - reads it from standard input"
+        "--ticket", help="ticket with topic id and nodes, as a node prints it; - reads it from standard input"
     )
     parser.add_argument(
         "--peer",
@@ -45,17 +45,18 @@ def add_join(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="ID[@HOST:PORT]",
-        help="a node that takes part; repeat. Without any, others have to join you",
+        help="bootstrap node; repeatable. Without one, other nodes must connect to this one",
     )
     parser.add_argument("--direct-listen", default=":0", metavar="[IP]:PORT", help="UDP port (default: any)")
+    parser.add_argument("--iroh-relay", action="append", default=[], metavar="URL", help="a self-hosted iroh relay")
     parser.add_argument(
-        "--iroh-relay", action="append", default=[], metavar="URL", help="relay of the iroh project that you host"
+        "--key-file",
+        type=path_type,
+        metavar="FILE",
+        help="file that keeps this node's id across restarts; created if missing",
     )
     parser.add_argument(
-        "--key-file", type=path_type, metavar="FILE", help="keeps this node's id over restarts; made if it is not there"
-    )
-    parser.add_argument(
-        "--alpn", type=alpn, default="/iroh-gossip/1", help="if the swarm has a protocol name of its own"
+        "--alpn", type=alpn, default="/iroh-gossip/1", help="ALPN protocol name, if the swarm uses a custom one"
     )
     add_redis_flag(parser)
 
@@ -77,7 +78,7 @@ def node(text: str) -> tuple[bytes, tuple[str, ...]]:
     try:
         return key(identity), (address_text(*parse_address(address)),) if address else ()
     except ValueError:
-        raise argparse.ArgumentTypeError(f"{address[:80]!r}: expected HOST:PORT behind the @") from None
+        raise argparse.ArgumentTypeError(f"{address[:80]!r}: expected HOST:PORT after the @") from None
 
 
 def alpn(text: str) -> bytes:
@@ -109,14 +110,14 @@ async def join(arguments: argparse.Namespace) -> int:
         carrying = tasks.create_task(carry(topic, iroh))
         with suppress(NotImplementedError):  # Windows
             asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, carrying.cancel)
-        iroh.changed = lambda peer: _tell(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
+        iroh.changed = lambda peer: _report(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
         at = " ".join(f"{iroh.address.key.hex()}@{address}" for address in iroh.address.addresses)
-        _tell(f"topic {name!r} joins {identity.hex()}; others can join {at}, or by this ticket:")
+        _report(f"topic {name!r} joins {identity.hex()}; others can join {at}, or by this ticket:")
         print(iroh.ticket, flush=True)
     return EXIT_OK
 
 
-def _tell(text: str) -> None:
+def _report(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
@@ -184,18 +185,18 @@ async def carry(topic: "Topic", iroh: "IrohTopic") -> None:
 
     async def inwards() -> None:
         while True:
-            said = [Payload(data, FROM_IROH) for data in await iroh.take()]
+            batch = [Payload(data, FROM_IROH) for data in await iroh.take()]
             if iroh.missed:
                 complain(PROG, f"{iroh.missed} messages of iroh-gossip are lost: the gateway did not keep up")
                 iroh.missed = 0
-            while said:
+            while batch:
                 try:
-                    await topic.say_all(said, on_wait=lambda reason: complain(PROG, printable(reason)))
+                    await topic.say_all(batch, on_wait=lambda reason: complain(PROG, printable(reason)))
                 except RmbSdkError as error:
                     complain(PROG, f"trying again: {printable(str(error))}")
                     await asyncio.sleep(RETRY_S)
                     continue
-                said = []
+                batch = []
 
     async def outwards() -> None:
         async for message in topic:

@@ -17,10 +17,10 @@ examples:
   rmb-peer twin update --substrate wss://tfchain.dev.grid.tf --mnemonic-file me.mnemonic
   rmb-peer twin list --substrate wss://tfchain.dev.grid.tf --relay relay.dev.grid.tf --json
 
-A gateway remembers the account of each twin, as ssh remembers hosts, and refuses another one until you accept it.
+A gateway pins the account of each twin, as ssh pins host keys, and rejects a changed one until you accept it.
 `show` prints a fingerprint of the account: compare it with what its owner sees in `rmb-peer keys show`.
 
-Writing to tfchain costs a fee of about 0.001 TFT, whether it succeeds or not. An equal record is not written.
+Writing to tfchain costs a fee of about 0.001 TFT, whether it succeeds or not. An unchanged record is not written.
 
 --json: one object: id, account (SS58), account_hex, relays (list), public_key (hex; null when the twin receives plain
 payloads), version; or null when there is no such twin. `list`: one such object per line.
@@ -28,10 +28,10 @@ payloads), version; or null when there is no such twin. `list`: one such object 
 
 exit codes:
   0  found, or done
-  1  there is no such twin, or the registry refused
+  1  there is no such twin, or the registry rejected the request
   2  wrong usage
-  3  the registry does not answer
-  5  accept: Redis or the folder cannot be used
+  3  the registry does not respond
+  5  accept: Redis or the data directory cannot be used
 """
 
 
@@ -39,15 +39,15 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer twin`."""
     from rmb_peer.commands import twin_accept, twin_create, twin_list, twin_show, twin_update
 
-    parser = make_parser(PROG, "Look up, make, change and list twins.", _EPILOG)
+    parser = make_parser(PROG, "Show, create, update and list twins.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="show|accept|create|update|list")
     show = add_action(actions, "show", "show the record of a twin", _EPILOG)
     twin_show.add_show(show)
     show.set_defaults(act=twin_show.show)
-    accepting = add_action(actions, "accept", "believe that a twin has another account than before", _EPILOG)
+    accepting = add_action(actions, "accept", "trust a twin's changed account in place of the pinned one", _EPILOG)
     twin_accept.add_accept(accepting)
     accepting.set_defaults(act=twin_accept.accept)
-    create = add_action(actions, "create", "make a twin for an account", _EPILOG)
+    create = add_action(actions, "create", "create a twin for an account", _EPILOG)
     twin_create.add_create(create)
     create.set_defaults(act=twin_create.create)
     update = add_action(actions, "update", "change the record of a twin", _EPILOG)

@@ -31,7 +31,9 @@ def add_accept(parser: argparse.ArgumentParser) -> None:
         help="delete all pinned keys after the registry was recreated; then restart the gateway",
     )
     add_redis_flag(parser)
-    parser.add_argument("--data", metavar="FOLDER", type=Path, help="for a bridge or client without Redis: its folder")
+    parser.add_argument(
+        "--data", metavar="FOLDER", type=Path, help="data directory of a bridge or client without Redis"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
 
 
@@ -54,13 +56,13 @@ async def _accept(arguments: argparse.Namespace) -> int:
     from rmb_peer.registry.known_twins import FILE, open_known_twins
 
     if arguments.data is not None and not (arguments.data / FILE).exists():
-        raise OSError(f"there is no {FILE} in {arguments.data}: name the folder `data` of the bridge")
+        raise OSError(f"there is no {FILE} in {arguments.data}: give the bridge's `data` directory")
     async with open_known_twins(arguments.data or arguments.redis) as known:
         if arguments.all:
             return await _forget(known, arguments.json)
         changes = await known.accept(arguments.id)
     if not changes:
-        complain(PROG, f"no change of twin {arguments.id} waits to be accepted")
+        complain(PROG, f"twin {arguments.id} has no pending change to accept")
         return EXIT_FAILED
     for change in changes:
         _print(arguments.id, change, arguments.json)

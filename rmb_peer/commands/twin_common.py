@@ -37,7 +37,7 @@ def add_registry_flags(parser: argparse.ArgumentParser) -> None:
     which.add_argument(
         "--registry",
         metavar="URL",
-        help=f"https://HOST or file:PATH; also the variable {REGISTRY_VARIABLE} (default: what the relay offers)",
+        help=f"https://HOST or file:PATH; also the variable {REGISTRY_VARIABLE} (default: the relay's registry)",
     )
     which.add_argument(
         "-s",
@@ -53,13 +53,13 @@ def add_identity_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags for the caller's identity: secret, key type and relay ticket."""
     add_secret_flags(parser)
     parser.add_argument(
-        "-k", "--key-type", type=str.lower, choices=KEY_TYPES, default=KEY_TYPES[0], help="(default sr25519)"
+        "-k", "--key-type", type=str.lower, choices=KEY_TYPES, default=KEY_TYPES[0], help="key type (default sr25519)"
     )
     parser.add_argument(
         "--relay-ticket-file",
         type=path_type,
         metavar="FILE",
-        help="ticket for a relay that asks for one (or in RMB_RELAY_TICKET)",
+        help="ticket for a relay that requires one (or in RMB_RELAY_TICKET)",
     )
 
 
@@ -68,7 +68,7 @@ def add_write_flags(parser: argparse.ArgumentParser, relay_help: str) -> None:
     add_registry_flags(parser)
     parser.add_argument("--relay", action=Several, type=list_type(relay_url), metavar="URL", help=relay_help)
     add_identity_flags(parser)
-    parser.add_argument("--plain", action="store_true", help="publish no encryption key: receive plain payloads")
+    parser.add_argument("--plain", action="store_true", help="publish no encryption key: receive unencrypted payloads")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
 
 
@@ -134,7 +134,7 @@ def relay_names(registry: "Registry", relays: list[str]) -> frozenset[str]:
 def twin_id(text: str) -> int:
     """Parse a twin id, for argparse."""
     if not (text.isascii() and text.isdigit()) or len(text) > 10 or not 1 <= int(text) <= _TWIN_ID_MAX:
-        raise argparse.ArgumentTypeError(f"{text[:20]!r} is no twin id: expected a number from 1 to {_TWIN_ID_MAX}")
+        raise argparse.ArgumentTypeError(f"invalid twin id {text[:20]!r}: expected a number from 1 to {_TWIN_ID_MAX}")
     return int(text)
 
 
@@ -180,7 +180,7 @@ def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PR
     except RegistryUnavailable as error:
         reason = printable(error.detail)
         hint = "Name another with --registry, --substrate or --relay"
-        complain(prog, f"the registry does not answer: {reason.rstrip('.')}. {hint}")
+        complain(prog, f"the registry does not respond: {reason.rstrip('.')}. {hint}")
         return EXIT_TIMEOUT
     finally:
         log.setLevel(level)

@@ -22,8 +22,8 @@ def add_create(parser: argparse.ArgumentParser) -> None:
         "--accept-terms",
         nargs=2,
         metavar=("LINK", "HASH"),
-        help="tfchain: accept the network's terms and conditions, which you have read there; HASH of the document, "
-        "such as md5sum prints it",
+        help="tfchain: accept the network's terms and conditions, read at LINK; HASH is the document's hash, "
+        "as md5sum prints it",
     )
 
 

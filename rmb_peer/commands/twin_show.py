@@ -45,13 +45,13 @@ def add_show(show: argparse.ArgumentParser) -> None:
         metavar="URL",
         type=flag_type(relay_url),
         default=default_relays()[0],
-        help=f"relay to ask for its registry; also the variable {RELAY_VARIABLE} (default %(default)s)",
+        help=f"relay whose registry to use; also the variable {RELAY_VARIABLE} (default %(default)s)",
     )
     show.add_argument(
         "-r",
         "--redis",
         metavar="URL",
-        help="compare with what the gateway on this Redis remembers of the twin; also the variable RMB_REDIS",
+        help="compare with the key pinned by the gateway on this Redis; also the variable RMB_REDIS",
     )
     add_identity_flags(show)
     show.add_argument("--json", action="store_true", help="print one JSON object")
@@ -87,7 +87,7 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
                 return await registry.get(arguments.id)
             return await registry.get_by_account(arguments.account)
     except TimeoutError:
-        raise RegistryUnavailable(f"no answer within {LOOK_UP_S_MAX:g} s") from None
+        raise RegistryUnavailable(f"no response within {LOOK_UP_S_MAX:g} s") from None
     finally:
         await registry.close()
 
@@ -105,7 +105,7 @@ async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterato
     try:
         redis = open_redis(redis_url)
     except ValueError:  # such as `embedded`, which only the gateway understands
-        complain(PROG, "not compared with what the gateway remembers: give its Redis with --redis URL")
+        complain(PROG, "not compared with the gateway's pinned keys: give its Redis with --redis URL")
         yield
         return
     try:
@@ -115,7 +115,7 @@ async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterato
         except AWAY as error:
             reason = printable(reason_of(error)).rstrip(".")
             complain(
-                PROG, f"not compared with what the gateway remembers: no Redis at {public_url(redis_url)} ({reason})"
+                PROG, f"not compared with the gateway's pinned keys: no Redis at {public_url(redis_url)} ({reason})"
             )
         yield
     finally:

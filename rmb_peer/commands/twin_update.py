@@ -32,7 +32,7 @@ async def _update(arguments: argparse.Namespace) -> int:
     try:
         known = await registry.get_by_account(identity.account)
         if known is None:
-            raise RegistryRefused("this account has no twin: make one with `rmb-peer twin create`")
+            raise RegistryRefused("this account has no twin: create one with `rmb-peer twin create`")
         if known.account != identity.account:
             raise RegistryRefused(f"this is a working key of twin {known.id}: only its root can change the record")
         names = relay_names(registry, arguments.relay) if arguments.relay else known.relays

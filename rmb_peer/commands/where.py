@@ -33,19 +33,19 @@ examples:
   ssh other-side rmb-peer where 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11     the other half: received, in service, answered
 
 UID is the message's id, the same on both sides: what a service sees as `ref`, and what both gateways log. REF is the
-`ref` that the asking program chose; only its own gateway knows it, and several messages may have it.
+`ref` that the caller chose; only its own gateway knows it, and several messages may have it.
 
-Steps come from the journal (a day and 32 MiB by default) and from what survives everything: outbox, requests that wait,
+Steps come from the journal (a day and 32 MiB by default) and from durable state: the outbox, pending requests and
 dead letters. The last quarter of a second before a crash may be missing from the journal.
 
 --json: one object per message: uid, verdict, summary, steps (at_s, code, text, details, source, tone).
 
 exit codes (of the newest message):
   {EXIT_ANSWERED}  answered
-  {EXIT_ENDED_BADLY}  ended without an answer: refused, expired, an error
+  {EXIT_ENDED_BADLY}  failed: rejected, expired, or an error
   2  wrong usage
   {EXIT_UNDER_WAY}  still in flight
-  {EXIT_UNKNOWN}  nothing is known of it here
+  {EXIT_UNKNOWN}  the message is unknown to this gateway
   {EXIT_NO_STORE}  Redis cannot be used
 """
 
@@ -60,7 +60,7 @@ _STYLES = {"good": "green", "bad": "red", "": ""}
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer where`."""
-    parser = make_parser(PROG, "Show where a message is, or how it ended.", _EPILOG)
+    parser = make_parser(PROG, "Trace a message and show its state or outcome.", _EPILOG)
     parser.add_argument("name", metavar="UID|REF", help="a message's id, or the reference its sender gave it")
     add_store_flags(parser)
     return parser
@@ -78,7 +78,7 @@ def _where(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
     uids = uids_of(store, arguments.name)
     if not uids:
-        complain(PROG, f"nothing is known of {printable(arguments.name)!r} here; ask on the side that sent it")
+        complain(PROG, f"this gateway has no record of {printable(arguments.name)!r}; try the sender's gateway")
         return EXIT_UNKNOWN
     found = [timeline(trace, store.now_s()) for trace in traces_of(store, uids[:SHOWN_MAX])]
     if arguments.json:

@@ -146,7 +146,7 @@ def test_damage_is_told_exactly(content: Path, root: str, capsys: pytest.Capture
     said = capsys.readouterr()
     assert said.out == ""
     report = f"hash mismatch at leaf (chunk 160), which covers bytes {begin} to {end}"
-    assert said.err == f"rmb-peer bao: {content}: bytes {begin} to {end} are not proven: {report}\n"
+    assert said.err == f"rmb-peer bao: {content}: bytes {begin} to {end} failed verification: {report}\n"
     assert bao("verify", content, outboard, "--root", root, "--ranges") == 1
     said = capsys.readouterr()
     assert said.out.splitlines() == [f"0-{begin} good", f"{begin}-{end} bad   {report}", f"{end}-{SIZE} good"]
@@ -174,7 +174,7 @@ def test_wrong_sizes(content: Path, root: str, capsys: pytest.CaptureFixture[str
     content.write_bytes(data + b"more")
     assert bao("verify", content, outboard, "--root", root) == 1
     assert bao("verify", content, outboard, "--root", root, "--size", SIZE) == 1
-    assert "4 bytes more than the 3000001 that are proven" in capsys.readouterr().err
+    assert "4 bytes more than the 3000001 that are verified" in capsys.readouterr().err
     assert bao("repair", content, outboard, "--root", root, "--size", SIZE) == 0
     assert content.read_bytes() == data
 
@@ -195,7 +195,7 @@ def test_a_copy_that_was_cut_off(
     least = SIZE // GROUP * GROUP
     if have <= least and have > 5000:
         assert "the file is too short, perhaps a copy that was cut off: it has" in said
-        assert f"its outboard is for {least + 1} to {least + GROUP}; say the right size with --size" in said
+        assert f"its outboard is for {least + 1} to {least + GROUP}; give the right size with --size" in said
         assert shown["good_ranges"] == [[0, have // GROUP * GROUP]]
     assert bao("repair", content, outboard, "--root", root, *flags) == 1
     assert content.read_bytes() == data[:have]
@@ -301,9 +301,9 @@ def test_a_bad_slice_changes_nothing_wrongly(content: Path, root: str, tmp_path:
     [
         ((), "required"),
         (("encode",), "required"),
-        (("encode", "-"), "say with -o"),
+        (("encode", "-"), "with -o"),
         (("encode", "-", "--combined", "-o", "x"), "needs a file"),
-        (("encode", "{content}", "--combined"), "say with -o"),
+        (("encode", "{content}", "--combined"), "with -o"),
         (("encode", "{content}", "--combined", "-o", "x", "--order", "post"), "always"),
         (("encode", "{content}", "-o", "{content}"), "would replace the input"),
         (("decode", "{content}", "-o", "{content}", "--root", "{root}"), "would replace the input"),
@@ -312,11 +312,11 @@ def test_a_bad_slice_changes_nothing_wrongly(content: Path, root: str, tmp_path:
         (("encode", "{content}", "--engine", "gpu"), "invalid choice"),
         (("verify", "{content}", "{content}.bao4"), "--root"),
         (("verify", "{content}", "{content}.bao4", "--root", "12"), "64 hex digits"),
-        (("verify", "{content}", "{content}.bao4", "--root", "{root}", "--chunk-log", "5"), "say --chunk-log 4"),
+        (("verify", "{content}", "{content}.bao4", "--root", "{root}", "--chunk-log", "5"), "--chunk-log 4"),
         (("decode", "x", "--root", "{root}", "--chunks", "5-3"), "ends before it begins"),
-        (("decode", "x", "--root", "{root}", "--chunks", "a"), "no range of chunks"),
+        (("decode", "x", "--root", "{root}", "--chunks", "a"), "expected a chunk range"),
         (("decode", "x", "--root", "{root}", "--start", "-1"), "--start"),
-        (("decode", "x", "--root", "{root}", "--chunks", "1", "--start", "1"), "not by both"),
+        (("decode", "x", "--root", "{root}", "--chunks", "1", "--start", "1"), "not both"),
         (("repair", "a", "b", "--root", "{root}", "--from", "c", "--plan"), "not allowed with"),
     ],
 )
@@ -413,7 +413,7 @@ async def test_a_terminal_gets_no_bytes(content: Path, root: str) -> None:
         os.close(leader)
         os.close(follower)
     assert process.returncode == 2
-    assert b"this would write bytes to a terminal" in err
+    assert b"binary data to a terminal" in err
 
 
 def test_help_names_every_action() -> None:

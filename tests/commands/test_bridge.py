@@ -30,8 +30,8 @@ def test_flags_win_over_the_file(config, capsys):
     for words in ([], ["--direct-listen", "here:"], ["--direct-listen", ":0", "--iroh-relay", "x"]):
         assert bridge.main(["--config", config, *words]) == 2
     first, second, third = capsys.readouterr().err.splitlines()
-    assert "bridge.direct-listen: 'nowhere:' is no address" in first
-    assert "bridge.direct-listen: 'here:' is no address" in second
+    assert "bridge.direct-listen: invalid address 'nowhere:'" in first
+    assert "bridge.direct-listen: invalid address 'here:'" in second
     assert "bridge.iroh-relay: expected the URL of an iroh relay" in third
 
 
@@ -85,4 +85,4 @@ def test_the_status_says_how_far_buckets_are(capsys):
 def test_sync_needs_a_bucket(config, tmp_path, capsys):
     (tmp_path / "gateway.toml").write_text(f"redis = 'embedded'\ndata = '{tmp_path}'\nmnemonic = 'x'\n")
     assert bridge.main(["sync", "--config", config, "-m", "0x" + "12" * 32]) == 2
-    assert "no bucket is wanted: name one" in capsys.readouterr().err
+    assert "no bucket is subscribed" in capsys.readouterr().err

@@ -191,7 +191,7 @@ async def test_a_timeout_leaves_nothing_behind(
     async with scripted_gateway(redis, only_seven):
         ended = await call("7,8,9", "x", "hi", "--timeout", "0.4", "-r", redis_url)
     assert (ended.code, ended.out) == (3, b"7\thi\n")
-    assert ended.err == "rmb-peer call: 2 of 3 answers missing within 0.4 s\n"
+    assert ended.err == "rmb-peer call: 2 of 3 responses missing within 0.4 s\n"
     (tombstone,) = await redis.keys("*")
     assert await redis.type(tombstone) == b"string"  # so that a late answer cannot make a list for nobody
     assert 0 < await redis.ttl(tombstone) <= 601
@@ -201,7 +201,7 @@ async def test_a_request_that_nobody_takes_is_taken_back(redis_url: str, redis: 
     """Without a gateway: exit code 3, a text that says so, and the request does not wait for a later gateway."""
     ended = await call("7", "x", "--timeout", "0.2", "-r", redis_url)
     assert ended.code == 3
-    assert "nobody took the request from msgbus.system.local; is a gateway running on this Redis?" in ended.err
+    assert "never dequeued from msgbus.system.local; is a gateway running on this Redis?" in ended.err
     await _nothing_left(redis)
 
 
@@ -254,10 +254,10 @@ async def test_an_unreachable_redis_is_named_without_its_password() -> None:
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (["0", "x"], "'0' is no twin id"),
-        (["7,", "x"], "'' is no twin id"),
-        (["4294967296", "x"], "is no twin id"),
-        (["7:web", "x"], "is no twin id"),
+        (["0", "x"], "invalid twin id '0'"),
+        (["7,", "x"], "invalid twin id ''"),
+        (["4294967296", "x"], "invalid twin id"),
+        (["7:web", "x"], "invalid twin id"),
         ([",".join(map(str, range(1, 1002))), "x"], "1001 destinations"),
         (["7", "system.local"], "names a queue of the gateway itself"),
         (["7", "x", "--timeout", "0"], "expected seconds"),

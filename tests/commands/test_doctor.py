@@ -48,9 +48,9 @@ async def test_what_is_away(net: Network) -> None:
     ended = await run_here(doctor.main, *settings, "--to", str(b.twin), "--to", "999", env=env)
     found = results(ended)
     assert ended.code == 1
-    assert found["gateway"] == ("warning", "none runs on this store")
+    assert found["gateway"] == ("warning", "none runs on this Redis")
     assert found["message"][0] == found[f"twin {b.twin}"][0] == "ok"
-    assert found["twin 999"] == ("wrong", "the registry does not know it")
+    assert found["twin 999"] == ("wrong", "not in the registry")
 
 
 async def test_settings_that_lead_nowhere(net: Network) -> None:

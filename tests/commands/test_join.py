@@ -74,7 +74,7 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
         assert refused.code == 1 and "this ticket is not known to the relay" in refused.err
         other = Invitation(read_invitation(text).relay, bytes(32)).text()
         refused = await run_here(join.main, other, "--folder", str(tmp_path / "other"))
-        assert refused.code == 1 and "shows another key" in refused.err and not (tmp_path / "other").exists()
+        assert refused.code == 1 and "has another key" in refused.err and not (tmp_path / "other").exists()
     finally:
         await relay.end()
 
@@ -100,7 +100,7 @@ async def test_mistakes(tmp_path: Path) -> None:
     ended = await run_here(join.main, "hello", *folder)
     assert ended.code == 2 and "this is no invitation" in ended.err
     ended = await run_here(join.main, Invitation("ws://127.0.0.1:1", bytes(32)).text(), *folder)
-    assert ended.code == 3 and "the relay does not answer" in ended.err
+    assert ended.code == 3 and "the relay does not respond" in ended.err
     assert not (tmp_path / "x").exists()
 
 

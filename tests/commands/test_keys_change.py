@@ -54,7 +54,7 @@ async def test_mistakes_change_nothing(keys):
         (["rotate", "--out", "x", "--mnemonic-file", "worker"], 1, "give the mnemonic of its root"),
         (["rotate", "--out", "x", "-k", "ed25519"], 1, "check --key-type"),
         (["revoke"], 2, "or give --all; twin 1 has 5"),
-        (["revoke", "11" * 32], 2, "is no working key"),
+        (["revoke", "11" * 32], 2, "is not a working key"),
         (["revoke", ROOT.account.hex()], 2, "keys root"),
     ]:
         result = await keys(*words)

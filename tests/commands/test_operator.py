@@ -95,7 +95,7 @@ async def test_status_says_whether_it_runs(net: Network) -> None:
     a, _ = net.sites
     redis = ("--redis", a.store.url)
     ended = await until_code(0, "status", *redis)
-    for text in (b"running, heard", b"connected", b"rmb.2", b"takes writes", b"bao engine"):
+    for text in (b"running, last seen", b"connected", b"rmb.2", b"accepts writes", b"bao engine"):
         assert text in ended.out
     await a.push(a.twin, cmd="rmb.version")
     await a.pop()
@@ -112,7 +112,7 @@ async def test_status_says_whether_it_runs(net: Network) -> None:
     assert objects(gone)[0]["live"]["relays"][0]["last_error"]["text"]
     await a.gateway.kill()
     killed = await until_code(1, "status", *redis)
-    assert b"not running, heard" in killed.out
+    assert b"not running, last seen" in killed.out
     assert str(a.twin).encode() in killed.out
 
 
@@ -127,7 +127,7 @@ async def test_an_orderly_stop_is_seen_at_once(net: Network) -> None:
 
 @pytest.mark.slow
 async def test_the_port_for_metrics_and_health(tmp_path: Path) -> None:
-    """Ready means that a message went to the relay and back and the store takes writes; alive is alive."""
+    """Ready means that a message went to the relay and back and the store accepts writes; alive is alive."""
     async with network(tmp_path, (*ED25519, "--http", "127.0.0.1:0")) as net, aiohttp.ClientSession() as http:
         (a,) = net.sites
         address = (await a.gateway.event("http listening"))["address"]

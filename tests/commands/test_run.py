@@ -145,7 +145,7 @@ async def test_signals_stop_it_in_order(relay: RelayProgram, tmp_path: Path, num
         await gateway.connected()
         assert secret not in Path(f"/proc/{gateway.pid}/cmdline").read_text()
         os.kill(gateway.pid, signal.SIGHUP)
-        await gateway.event("nothing is read again on SIGHUP: restart to change settings")
+        await gateway.event("SIGHUP is ignored: restart to change settings")
         assert await gateway.stop(number) == 0
         assert gateway.events[-1]["event"] == "stopped"
         assert secret[2:] not in str(gateway.events)

@@ -155,7 +155,7 @@ async def test_the_asker_hears_why_a_script_cannot_be_started(tmp_path: Path, re
     program = tmp_path / "program"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o700)
-    reason = "its lines end as on Windows, so {}\\r is looked for: save it with Unix line ends"
+    reason = "it has Windows line endings, so {}\\r is looked up: save it with Unix line endings"
     async with serving(redis_url, "--", str(program)):
         program.write_bytes(b"#!/bin/sh\r\necho 1\r\n")
         error = (await ask(redis, request()))["err"]
@@ -311,15 +311,15 @@ async def test_it_waits_for_a_redis_that_is_not_there_yet_and_can_be_stopped() -
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (["x"], "say which program answers"),
-        (["x", "--"], "say which program answers"),
+        (["x"], "specify the program"),
+        (["x", "--"], "specify the program"),
         (["x", "--", "/nothing/here"], "program not found, or not executable: /nothing/here"),
         (["system.reply", "--", "cat"], "names a queue of the gateway itself"),
         (["rmb.version", "--", "cat"], "answered by the gateway itself"),
         (["rmb", "--", "cat"], "answered by the gateway itself"),
         (["x", "--workers", "0", "--", "cat"], "from 1 to 256"),
         (["x", "--workers", "257", "--", "cat"], "from 1 to 256"),
-        (["x", "--output-max", "99999999999", "--", "cat"], "expected a whole number"),
+        (["x", "--output-max", "99999999999", "--", "cat"], "expected an integer"),
         (["x", "--timeout", "inf", "--", "cat"], "expected seconds"),
         (["x", "cat", "--", "cat"], "unrecognized arguments"),
     ],

@@ -83,8 +83,8 @@ def test_a_missing_file_is_a_silent_registry(tmp_path: Path, capsys: pytest.Capt
     [
         ([], "show"),
         (["show"], "one of the arguments"),
-        (["show", "0"], "is no twin id"),
-        (["show", "x"], "is no twin id"),
+        (["show", "0"], "invalid twin id"),
+        (["show", "x"], "invalid twin id"),
         (["show", "7", "--account", ACCOUNT], "not allowed with"),
         (["show", "--account", ACCOUNT[:-1] + "Y"], "checksum"),
         (["show", "7", "--registry", "ftp://x"], "is not a registry"),
@@ -138,6 +138,6 @@ def test_a_redis_that_is_away(capsys: pytest.CaptureFixture[str], tmp_path: Path
     """`show` works without, and says so; `accept` cannot."""
     away = f"unix://{tmp_path}/none.sock"
     assert exit_code(main, ["twin", "show", "7", "--redis", away]) == 0
-    assert "not compared with what the gateway remembers" in capsys.readouterr().err
+    assert "not compared with the gateway's pinned keys" in capsys.readouterr().err
     assert exit_code(main, ["twin", "accept", "7", "--redis", away]) == 5
     assert capsys.readouterr().err.count("\n") == 1

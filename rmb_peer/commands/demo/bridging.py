@@ -149,5 +149,5 @@ async def _cross(crossing: Crossing, a: "NatsConnection", b: "NatsConnection", c
             pass
     note(f"stored in the stream {STREAM} of side B: {arrived[0].payload.decode()!r} on {arrived[0].subject}")
     headers = {name.decode(): value.decode() for name, value in arrived[0].headers}
-    note(f"signed by its author {headers['X-Rhio-PublicKey'][:16]}…, as its headers say")
+    note(f"signed by its publisher {headers['X-Rhio-PublicKey'][:16]}…, according to its headers")
     await cursor.close()

@@ -38,19 +38,21 @@ class _Expected:
     """Field values that the log line must also have."""
 
 
-_WAY = (
-    _Expected("gateway-a", "taken", "takes the request from msgbus.system.local", {}),
+_PATH = (
+    _Expected("gateway-a", "taken", "dequeues the request from msgbus.system.local", {}),
     _Expected("gateway-a", "sent", "seals it for twin {destination}, signs it, sends {bytes} bytes to the relay", {}),
     _Expected("relay", "routed", "routes it from {source} to {destination} ({how})", {"kind": "request"}),
     _Expected("gateway-b", "received", "receives {bytes} bytes", {"kind": "request"}),
-    _Expected("gateway-b", "delivered", "verifies and opens it, pushes it to {list}", {}),
+    _Expected("gateway-b", "delivered", "verifies and decrypts it, pushes it to {list}", {}),
     _Expected("echo", "program started", "pops it, starts its program", {}),
-    _Expected("echo", "program ended", "the program ends after {ms} ms; pushes its answer to msgbus.system.reply", {}),
-    _Expected("gateway-b", "taken", "takes the answer", {}),
+    _Expected(
+        "echo", "program ended", "the program ends after {ms} ms; pushes its response to msgbus.system.reply", {}
+    ),
+    _Expected("gateway-b", "taken", "dequeues the response", {}),
     _Expected("gateway-b", "sent", "seals it for twin {destination}, signs it, sends {bytes} bytes to the relay", {}),
     _Expected("relay", "routed", "routes it from {source} to {destination} ({how})", {"kind": "response"}),
     _Expected("gateway-a", "received", "receives {bytes} bytes", {"kind": "response"}),
-    _Expected("gateway-a", "delivered", "verifies and opens it, pushes it to {list}", {}),
+    _Expected("gateway-a", "delivered", "verifies and decrypts it, pushes it to {list}", {}),
 )
 """The log lines of a request and its response. No process logs the same event and kind twice for one uid."""
 
@@ -77,23 +79,23 @@ class Recorder:
     def steps(self, reference: str, pushed_at_s: float, popped_at_s: float) -> list[JourneyStep]:
         """Return all steps of the request, from the client's push to its pop of the response."""
         way = [JourneyStep(0.0, "client", "pushes the request to msgbus.system.local on side A")]
-        for expected, line in zip(_WAY, self._matched(reference), strict=True):
+        for expected, line in zip(_PATH, self._matched(reference), strict=True):
             if line is None:
                 way.append(JourneyStep(None, expected.part, f"({expected.event}: not seen)"))
             else:
                 way.append(JourneyStep(_ms(line.at_s - pushed_at_s), expected.part, _fill(expected.what, line.fields)))
-        way.append(JourneyStep(_ms(popped_at_s - pushed_at_s), "client", "pops the answer"))
+        way.append(JourneyStep(_ms(popped_at_s - pushed_at_s), "client", "pops the response"))
         return way
 
     def _matched(self, reference: str) -> list[LogLine | None]:
         uid = self.uid_of(reference)
-        return [_find(self._lines, uid, expected) for expected in _WAY]
+        return [_find(self._lines, uid, expected) for expected in _PATH]
 
 
 def _find(lines: Iterable[LogLine], uid: str | None, expected: _Expected) -> LogLine | None:
-    says = {"uid": uid, **expected.fields}
+    wanted = {"uid": uid, **expected.fields}
     candidates = (line for line in lines if (line.part, line.event) == (expected.part, expected.event) and uid)
-    return next((line for line in candidates if all(line.fields.get(name) == says[name] for name in says)), None)
+    return next((line for line in candidates if all(line.fields.get(name) == wanted[name] for name in wanted)), None)
 
 
 def _fill(text: str, fields: dict[str, Any]) -> str:

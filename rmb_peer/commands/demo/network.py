@@ -131,7 +131,7 @@ async def start_network(
         server = await _start_store(stack, folder / f"valkey-{side}")
         network.redis_urls.append(server.url)
         network.parts.append(
-            PartInfo(f"valkey-{side}", server.pid or 0, server.url, None, f"store of side {side.upper()}")
+            PartInfo(f"valkey-{side}", server.pid or 0, server.url, None, f"Redis of side {side.upper()}")
         )
 
     log = ["--log-format", "json", "-d"]
@@ -140,7 +140,7 @@ async def start_network(
     )
     address = _loopback((await relay.until("listening", READY_S_MAX)).fields["address"])
     network.relay_url = relay_url = f"ws://{address}"
-    network.parts.append(PartInfo("relay", relay.pid, relay_url, None, "carries messages; keeps the registry of twins"))
+    network.parts.append(PartInfo("relay", relay.pid, relay_url, None, "routes messages; hosts the registry of twins"))
 
     children = []
     for side, url, secret in zip(_SIDES, network.redis_urls, secrets, strict=True):
@@ -153,8 +153,8 @@ async def start_network(
         service = await network.add(stack, COMMAND, arguments, folder)
 
     events = ["now connected", *(["http listening"] if pages else [])]
-    heard = await asyncio.gather(*(child.until(event, READY_S_MAX) for event in events for child in children))
-    connected, listening = heard[: len(children)], heard[len(children) :]
+    lines = await asyncio.gather(*(child.until(event, READY_S_MAX) for event in events for child in children))
+    connected, listening = lines[: len(children)], lines[len(children) :]
     for side, child, line in zip(_SIDES, children, connected, strict=True):
         twin = int(line.fields["twin"])
         network.twins.append(twin)
@@ -164,7 +164,7 @@ async def start_network(
     network.pages["relay"] = relay_url.replace("ws://", "http://", 1)
     if service is not None:
         await service.until("serving", READY_S_MAX)
-        purpose = f"answers `{COMMAND}` on side B with what it was sent"
+        purpose = f"handles `{COMMAND}` on side B by returning the payload"
         network.parts.append(PartInfo(COMMAND, service.pid, network.redis_urls[1], None, purpose))
 
 

@@ -91,14 +91,14 @@ class Part:
             return future.result()
         if self._reader.done():
             raise await self.death()
-        raise PartFailed(f"{self.name} did not say {event!r} within {timeout_s:g} s.{self._last_words()}")
+        raise PartFailed(f"{self.name} did not log {event!r} within {timeout_s:g} s.{self._log_tail()}")
 
     async def death(self) -> PartFailed:
         """Wait for the child to exit, and return an exception with its exit status and last log lines."""
         await asyncio.wait({self._reader})
         code = await self._process.wait()
         how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"ended with exit code {code}"
-        return PartFailed(f"{self.name} {how}.{self._last_words()}")
+        return PartFailed(f"{self.name} {how}.{self._log_tail()}")
 
     async def stop(self) -> None:
         """Send SIGTERM and wait; kill the child after `STOP_S_MAX`. Idempotent."""
@@ -136,8 +136,8 @@ class Part:
             future.set_result(line)
         self._listener(line)
 
-    def _last_words(self) -> str:
-        return "".join(f"\n  {line}" for line in self._last_lines) if self._last_lines else " It said nothing."
+    def _log_tail(self) -> str:
+        return "".join(f"\n  {line}" for line in self._last_lines) if self._last_lines else " It logged nothing."
 
 
 def _environment(base: Mapping[str, str], secret: str | None) -> dict[str, str]:

@@ -65,20 +65,20 @@ async def round_trip(redis_url: str, twin: int, command: str, recorder: Recorder
         popped_at_s = time.time()
         await redis.delete(reply_list)
     except RedisError as error:
-        return RoundTrip(0, [], None, f"the store of side A: {error}")
+        return RoundTrip(0, [], None, f"the Redis of side A: {error}")
     finally:
         await redis.aclose()
     await _until_complete(recorder, reference)
     steps = recorder.steps(reference, pushed_at_s, popped_at_s)
     ms = round((popped_at_s - pushed_at_s) * 1000, 2)
     if popped is None:
-        return RoundTrip(ms, steps[:-1], None, f"no answer within {WAIT_S_MAX} s")
+        return RoundTrip(ms, steps[:-1], None, f"no response within {WAIT_S_MAX} s")
     answer = read_answer(popped[1])
     problem = None
     if answer.error is not None:
-        problem = f"the answer is error {answer.error[0]}: {answer.error[1]}"
+        problem = f"the response is error {answer.error[0]}: {answer.error[1]}"
     elif answer.payload != PAYLOAD:
-        problem = "the answer is not what was sent"
+        problem = "the response differs from the payload sent"
     return RoundTrip(ms, steps, answer.payload, problem)
 
 

@@ -32,20 +32,20 @@ async def find_record(
     try:
         twin = await registry.get_by_account(identity.account)
     except (RegistryUnavailable, RegistryRefused) as error:
-        advice = "it is on the relay unless --registry or --substrate names another: see what was found about that"
+        advice = "the relay hosts it unless --registry or --substrate names another: see the findings above"
         return None, [wrong("registry", printable(error.detail), advice)]
     if twin is None:
-        how = "make one with `rmb-peer twin create`" if config.substrate else "the gateway makes one when it starts"
-        return None, [doubtful("registry", "it knows no twin with this identity", how)]
+        how = "create one with `rmb-peer twin create`" if config.substrate else "the gateway creates one when it starts"
+        return None, [doubtful("registry", "no twin is registered for this identity", how)]
     ours = chain_relays(config.relay_names) if config.substrate else config.relay_names
     update = "start the gateway, or use `rmb-peer twin update`"
     findings = [good("registry", f"this identity is twin {twin.id}")]
     if missing := ours - twin.relays:
         listed = ", ".join(sorted(twin.relays)) or "no relay"
-        text = f"it sends others to {printable(listed)}, and not to {', '.join(sorted(missing))}"
+        text = f"it lists {printable(listed)}, but not {', '.join(sorted(missing))}"
         findings.append(wrong("our record", text, update))
     if twin.public_key != identity.public_key and twin.account == identity.account:  # not for a working key
-        findings.append(doubtful("our record", "it does not show our key, so peers send to us unencrypted", update))
+        findings.append(doubtful("our record", "it lacks our encryption key, so peers send to us unencrypted", update))
     return twin, findings
 
 
@@ -54,14 +54,14 @@ async def greet_by(url: str, config: GatewayConfig, identity: Identity, registry
     client = DirectClient(
         identity, [url], registry=registry, ticket=Tickets(config.relay_ticket_file, config.relay).of(url)
     )
-    way = f"to ourselves by {relay_of_url(url)}"
+    route = f"loopback through {relay_of_url(url)}"
     try:
         async with client:
             took_s = await greet_ourselves(client)
     except (RelayUnavailable, NoEcho) as error:
-        advice = "ask the relay's operator, if the text does not say what to do"
-        return wrong("message", f"{way}: {printable(str(error))}", advice)
-    return good("message", f"{way}, and back in {took_s * 1000:.0f} ms")
+        advice = "if the error suggests no fix, contact the relay's operator"
+        return wrong("message", f"{route}: {printable(str(error))}", advice)
+    return good("message", f"{route}, round trip {took_s * 1000:.0f} ms")
 
 
 async def ask_twins(
@@ -83,22 +83,24 @@ async def ask_twins(
     try:
         async with caller:
             for twin in twins:
-                yield await _ask(caller, twin)
+                yield await _check_twin(caller, twin)
     except RmbSdkError as error:
         yield wrong("other twins", printable(str(error)), "fix the problems above first")
 
 
-async def _ask(caller: Caller, twin: int) -> Finding:
+async def _check_twin(caller: Caller, twin: int) -> Finding:
     what, began_s = f"twin {twin}", time.monotonic()
     try:
         answer = await caller.call(twin, QUESTION, timeout_s=ANSWER_S_MAX)
     except RemoteError as error:
-        return good(what, f"it is reached, and says: {printable(str(error))}")
+        return good(what, f"reachable, but returned an error: {printable(str(error))}")
     except UnknownTwin:
-        return wrong(what, "the registry does not know it", "check the number: `rmb-peer twin list` shows all")
+        return wrong(what, "not in the registry", "check the number: `rmb-peer twin list` shows all")
     except NoAnswer as error:
-        return wrong(what, printable(str(error)), "its gateway may be away: ask its operator to run `rmb-peer doctor`")
+        return wrong(
+            what, printable(str(error)), "its gateway may be offline: ask its operator to run `rmb-peer doctor`"
+        )
     except CallError as error:
         return wrong(what, printable(str(error)), "ask its operator to run `rmb-peer doctor`")
     version = printable(answer.text()[:40]).strip('"')
-    return good(what, f"it answered in {(time.monotonic() - began_s) * 1000:.0f} ms, with version {version}")
+    return good(what, f"responded in {(time.monotonic() - began_s) * 1000:.0f} ms, with version {version}")

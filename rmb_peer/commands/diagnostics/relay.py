@@ -32,17 +32,17 @@ async def examine_relay(url: str) -> AsyncIterator[Finding]:
     try:
         proxy = proxy_for(host, port, secure=secure)
     except ProxyFailed as error:
-        yield wrong("proxy", str(error), "correct the variable, or take it out of the environment")
+        yield wrong("proxy", str(error), "correct the variable, or unset it")
         return
     if proxy is not None:
-        yield good("proxy", f"the environment leads through {proxy.address}")
+        yield good("proxy", f"the environment selects the proxy {proxy.address}")
     else:
         for step in (_name, _port, *([_tls] if secure else [])):
             finding = await step(host, port)
             yield finding
             if finding.result == "wrong":
                 return
-    async for finding in _answer(url):
+    async for finding in _check_response(url):
         yield finding
 
 
@@ -61,10 +61,10 @@ async def _port(host: str, port: int) -> Finding:
         async with asyncio.timeout(STEP_S_MAX):
             (await connect_tcp([host], port)).close()
     except (OSError, TimeoutError) as error:
-        why = os.strerror(error.errno) if error.errno else "no answer"
-        advice = "see whether the relay runs and the port is right, and whether a firewall is in between"
+        why = os.strerror(error.errno) if error.errno else "no response"
+        advice = "check that the relay runs, that the port is right, and that no firewall blocks it"
         return wrong("port", f"{host} port {port}: {why}", advice)
-    return good("port", f"{host} port {port} answers in {(time.monotonic() - began_s) * 1000:.0f} ms")
+    return good("port", f"{host} port {port} responds in {(time.monotonic() - began_s) * 1000:.0f} ms")
 
 
 async def _tls(host: str, port: int) -> Finding:
@@ -73,22 +73,22 @@ async def _tls(host: str, port: int) -> Finding:
             line = await connect_tcp([host], port)
             _, writer = await asyncio.open_connection(sock=line, ssl=ssl.create_default_context(), server_hostname=host)
     except (OSError, TimeoutError) as error:
-        advice = "its operator has to fix it; for an authority of your own set SSL_CERT_FILE=ca.pem"
+        advice = "its operator has to fix it; for a private CA set SSL_CERT_FILE=ca.pem"
         return wrong("TLS", why_unreachable(error), advice)
     certificate = writer.get_extra_info("peercert") or {}
     writer.close()
     ends = str(certificate.get("notAfter", ""))
     days = int((ssl.cert_time_to_seconds(ends) - time.time()) // 86_400)
     if days < CERTIFICATE_DAYS_MIN:
-        return doubtful("TLS", f"the certificate ends in {days} days", "tell the relay's operator to renew it")
+        return doubtful("TLS", f"the certificate expires in {days} days", "tell the relay's operator to renew it")
     return good("TLS", f"the certificate is valid for {days} more days")
 
 
-async def _answer(url: str) -> AsyncIterator[Finding]:
+async def _check_response(url: str) -> AsyncIterator[Finding]:
     try:
         reply = await ask_relay(url)
     except RegistryUnavailable as error:
-        advice = "see whether the web server there passes everything on to the relay"
+        advice = "check that the reverse proxy forwards all requests to the relay"
         yield wrong("relay", printable(error.detail), advice)
         return
     facts = facts_of(reply)
@@ -98,9 +98,9 @@ async def _answer(url: str) -> AsyncIterator[Finding]:
     else:
         yield good("clock", "the same as the relay's")
     if not facts:
-        yield good("relay", "it answers, and is of another make")
+        yield good("relay", "another implementation responds")
         return
-    yield good("relay", f"{printable(str(facts.get('software', 'unknown')))} answers")
+    yield good("relay", f"{printable(str(facts.get('software', 'unknown')))} responds")
     names = facts.get("domains")
     if isinstance(names, list) and relay_of_url(url) not in names:
         shown = printable(", ".join(map(str, names[:5])))

@@ -42,7 +42,7 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
             redis.ping()
         except RedisError as error:
             if embedded:
-                yield doubtful("store", "it runs only while the gateway does, and that is not running", START)
+                yield doubtful("store", "the embedded Redis runs only with the gateway, which is not running", START)
             else:
                 yield wrong(
                     "store", f"{public_url(url)}: {reason_of(error)}", "start Redis or Valkey there, or correct --redis"
@@ -52,7 +52,7 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
             yield from _server(redis, public_url(url))
             yield from _gateway(StoreReader(redis))
         except RedisError as error:
-            yield wrong("store", reason_of(error), "see what a gateway needs of it: docs/operations/redis.md")
+            yield wrong("store", reason_of(error), "see the requirements in docs/operations/redis.md")
 
 
 def _server(redis: Redis, shown: str) -> Iterator[Finding]:
@@ -64,18 +64,18 @@ def _server(redis: Redis, shown: str) -> Iterator[Finding]:
         yield good("store", f"{shown}, version {version or 'unknown'}")
     if (problem := StoreReader(redis).problem()) is not None:
         if problem.startswith("refuses"):
-            yield wrong("store", f"it {problem}", "free memory or disk, or give this user the right to write")
+            yield wrong("store", f"it {problem}", "free memory or disk, or grant this user write access")
         else:
             yield doubtful("memory", f"it {problem}", "redis-cli CONFIG SET maxmemory-policy noeviction")
     elif eviction_problem(info) is None:
-        yield good("memory", "nothing is thrown away when it is full")
+        yield good("memory", "no keys are evicted when it is full")
     if "aof_enabled" not in info:
-        yield doubtful("disk", "the store does not say whether it writes to disk", "ask who runs it")
+        yield doubtful("disk", "Redis does not report whether it persists data", "ask its operator")
     elif not info["aof_enabled"]:
         advice = "redis-cli CONFIG SET appendonly yes, and the same in its configuration file"
-        yield doubtful("disk", "a crash of the store loses what came since its last snapshot", advice)
+        yield doubtful("disk", "a Redis crash loses all writes since its last snapshot", advice)
     elif info.get("aof_last_write_status", "ok") != "ok":
-        yield wrong("disk", "the last write to disk failed", "free space on its disk, and look into its log")
+        yield wrong("disk", "the last write to disk failed", "free space on its disk, and check its log")
     else:
         yield good("disk", "every message is written to its append-only file")
 
@@ -83,15 +83,17 @@ def _server(redis: Redis, shown: str) -> Iterator[Finding]:
 def _gateway(store: StoreReader) -> Iterator[Finding]:
     status = store.status()
     if status["running"]:
-        yield good("gateway", f"twin {status['identity'].get('twin', 'unknown')} runs on this store")
+        yield good("gateway", f"twin {status['identity'].get('twin', 'unknown')} runs on this Redis")
         if problem := status["live"].get("clock_problem"):
             text, _, advice = printable(str(problem)).partition(": ")
             yield wrong("gateway clock", text, advice)
         if status["live"].get("store_rollbacks"):
             text = "it was flushed or went back to an earlier state while the gateway ran"
-            yield doubtful("store", text, "the gateway's log says when; messages of that time may be lost or repeated")
+            yield doubtful(
+                "store", text, "the gateway's log says when; messages of that time may be lost or duplicated"
+            )
     else:
-        yield doubtful("gateway", "none runs on this store", START)
+        yield doubtful("gateway", "none runs on this Redis", START)
 
 
 def _info(redis: Redis) -> dict[str, Any]:

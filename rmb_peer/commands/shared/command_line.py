@@ -67,13 +67,13 @@ def add_redis_flag(parser: ArgumentParser) -> None:
 def add_log_flags(parser: ArgumentParser) -> None:
     """Add `-d/--debug` (spec rmb 8.1) and `--log-format`."""
     parser.add_argument(
-        "-d", "--debug", action="count", default=0, help="log every step of every message; twice: still more"
+        "-d", "--debug", action="count", default=0, help="log every step of every message; -dd logs more"
     )
     parser.add_argument(
         "--log-format",
         choices=("auto", "json", "text"),
         default="auto",
-        help="form of the log lines on standard error; auto: text on a terminal, else one JSON object per line",
+        help="format of the log lines on standard error; auto: text on a terminal, else one JSON object per line",
     )
 
 

@@ -49,10 +49,10 @@ def for_eyes(payload: bytes) -> tuple[str, bool] | None:
 
 def _json(payload: bytes, **form: Any) -> str | None:
     try:
-        return json.dumps(json.loads(payload, parse_constant=_refuse), ensure_ascii=False, allow_nan=False, **form)
+        return json.dumps(json.loads(payload, parse_constant=_reject), ensure_ascii=False, allow_nan=False, **form)
     except (ValueError, RecursionError):  # not JSON or UTF-8, a non-finite number, or nested too deeply
         return None
 
 
-def _refuse(name: str) -> Never:
-    raise ValueError(f"{name} is no JSON")
+def _reject(name: str) -> Never:
+    raise ValueError(f"{name} is not valid JSON")

@@ -65,5 +65,5 @@ async def greet_ourselves(client: "DirectClient") -> float:
         if isinstance(answer, CallError):
             raise answer
     except RmbSdkError as error:
-        raise NoEcho(f"a message to ourselves did not come back: {error}") from None
+        raise NoEcho(f"the loopback message did not come back: {error}") from None
     return time.monotonic() - began_s

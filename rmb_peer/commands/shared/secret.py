@@ -69,8 +69,8 @@ def read_secret(mnemonic: str | None, mnemonic_file: Path | None) -> str:
     if sys.stdin is not None and sys.stdin.isatty():
         return _not_empty(_prompt(), "the prompt")
     raise BadSecret(
-        f"no mnemonic: give --mnemonic-file FILE, or set {SECRET_VARIABLE}, or start on a terminal to be asked; "
-        "`rmb-peer keys new` makes a new one"
+        f"no mnemonic: give --mnemonic-file FILE, or set {SECRET_VARIABLE}, or start on a terminal to be prompted; "
+        "`rmb-peer keys new` creates one"
     )
 
 

@@ -16,7 +16,7 @@ EXIT_NO_STORE = 5
 
 def add_store_flags(parser: argparse.ArgumentParser) -> None:
     """Add the `--redis` and `--json` flags."""
-    parser.add_argument("--json", action="store_true", help="machine-readable, nothing else on standard output")
+    parser.add_argument("--json", action="store_true", help="print only JSON on standard output")
     add_redis_flag(parser)
 
 

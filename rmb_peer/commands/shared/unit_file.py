@@ -80,13 +80,13 @@ ExecStart={" ".join(map(quoted, self.words))}
 ExecReload=/bin/kill -HUP $MAINPID
 Restart=always
 RestartSec=5
-# Wrong settings stay wrong.
+# Exit code 2 means invalid settings, which a restart does not fix.
 RestartPreventExitStatus=2
-# The program extends this while its store loads.
+# The program extends this while its Redis loads.
 TimeoutStartSec={START_S}
 TimeoutStopSec={STOP_S}
 WatchdogSec={WATCHDOG_S}
-# The program stops its own store, after everything else.
+# The program stops its embedded Redis, after everything else.
 KillMode=mixed
 LimitNOFILE=524288
 UMask=0077

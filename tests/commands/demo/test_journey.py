@@ -45,7 +45,7 @@ def test_every_step_is_told_in_order() -> None:
     assert [step.ms for step in steps] == [0.0, *[float(n + 1) for n in range(12)], 501.0]
     assert [step.part for step in steps] == ["client", *[part for part, _, _ in WAY], "client"]
     assert steps[3].what == "routes it from 1 to 2 (direct)"
-    assert steps[7].what == "the program ends after 2.5 ms; pushes its answer to msgbus.system.reply"
+    assert steps[7].what == "the program ends after 2.5 ms; pushes its response to msgbus.system.reply"
 
 
 def test_a_missing_line_is_named() -> None:

@@ -43,14 +43,14 @@ async def test_clock_and_name() -> None:
     async with server({"software": "rmb-relay 9", "domains": ["relay.test"]}, ahead_s=300) as port:
         clock, relay, name = (await found(f"ws://127.0.0.1:{port}"))[2:]
     assert clock.result == "wrong" and clock.text.endswith("s behind the relay") and "NTP" in clock.advice
-    assert relay.result == "ok" and relay.text == "rmb-relay 9 answers"
+    assert relay.result == "ok" and relay.text == "rmb-relay 9 responds"
     assert name.result == "wrong" and "known as relay.test" in name.text
 
 
 async def test_other_makes() -> None:
     """They say nothing about themselves, and that is no fault."""
     async with server([]) as port:
-        assert (await found(f"ws://127.0.0.1:{port}"))[-1].text == "it answers, and is of another make"
+        assert (await found(f"ws://127.0.0.1:{port}"))[-1].text == "another implementation responds"
 
 
 async def test_certificates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
