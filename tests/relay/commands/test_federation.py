@@ -62,12 +62,12 @@ async def test_mistakes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
         assert "expected host or host:port" in capsys.readouterr().err
     assert await run("list", "--redis", "redis://127.0.0.1:1") == 1
     error = capsys.readouterr().err
-    assert error.startswith("rmb-relay federation: cannot use the store given by --redis (")
+    assert error.startswith("rmb-relay federation: cannot use the Redis given by --redis (")
     assert error.count("\n") == 1
     assert await run("list", "--redis", "http://secret@x") == 1
     assert "secret" not in capsys.readouterr().err
     assert await run("list", "--data", str(tmp_path / "none")) == 1
-    assert "does a relay run there?" in capsys.readouterr().err
+    assert "is a relay running there?" in capsys.readouterr().err
     assert not (tmp_path / "none").exists()
     assert await run() == 2
     assert await run("--help") == 0
