@@ -6,6 +6,7 @@ from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Collection, Sequence
 
 from rmb_peer.runtime.arguments import SuggestingParser
+from rmb_peer.runtime.error_text import without_wire_prefix
 
 EXIT_OK = 0
 EXIT_FAILED = 1
@@ -30,7 +31,7 @@ def make_parser(name: str, description: str, epilog: str) -> ArgumentParser:
 
 def complain(name: str, text: str) -> None:
     """Print `rmb-relay NAME: TEXT` to standard error."""
-    print(f"rmb-relay {name}: {text}", file=sys.stderr)
+    print(f"rmb-relay {name}: {without_wire_prefix(text)}", file=sys.stderr)
 
 
 def coloured(text: str, colour: str) -> str:

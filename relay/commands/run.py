@@ -13,6 +13,7 @@ from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.arguments import SuggestingParser
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
 from rmb_peer.runtime.malloc_tuning import reuse_memory
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory
@@ -45,7 +46,7 @@ def main(words: list[str]) -> int:
     except asyncio.CancelledError:
         event(get_logger("relay"), logging.INFO, "stopped during startup")
     except LocalError as error:
-        sys.stderr.write(f"rmb-relay: {error}\n")
+        sys.stderr.write(f"rmb-relay: {without_wire_prefix(str(error))}\n")
         return 1
     return 0
 

@@ -6,6 +6,7 @@ from typing import Any
 from rmb_peer.commands.shared.amounts import bytes_text, seconds_text
 from rmb_peer.commands.shared.command_line import print_table
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.error_text import without_wire_prefix
 
 _COUNTS = {
     "left_out": "left out",
@@ -31,9 +32,9 @@ def print_buckets(buckets: dict[str, Any]) -> None:
 
 
 def print_rows(heads: Sequence[str], rows: Iterable[Sequence[object]], numbers: Collection[int] = ()) -> None:
-    """Print a table of untrusted text, unless it is empty."""
+    """Print a table of untrusted text, unless it is empty. The last column may hold an error message."""
     if cells := [[printable(str(cell)) for cell in row] for row in rows]:
-        print_table(heads, cells, numbers)
+        print_table(heads, [[*row[:-1], without_wire_prefix(row[-1])] for row in cells], numbers)
 
 
 def readers_text(readers: Any) -> str:

@@ -15,6 +15,7 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.payload_text import as_text, json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.runtime.error_text import without_wire_prefix
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -104,7 +105,7 @@ def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
             if arguments.json:
                 print_json(_as_json(letter))
             else:
-                reason = printable(letter.reason)
+                reason = printable(without_wire_prefix(letter.reason))
                 short = reason if len(reason) <= REASON_CHARS else reason[: REASON_CHARS - 1] + "…"
                 rows.append((letter.id, clock_text(letter.at_s), letter.kind, str(len(letter.raw)), short))
     if rows:
@@ -128,7 +129,7 @@ def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
             "id": letter.id,
             "time": clock_text(letter.at_s),
             "kind": letter.kind,
-            "reason": printable(letter.reason),
+            "reason": printable(without_wire_prefix(letter.reason)),
             "message": printable(letter.uid) or "unknown",
             "retry puts it into": printable(letter.goes_back_to or "nothing: only its sender can send it again"),
             "content": one_line(letter.raw),

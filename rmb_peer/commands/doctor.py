@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.settings import read_flags
 
 if TYPE_CHECKING:
@@ -124,14 +125,15 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
 
 
 def _print(finding: "Finding") -> None:
+    text = without_wire_prefix(finding.text)
     advice = f"\n{'':22}-> {finding.advice}" if finding.advice else ""
     if not sys.stdout.isatty():
-        print(f"{finding.result:9}{finding.what:13}{finding.text}{advice}", flush=True)
+        print(f"{finding.result:9}{finding.what:13}{text}{advice}", flush=True)
         return
     from rich.console import Console
     from rich.text import Text
 
-    line = Text.assemble((f"{finding.result:9}", _COLOURS[finding.result]), f"{finding.what:13}{finding.text}")
+    line = Text.assemble((f"{finding.result:9}", _COLOURS[finding.result]), f"{finding.what:13}{text}")
     Console().print(line.append(advice, "bold"), soft_wrap=True)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from rmb_peer import __version__
 from rmb_peer.commands import COMMANDS
 from rmb_peer.runtime.arguments import DiscreetParser
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import keyword, variable
 from rmb_peer.runtime.settings import path_type, read_flags
 
@@ -306,5 +307,5 @@ def from_environment() -> dict[str, str]:
 
 
 def _fail(text: str, code: int) -> int:
-    print(f"rmb-peer: {text}", file=sys.stderr)
+    print(f"rmb-peer: {without_wire_prefix(text)}", file=sys.stderr)
     return code

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser, print_fields, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.runtime.error_text import without_wire_prefix
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
@@ -80,6 +81,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         stale = "; what follows is stale" if status["stale"] else ""
         state = f"{running}, last seen {span_text(status['seen_s_ago'])} ago{stale}"
     last_error = live.get("last_error") or {}
+    error_text = without_wire_prefix(str(last_error.get("text")))
     depths, oldest_s = status["depths"], status["oldest_s"]
     store_problem = status["store_problem"] or live.get("store_trouble")
     fields = {
@@ -99,7 +101,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
             name: f"{number}, oldest {span_text(oldest_s[name])}" if name in oldest_s else str(number)
             for name, number in depths.items()
         },
-        "last error": f"{clock_text(last_error['at_s'])} {last_error['text']}" if "at_s" in last_error else "none",
+        "last error": f"{clock_text(last_error['at_s'])} {error_text}" if "at_s" in last_error else "none",
         "store": store_problem or "accepts writes",
         **({"store lost data": f"{lost} since the start"} if (lost := live.get("store_rollbacks")) else {}),
         **({"wrong clock": str(clock)} if (clock := live.get("clock_problem")) else {}),
@@ -114,7 +116,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
             str(relay.get("link") or "-"),
             f"{relay['rtt_ms']} ms" if _number(relay.get("rtt_ms")) else "-",
             str(relay.get("unconfirmed", 0)),
-            printable(str((relay.get("last_error") or {}).get("text", "none"))),
+            printable(without_wire_prefix(str((relay.get("last_error") or {}).get("text", "none")))),
         )
         for relay in relays
     ]

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -97,14 +98,14 @@ def _print(message: "Timeline") -> None:
 
     began_s = message.steps[0].at_s if message.steps else 0.0
     rows = [
-        (clock_text(step.at_s), f"{step.at_s - began_s:+.3f} s", step.code, printable(step.text), details_text(step))
+        (clock_text(step.at_s), f"{step.at_s - began_s:+.3f} s", step.code, _readable(step.text), details_text(step))
         for step in message.steps
     ]
     heads = ("time", "after", "what", "", "details")
     if not sys.stdout.isatty():
         print(f"message {printable(message.uid)}")
         print_table(heads, rows, numbers={1})
-        print(f"{message.verdict}: {printable(message.summary)}")
+        print(f"{message.verdict}: {_readable(message.summary)}")
         return
     from rich.console import Console
     from rich.table import Table
@@ -119,13 +120,21 @@ def _print(message: "Timeline") -> None:
     console = Console()
     console.print(Text.assemble("message ", (printable(message.uid), "bold")))
     console.print(table)
-    console.print(Text.assemble((message.verdict, verdict_style), f": {printable(message.summary)}"))
+    console.print(Text.assemble((message.verdict, verdict_style), f": {_readable(message.summary)}"))
 
 
 def details_text(step: "TimelineStep") -> str:
     """Format the details of a step as `name=value` pairs on one line."""
-    shown = [f"{name}={_value(value)}" for name, value in step.details.items() if value is not None]
+    shown = [
+        f"{name}={_readable(_value(value)) if name == 'why' else _value(value)}"
+        for name, value in step.details.items()
+        if value is not None
+    ]
     return printable(" ".join(shown))
+
+
+def _readable(text: str) -> str:
+    return printable(without_wire_prefix(text))
 
 
 def _value(value: Any) -> str:

@@ -13,12 +13,14 @@ from typing import Any, Literal, TextIO
 
 import orjson
 
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.printable import printable
 
 LogFormat = Literal["auto", "json", "text"]
 TRACE = 5
 """Log level below DEBUG, enabled by `-dd`."""
 
+_ERROR_FIELDS = frozenset({"reason", "error", "problem", "why"})
 _COLOURS = {"WARNING": "33", "ERROR": "31", "CRITICAL": "31;1", "DEBUG": "2", "TRACE": "2"}
 
 
@@ -54,6 +56,14 @@ def event(log: logging.Logger, level: int, text: str, **fields: Any) -> None:
         log.log(level, text, extra={"fields": fields})
 
 
+def _fields(record: logging.LogRecord) -> dict[str, Any]:
+    """Return the fields of a log record, with the wire prefix removed from error messages."""
+    return {
+        name: without_wire_prefix(str(value)) if name in _ERROR_FIELDS and isinstance(value, str | Exception) else value
+        for name, value in getattr(record, "fields", {}).items()
+    }
+
+
 class _JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         line: dict[str, Any] = {
@@ -61,7 +71,7 @@ class _JsonFormatter(logging.Formatter):
             "level": record.levelname.lower(),
             "part": record.name.removeprefix("rmb."),
             "event": record.getMessage(),
-            **getattr(record, "fields", {}),
+            **_fields(record),
         }
         if record.exc_info:
             line["trace"] = self.formatException(record.exc_info)
@@ -77,7 +87,7 @@ class _TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         clock = time.strftime("%H:%M:%S", time.localtime(record.created)) + f".{record.msecs:03.0f}"
-        fields = "".join(f" {name}={value}" for name, value in getattr(record, "fields", {}).items())
+        fields = "".join(f" {name}={value}" for name, value in _fields(record).items())
         part = record.name.removeprefix("rmb.")
         line = printable(f"{clock} {record.levelname.lower():7} {part}: {record.getMessage()}{fields}")
         if self._colours and record.levelname in _COLOURS:

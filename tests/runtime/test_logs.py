@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.logs import LogFormat, event, get_logger, setup_logging
 
 
@@ -66,3 +67,15 @@ def test_text_of_others_is_escaped() -> None:
         get_logger("link").exception("failed")
     assert "\n12:00" not in stream.getvalue()
     assert all(c.isprintable() or c == "\n" for c in stream.getvalue())
+
+
+@pytest.mark.parametrize(
+    ("log_format", "expected"),
+    [("json", '"reason":"no relay","ref":"other: mine"'), ("text", "reason=no relay ref=other: mine")],
+)
+def test_errors_are_logged_without_the_wire_prefix(log_format: LogFormat, expected: str) -> None:
+    """Fields that hold no error are logged unchanged."""
+    stream = io.StringIO()
+    setup_logging(0, log_format, stream)
+    event(get_logger("gateway"), logging.WARNING, "failed", reason=str(OtherError("no relay")), ref="other: mine")
+    assert expected in stream.getvalue()

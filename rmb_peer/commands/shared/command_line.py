@@ -11,6 +11,7 @@ from typing import Never
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE, default_redis
 from rmb_peer.runtime.arguments import DiscreetParser
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.store.url import public_url
 
 EXIT_OK = 0
@@ -85,7 +86,7 @@ def redis_unreachable(url: str, reason: object) -> str:
 
 def complain(prog: str, text: str) -> None:
     """Print `PROG: TEXT` to standard error."""
-    print(f"{prog}: {text}", file=sys.stderr)
+    print(f"{prog}: {without_wire_prefix(text)}", file=sys.stderr)
 
 
 def print_fields(fields: dict[str, str]) -> None:
