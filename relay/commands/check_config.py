@@ -1,6 +1,6 @@
-"""`rmb-relay check-config`: checks flags, configuration file and the files that they name, and prints what holds.
+"""`rmb-relay check-config`: validates the flags, configuration file and referenced files, and prints the settings.
 
-Nothing is started: whether a port is free or a store answers is not checked.
+Nothing is started, so free ports and the connection to Redis are not checked.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ keep_former_names(__name__)
 NAME = "check-config"
 
 _EPILOG = """\
-Takes the flags of rmb-relay, and reads the files that they name. Prints what holds, as a configuration file; secrets
+Accepts the flags of rmb-relay and reads the files that they name. Prints the settings as a configuration file; secrets
 are masked. A line that begins with # is a setting that has no value.
 
 examples:
@@ -32,22 +32,22 @@ examples:
   rmb-relay check-config --config /etc/rmb-relay.toml && systemctl reload rmb-relay
 
 exit codes:
-  0  everything is right
-  2  something is not; the last line says what
+  0  the configuration is valid
+  2  the configuration is invalid; the last line gives the reason
 """
 
 
 def build_parser() -> SettingsParser:
-    """The flags of the relay itself."""
+    """Build the relay's own argument parser, with the help text of `check-config`."""
     parser = relay_parser()
     parser.prog = f"rmb-relay {NAME}"
-    parser.description = "Check flags and the configuration file, and show what holds."
+    parser.description = "Validate the configuration and print the effective settings."
     parser.epilog = _EPILOG
     return parser
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-relay check-config` and return its exit code; the help lists the codes."""
     parser = build_parser()
     parser.raises = True
     try:
@@ -62,10 +62,10 @@ def main(argv: list[str]) -> int:
 
 
 def check_files(config: RelayConfig) -> None:
-    """Read the files that a configuration names, as the relay does when it starts.
+    """Validate the files that a configuration refers to by loading them as the relay does at startup.
 
     Raises:
-        LocalError: one cannot be used; the text says which, and why.
+        LocalError: a file is unusable; the message names the file and the reason.
     """
     admission_of(config)
     limits = config.limits

@@ -13,6 +13,7 @@ from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.arguments import SuggestingParser
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
 from rmb_peer.runtime.malloc_tuning import reuse_memory
 from rmb_peer.runtime.server import collect_seldom, event_loop_factory
@@ -28,35 +29,35 @@ def main(words: list[str]) -> int:
     """Run the relay.
 
     Returns:
-        0 after an orderly stop, 1 if it cannot start.
+        0 after a graceful shutdown, 1 if the relay cannot start.
     """
-    place = WorkerInfo.from_environment()
+    worker = WorkerInfo.from_environment()
     SuggestingParser(prog="rmb-relay", usage=flags.USAGE).suggest_command(words, COMMANDS)
     config = parse_arguments(words)
     setup_logging(config.debug, config.log_format)
     try:
         with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
-            if place is not None:
-                runner.run(_run_as_one_of_many(config, words, place))
+            if worker is not None:
+                runner.run(_run_worker(config, words, worker))
             elif config.processes > 1:
                 runner.run(_supervise(config, words))
             else:
                 runner.run(_run(config, words))
     except asyncio.CancelledError:
-        event(get_logger("relay"), logging.INFO, "stopped before it ran")
+        event(get_logger("relay"), logging.INFO, "stopped during startup")
     except LocalError as error:
-        sys.stderr.write(f"rmb-relay: {error}\n")
+        sys.stderr.write(f"rmb-relay: {without_wire_prefix(str(error))}\n")
         return 1
     return 0
 
 
 def build_parser() -> SettingsParser:
-    """The flags of the relay; `--help` lists the subcommands, too."""
+    """Build the relay's argument parser, with the subcommands listed in its help."""
     return flags.build_parser(_subcommands())
 
 
 def parse_arguments(argv: Sequence[str] | None, *, raises: bool = False) -> RelayConfig:
-    """Flags and configuration file into a configuration, see `flags.parse_arguments`."""
+    """Parse the flags and configuration file into a `RelayConfig`; see `flags.parse_arguments`."""
     return flags.parse_arguments(argv, raises=raises, more_help=_subcommands())
 
 
@@ -80,27 +81,27 @@ async def _run(config: RelayConfig, words: Sequence[str]) -> None:
             await stop.wait()
 
 
-async def _run_as_one_of_many(config: RelayConfig, words: Sequence[str], place: WorkerInfo) -> None:
+async def _run_worker(config: RelayConfig, words: Sequence[str], worker: WorkerInfo) -> None:
     from relay.app import RelayApp
 
     stop, started = asyncio.Event(), asyncio.Event()
-    relay = RelayApp(place.configure(config), probe_seed=place.probe_seed)
-    _watch(relay, stop_or_give_up(stop, started), lambda: place.configure(parse_arguments(words, raises=True)))
+    relay = RelayApp(worker.configure(config), probe_seed=worker.probe_seed)
+    _watch(relay, stop_or_give_up(stop, started), lambda: worker.configure(parse_arguments(words, raises=True)))
     async with relay:
         started.set()
-        control = await Control.open(place, relay.metrics.text, stop.set)
+        control = await Control.open(worker, relay.metrics.text, stop.set)
         relay.scrape_with(control.scrape)
         control.ready(relay.address)
         collect_seldom()
         reuse_memory()
-        answering = asyncio.create_task(control.run())
+        control_task = asyncio.create_task(control.run())
         await stop.wait()
-    await end_tasks([answering])
+    await end_tasks([control_task])
     control.close()
 
 
 def _watch(relay: "RelayApp", stop: Callable[[], None], read: Callable[[], RelayConfig]) -> None:
-    """Have signals stop the relay, or make it read its configuration again."""
+    """Install the signal handlers that stop the relay or reload its configuration."""
     reloads = relay.reloads
     reloads.on_change("debug", lambda debug: setup_logging(debug, reloads.config.log_format))
     reloads.on_change("log_format", lambda log_format: setup_logging(reloads.config.debug, log_format))

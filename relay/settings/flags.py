@@ -1,4 +1,4 @@
-"""The flags of `rmb-relay`, and the `RelayConfig` that they make."""
+"""The flags of `rmb-relay`, and their conversion into a `RelayConfig`."""
 
 import argparse
 from collections.abc import Sequence
@@ -54,7 +54,7 @@ examples:
       mailboxes in a Redis of yours; at most 600 messages and 64 MiB per minute from each twin
 
   rmb-relay federation list
-      what waits for other relays; see rmb-relay federation --help
+      show the messages queued for other relays; see rmb-relay federation --help
 
   rmb-relay -m relay.example.org --listen [::]:443 --tls-cert fullchain.pem --tls-key privkey.pem
       without a web server in front; renewed certificates are loaded automatically
@@ -64,21 +64,21 @@ one stops it at once. SIGHUP reads the configuration file again."""
 
 
 def settings_of(parser: SettingsParser, argv: Sequence[str] | None) -> Settings:
-    """Flags, and the file that `--config` names; see `read_settings`."""
+    """Read the relay's settings from the flags and the `--config` file; see `read_settings`."""
     return read_settings(parser, argv, either_or=[("substrate", "registry"), ("redis", "redis_cluster")])
 
 
 def parse_arguments(argv: Sequence[str] | None, *, raises: bool = False, more_help: str = "") -> RelayConfig:
-    """Flags, and the file that `--config` names, into a configuration.
+    """Parse the flags and the `--config` file into a `RelayConfig`.
 
     Args:
         argv: arguments without the program name; those of the process by default.
-        raises: report mistakes by an exception; by default they end the program.
+        raises: raise `WrongSetting` for invalid arguments instead of exiting.
         more_help: as in `build_parser`.
 
     Raises:
-        SystemExit: wrong arguments (2), help or version (0).
-        WrongSetting: wrong arguments, if `raises`.
+        SystemExit: invalid arguments (2), help or version (0).
+        WrongSetting: invalid arguments, if `raises`.
     """
     parser = build_parser(more_help)
     parser.raises = raises
@@ -86,10 +86,10 @@ def parse_arguments(argv: Sequence[str] | None, *, raises: bool = False, more_he
 
 
 def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
-    """Make a configuration of what the parser has read.
+    """Build a `RelayConfig` from parsed flags.
 
     Raises:
-        SystemExit, WrongSetting: values that do not go together; see `parse_arguments`.
+        SystemExit, WrongSetting: some values conflict; see `parse_arguments`.
     """
     workers, users, frames_and_bytes = flags.workers, flags.user_per_worker, flags.limit
     host, port = flags.listen
@@ -124,7 +124,7 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
 
 
 def build_parser(more_help: str = "") -> SettingsParser:
-    """The flags of the relay (spec rmb 8.2, and ours).
+    """Build the relay's argument parser: the flags of spec rmb 8.2, plus this implementation's.
 
     Args:
         more_help: text that `--help` prints before the flags.
@@ -198,7 +198,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         nargs=2,
         type=_positive,
         metavar=("COUNT", "SIZE"),
-        help="most messages, and most bytes, that a twin may send per minute, as other relays count them (default: no "
+        help="maximum messages and bytes per twin and minute, counted as other relays do (default: no "
         "limit; see --rate-messages)",
     )
     capacity.add_argument(
@@ -214,7 +214,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         type=_positive,
         default=WORKERS,
         metavar="N",
-        help="workers * users per worker is how many sessions may be connected at once; it means nothing else here "
+        help="multiplied by --user-per-worker, the maximum number of concurrent sessions; no other effect "
         "(default: %(default)s)",
     )
     capacity.add_argument(
@@ -223,7 +223,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         type=_positive,
         default=USERS_PER_WORKER,
         metavar="N",
-        help="see --workers (default: %(default)s)",
+        help="multiplied by --workers, the maximum number of concurrent sessions (default: %(default)s)",
     )
     registry.add_argument(
         "-s",
@@ -239,8 +239,8 @@ def build_parser(more_help: str = "") -> SettingsParser:
         type=_catchup,
         default=CATCHUP_BLOCKS_MAX,
         metavar="BLOCKS",
-        help="with --substrate: after an outage, ask for the events of up to this many missed blocks; after a longer "
-        "one, ask for each twin again (default: %(default)s)",
+        help="with --substrate: after an outage, fetch the events of up to this many missed blocks; after a longer "
+        "one, look up each twin again (default: %(default)s)",
     )
     add_retention_flags(parser)
     add_federation_flags(parser)
@@ -255,9 +255,7 @@ def build_parser(more_help: str = "") -> SettingsParser:
         help="auto is text on a terminal, else one JSON object per line (default: %(default)s)",
     )
     add_limit_flags(parser)
-    logs.add_argument(
-        "-d", "--debug", action="count", default=0, help="a line per step of each message; twice shows more"
-    )
+    logs.add_argument("-d", "--debug", action="count", default=0, help="log each step of each message; -dd logs more")
     parser.add_argument("-V", "--version", action="version", version=f"rmb-relay {__version__}")
     return parser
 
@@ -269,7 +267,7 @@ def _read_store_url(text: str) -> str:
 
 def _read_catchup(text: str) -> int:
     if not (text.isascii() and text.isdigit()) or len(text) > 18 or int(text) > CATCHUP_MAX:
-        raise ValueError(f"{text[:20]!r} is no whole number up to {CATCHUP_MAX}")
+        raise ValueError(f"expected an integer from 0 to {CATCHUP_MAX}, got {text[:20]!r}")
     return int(text)
 
 

@@ -1,4 +1,4 @@
-"""Settings of stopping (`http.draining`) and of the port for operators (`http.admin`), with their flags."""
+"""Settings and flags for graceful shutdown (`http.draining`) and the admin port (`http.admin`)."""
 
 import argparse
 from dataclasses import dataclass
@@ -9,25 +9,28 @@ from rmb_peer.runtime.setting_values import listen_address
 from rmb_peer.runtime.settings import flag_type, path_type, read_seconds
 
 DRAIN_S = 3.0
-"""`docker stop` kills after ten seconds; closing the last session may take four of them (`draining.WIND_UP_S_MAX`), and
-requests that are being answered two."""
+"""Default drain time in seconds.
+
+`docker stop` kills after ten; closing the last session may take four (`draining.WIND_UP_S_MAX`), and in-flight requests
+two.
+"""
 
 DRAIN_S_MAX = 3600.0
-"""Nobody waits longer for a relay to stop."""
+"""Upper limit for `--drain-s` and `--drain-notice-s`."""
 
 _SECONDS = flag_type(partial(read_seconds, most_s=DRAIN_S_MAX))
 
 
 @dataclass(frozen=True, slots=True)
 class Operating:
-    """Stopping, and the port for operators.
+    """Settings for graceful shutdown and the admin port.
 
     Attributes:
-        drain_s: over how long at most the sessions are told to go elsewhere, one after another.
-        drain_notice_s: how long `/readyz` says so before anything else happens.
-        admin_host, admin_port: where the status page, `/metrics`, `/healthz` and `/readyz` are; no host: on the port of
-            everything else.
-        status_token_file: file with what opens the status page from other machines.
+        drain_s: maximum time over which sessions are told, one after another, to reconnect elsewhere.
+        drain_notice_s: how long `/readyz` returns 503 before draining starts.
+        admin_host, admin_port: address of the status page, `/metrics`, `/healthz` and `/readyz`; without a host they
+            are on the main port.
+        status_token_file: file with the token that gives remote clients access to the status page.
     """
 
     drain_s: float = DRAIN_S
@@ -38,29 +41,29 @@ class Operating:
 
 
 def add_operating_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags of this part."""
+    """Add the shutdown and monitoring flags to `parser`."""
     add = parser.add_argument_group("shutdown and monitoring").add_argument
     add(
         "--drain-s",
         type=_SECONDS,
         default=DRAIN_S,
         metavar="SECONDS",
-        help="when stopping, tell clients one after another over this time to go elsewhere, fewer in less (default: "
-        "%(default)g; give the supervisor 7 more until it kills)",
+        help="at shutdown, disconnect clients gradually over at most this many seconds; set the supervisor's kill "
+        "timeout 7 s higher (default: %(default)g)",
     )
     add(
         "--drain-notice-s",
         type=_SECONDS,
         default=0.0,
         metavar="SECONDS",
-        help="before that, let /readyz say 503 for so long, for load balancers to look away (default: %(default)g)",
+        help="seconds for which /readyz returns 503 before draining starts, so that load balancers stop sending "
+        "traffic (default: %(default)g)",
     )
     add(
         "--admin-listen",
         type=flag_type(listen_address),
         metavar="ADDRESS",
-        help="host:port for the status page, /metrics, /healthz and /readyz, which then are nowhere else (default: "
-        "with all the rest)",
+        help="serve the status page, /metrics, /healthz and /readyz only on this host:port (default: on --listen)",
     )
     add(
         "--status-token-file",
@@ -71,6 +74,6 @@ def add_operating_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def operating_of(flags: argparse.Namespace) -> Operating:
-    """What the flags say."""
+    """Build the shutdown and monitoring settings from parsed flags."""
     host, port = flags.admin_listen or (None, 0)
     return Operating(flags.drain_s, flags.drain_notice_s, host, port, flags.status_token_file)

@@ -1,4 +1,4 @@
-"""`rmb-peer backup`: writes everything that a gateway keeps into a file."""
+"""`rmb-peer backup`: backs up a gateway's Redis database to a file."""
 
 import argparse
 from pathlib import Path
@@ -17,33 +17,33 @@ examples:
   rmb-peer backup gateway.backup
   rmb-peer backup gateway.backup --data /var/lib/rmb-peer
 
-The file has the whole database, lists of programs included. It has no mnemonic: keep that yourself.
+The file contains the whole database, including the applications' lists, but not the mnemonic: back that up separately.
 
 exit codes:
-  0  everything is in the file, which has been read again
-  1  it is not; the last line says why
+  0  the backup was written and verified
+  1  the backup failed; the last line gives the reason
   2  wrong usage
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
-    parser = make_parser(PROG, "Write everything in the store of a gateway into a file, while it runs or not.", _EPILOG)
+    """Build the argument parser of `rmb-peer backup`."""
+    parser = make_parser(PROG, "Back up the Redis database of a running or stopped gateway to a file.", _EPILOG)
     add_backup_flags(parser)
     add_redis_flag(parser)
     parser.add_argument(
-        "--data", type=path_type, metavar="DIR", help="the data folder of a gateway with --redis embedded"
+        "--data", type=path_type, metavar="DIR", help="data directory of a gateway with --redis embedded"
     )
     return parser
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer backup` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return back_up_command(PROG, GATEWAY, arguments, *place_of(arguments))
 
 
 def place_of(arguments: argparse.Namespace) -> tuple[str | None, Path]:
-    """URL of the store, `None` for the one in the folder behind it."""
+    """Return the Redis URL (None for the embedded Redis) and the data directory that the flags select."""
     embedded = arguments.data is not None or arguments.redis.split(":")[0] == "embedded"
     return (None if embedded else arguments.redis), arguments.data or Path("rmb-data")

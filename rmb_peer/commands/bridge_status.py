@@ -1,4 +1,4 @@
-"""What `rmb-peer bridge status` shows: each publication and subscription, how far it is, and what is wrong."""
+"""`rmb-peer bridge status`: shows the progress and errors of each publication and subscription."""
 
 import asyncio
 import json
@@ -19,10 +19,10 @@ EXIT_TROUBLE = 3
 
 
 def running_status(settings: "BridgeSettings") -> str | None:
-    """The status of the bridge that runs with these settings, as JSON; nothing when none does.
+    """Return the JSON status of the bridge that runs with these settings, or None if none is running.
 
     Raises:
-        OtherError: its notes cannot be read.
+        OtherError: the bridge's stored state cannot be read.
     """
     from rmb_peer.bridges.app import STATUS
     from rmb_peer.bridges.positions import open_positions
@@ -44,10 +44,10 @@ def running_status(settings: "BridgeSettings") -> str | None:
 
 
 def show_status(settings: "BridgeSettings", as_json: bool) -> int:
-    """Print it; the answer is the exit code.
+    """Print the status of the running bridge and return the exit code.
 
     Raises:
-        OtherError: its notes cannot be read.
+        OtherError: the bridge's stored state cannot be read.
     """
     from rmb_peer.bridges.health import problems
 
@@ -81,9 +81,9 @@ def _print(status: dict[str, Any]) -> None:
         position = " ".join(f"{stream}:{sequence}" for stream, sequence in one["positions"].items())
         behind = f"{one['behind_messages']}, {seconds_text(one['behind_s'])}" if one["behind_messages"] else "nothing"
         source = f"from {one['source'][:20]}"
-        way = _way(one.get("direct_link"), status["relay"])
+        way = _route_text(one.get("direct_link"), status["relay"])
         rows.append(("wants", one["subject"], one["stream"], source, way, position, behind, last, one["last_error"]))
-    head = ("", "subject", "stream", "with", "over", "position", "behind", "last message", "trouble")
+    head = ("", "subject", "stream", "peer", "via", "position", "behind", "last message", "error")
     print_rows(head, rows)
     for one in status["subscribed"]:
         for blocked in one.get("blocked", ()):
@@ -105,7 +105,7 @@ def _print_skipped(subscription: dict[str, Any]) -> None:
         print(printable(f"  {one['stream']}:{one['sequence']}  {one['reason']}"))
 
 
-def _way(direct: dict[str, Any] | None, relay: bool | None) -> str:
+def _route_text(direct: dict[str, Any] | None, relay: bool | None) -> str:
     if direct is not None and direct["is_open"]:
         return f"direct link, {direct['round_trip_ms']} ms"
     return "no link" if relay is None else "relay"

@@ -1,6 +1,6 @@
-"""`rmb-peer doctor`: looks at everything that has to work for messages to flow, and says what to do.
+"""`rmb-peer doctor`: checks everything that message delivery depends on, and suggests fixes.
 
-It asks only the store, relays and registry that the gateway's own settings name, and twins that are named here.
+It contacts only the Redis, relays and registry in the gateway's settings, and the twins given with `--to`.
 """
 
 import argparse
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.settings import read_flags
 
 if TYPE_CHECKING:
@@ -25,15 +26,15 @@ PROG = "rmb-peer doctor"
 
 _EPILOG = f"""\
 examples:
-  rmb-peer doctor --config gateway.toml               with the flags that the gateway has
-  rmb-peer doctor --config gateway.toml --to 12       and a message to twin 12
+  rmb-peer doctor --config gateway.toml               use the same flags as the gateway
+  rmb-peer doctor --config gateway.toml --to 12       also send a message to twin 12
   rmb-peer doctor --config gateway.toml --json | jq '.[] | select(.result != "ok")'
 
-It may run beside the gateway, and changes nothing. --json: a list of result (ok, warning, wrong), what, text, advice.
+It can run beside the gateway, and changes nothing. --json: a list of result (ok, warning, wrong), what, text, advice.
 
 exit codes:
-  {EXIT_OK}  messages flow; there may be warnings
-  {EXIT_FAILED}  something is wrong
+  {EXIT_OK}  messages are delivered; there may be warnings
+  {EXIT_FAILED}  a check failed
   {EXIT_USAGE}  wrong usage, or the gateway could not start with these settings
 """
 
@@ -41,18 +42,20 @@ _COLOURS = {"ok": "green", "warning": "yellow", "wrong": "bold red"}
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of the gateway, and ours."""
+    """Build the argument parser of `rmb-peer doctor`: the gateway's flags, plus `--to` and `--json`."""
     parser = run.build_parser()
     parser.prog = PROG
-    parser.description = "Look for what keeps messages from flowing, and say what to do."
+    parser.description = "Diagnose delivery problems and suggest fixes."
     parser.epilog = _EPILOG
-    parser.add_argument("--to", action="append", type=_twin, metavar="TWIN", help="send a message to it, too; repeat")
-    parser.add_argument("--json", action="store_true", help="machine-readable, nothing else on standard output")
+    parser.add_argument(
+        "--to", action="append", type=_twin, metavar="TWIN", help="also send a test message to this twin; repeatable"
+    )
+    parser.add_argument("--json", action="store_true", help="print only JSON on standard output")
     return parser
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer doctor` and return its exit code; the help lists the codes."""
     flags = read_flags(build_parser(), argv)
     mnemonic, _ = flags.pop("mnemonic", None), flags.pop("uploads", None)
     twins, as_json = flags.pop("to", None) or [], flags.pop("json", False)
@@ -62,13 +65,13 @@ def main(argv: list[str]) -> int:
     from rmb_peer.protocol.errors import LocalError
     from rmb_peer.protocol.identity import Identity
 
-    logging.getLogger("rmb").setLevel(logging.CRITICAL)  # what matters is in the findings
+    logging.getLogger("rmb").setLevel(logging.CRITICAL)  # the findings report all that matters
     try:
         config = config_of(run.layers_of(flags))
         identity = Identity.from_secret(read_secret(mnemonic, config.mnemonic_file), config.key_type, os.urandom)
         findings = asyncio.run(_examine(config, identity, twins, quiet=as_json))
     except LocalError as error:
-        complain(PROG, f"{error} (`rmb-peer check-config` looks at the settings alone)")
+        complain(PROG, f"{error} (`rmb-peer check-config` validates only the settings)")
         return EXIT_USAGE
     if as_json:
         print(json.dumps([{name: getattr(one, name) for name in one.__slots__} for one in findings]))
@@ -85,7 +88,7 @@ async def _examine(config: "GatewayConfig", identity: "Identity", twins: list[in
 
 
 async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[int]) -> "AsyncIterator[Finding]":
-    """Everything, in the order in which it depends on each other."""
+    """Run all checks in dependency order and yield their findings."""
     from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.diagnostics.relay import examine_relay
     from rmb_peer.commands.diagnostics.store import examine_store, gateway_runs, store_url
@@ -122,14 +125,15 @@ async def _findings(config: "GatewayConfig", identity: "Identity", twins: list[i
 
 
 def _print(finding: "Finding") -> None:
+    text = without_wire_prefix(finding.text)
     advice = f"\n{'':22}-> {finding.advice}" if finding.advice else ""
     if not sys.stdout.isatty():
-        print(f"{finding.result:9}{finding.what:13}{finding.text}{advice}", flush=True)
+        print(f"{finding.result:9}{finding.what:13}{text}{advice}", flush=True)
         return
     from rich.console import Console
     from rich.text import Text
 
-    line = Text.assemble((f"{finding.result:9}", _COLOURS[finding.result]), f"{finding.what:13}{finding.text}")
+    line = Text.assemble((f"{finding.result:9}", _COLOURS[finding.result]), f"{finding.what:13}{text}")
     Console().print(line.append(advice, "bold"), soft_wrap=True)
 
 
@@ -137,5 +141,5 @@ def _twin(text: str) -> int:
     from rmb_peer.protocol.address import TWIN_ID_MAX
 
     if not (text.isascii() and text.isdigit()) or len(text) > 10 or not 0 < int(text) <= TWIN_ID_MAX:
-        raise argparse.ArgumentTypeError(f"{text[:20]!r} is no twin id")
+        raise argparse.ArgumentTypeError(f"invalid twin id {text[:20]!r}")
     return int(text)

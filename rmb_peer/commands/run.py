@@ -8,6 +8,7 @@ from typing import Any
 from rmb_peer import __version__
 from rmb_peer.commands import COMMANDS
 from rmb_peer.runtime.arguments import DiscreetParser
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.setting_values import keyword, variable
 from rmb_peer.runtime.settings import path_type, read_flags
 
@@ -32,11 +33,11 @@ _VARIABLES = {
     "substrate": "RMB_SUBSTRATE",
     "key_type": "RMB_KEY_TYPE",
 }
-"""Settings that can come from the environment."""
+"""The environment variable for each setting that has one."""
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of the gateway (spec rmb 8.1, and ours)."""
+    """Build the gateway's argument parser: the flags of spec rmb 8.1, plus this implementation's."""
     width = max(map(len, COMMANDS)) + 2
     commands = "\n".join(f"  {name:{width}}{line}" for name, line in COMMANDS.items())
     parser = DiscreetParser(
@@ -283,7 +284,7 @@ def main(argv: list[str]) -> int:
 
 
 def layers_of(flags: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    """File, environment and flags, each with its name; the later wins.
+    """Return the named settings layers in rising priority: file, environment, flags.
 
     Args:
         flags: as `read_flags` returns them, without the mnemonic.
@@ -300,11 +301,11 @@ def layers_of(flags: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
 
 
 def from_environment() -> dict[str, str]:
-    """What variables say; an empty one says nothing."""
+    """Return the settings given by environment variables, ignoring empty ones."""
     found = {name: variable(title) for name, title in _VARIABLES.items()}
     return {name: value for name, value in found.items() if value is not None}
 
 
 def _fail(text: str, code: int) -> int:
-    print(f"rmb-peer: {text}", file=sys.stderr)
+    print(f"rmb-peer: {without_wire_prefix(text)}", file=sys.stderr)
     return code

@@ -1,4 +1,4 @@
-"""`rmb-peer service`: let systemd run a gateway, bridge or relay."""
+"""`rmb-peer service`: runs a gateway, bridge or relay as a systemd service."""
 
 import argparse
 import os
@@ -20,13 +20,13 @@ from rmb_peer.runtime.settings import path_type, read_toml
 PROG = "rmb-peer service"
 
 _HOMES = ("/home/", "/root/", "/run/user/")
-"""What ProtectHome hides (systemd.exec(5))."""
+"""The directories that ProtectHome hides (systemd.exec(5))."""
 
 _EPILOG = """\
 examples:
   sudo rmb-peer service install --config /etc/rmb/gateway.toml
   sudo rmb-peer service install relay --config /etc/rmb/relay.toml --user rmb
-  rmb-peer service install --config ~/gateway.toml      without root: a service of your own
+  rmb-peer service install --config ~/gateway.toml      without root: a user service
   rmb-peer service show relay --config /etc/rmb/relay.toml
   sudo rmb-peer service remove relay
 
@@ -35,7 +35,7 @@ otherwise, and stays there after remove.
 
 exit codes:
   0  done
-  1  not done; the last line says why
+  1  failure; the last line gives the reason
   2  wrong usage
 """
 
@@ -56,13 +56,15 @@ _KINDS = {
 
 
 class CannotServe(Exception):
-    """The service cannot be installed or removed; the text says why."""
+    """The service cannot be installed or removed; the message gives the reason."""
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The actions and their flags."""
+    """Build the argument parser of `rmb-peer service` and its actions."""
     parser = make_parser(
-        PROG, "Let systemd run a gateway, bridge or relay: at every start, and again when it dies.", _EPILOG
+        PROG,
+        "Run a gateway, bridge or relay as a systemd service that starts at boot and restarts on failure.",
+        _EPILOG,
     )
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
     for name, text in (
@@ -71,16 +73,22 @@ def build_parser() -> argparse.ArgumentParser:
         ("remove", "stop the service and remove its unit"),
     ):
         action = add_action(actions, name, text, _EPILOG)
-        action.add_argument("kind", nargs="?", choices=_KINDS, default="gateway", help="what runs (default gateway)")
-        action.add_argument("--name", help="of the service, for a second one (default rmb-peer, rmb-bridge, rmb-relay)")
+        action.add_argument(
+            "kind", nargs="?", choices=_KINDS, default="gateway", help="the program to run (default gateway)"
+        )
+        action.add_argument("--name", help="service name, to run several (default rmb-peer, rmb-bridge, rmb-relay)")
         if name != "remove":
-            action.add_argument("--config", type=path_type, metavar="FILE", required=True, help="its settings file")
-            action.add_argument("--user", help="who runs it, when root installs it (default: who called sudo)")
+            action.add_argument(
+                "--config", type=path_type, metavar="FILE", required=True, help="the program's configuration file"
+            )
+            action.add_argument(
+                "--user", help="user that runs the service, when root installs it (default: the user of sudo)"
+            )
     return parser
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer service` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     kind = _KINDS[arguments.kind]
     name = arguments.name or kind.name
@@ -104,14 +112,14 @@ def main(argv: list[str]) -> int:
 
 
 def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root: bool) -> Unit:
-    """The unit for a settings file that is right.
+    """Validate a configuration file and return the systemd unit that runs the program with it.
 
     Raises:
-        CannotServe: it is not, or there is no such user.
+        CannotServe: the configuration is invalid, or the user does not exist.
     """
     runs_as = _account(user) if is_root else None
     if not is_root and user is not None:
-        raise CannotServe("--user is for root, whose services run as somebody else: use sudo, or leave it out")
+        raise CannotServe("--user requires root: use sudo, or leave it out")
     program = Path(sys.executable).with_name(kind.words[0])
     path = config.expanduser().absolute()
     try:
@@ -131,7 +139,7 @@ def unit_for(kind: _Kind, name: str, config: Path, user: str | None, *, is_root:
 
 
 def _needs_homes(kind: _Kind, config: Path, settled: str, home: str) -> bool:
-    """Whether Python, this package or a configured file is in a home directory, directly or through a link."""
+    """Return whether Python, this package or a configured file is in a home directory, directly or through a link."""
     values = read_toml(config)
     paths = [sys.executable, sys.base_prefix, __file__, str(config)]
     paths += [home + text[1:] if text.startswith("~/") else text for text in _strings(values)]
@@ -142,7 +150,7 @@ def _needs_homes(kind: _Kind, config: Path, settled: str, home: str) -> bool:
 
 
 def _strings(value: object) -> Iterator[str]:
-    """All keys and string values of a TOML document."""
+    """Yield all keys and string values of a TOML document."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, dict | list):
@@ -153,15 +161,18 @@ def _strings(value: object) -> Iterator[str]:
 def _account(user: str | None) -> pwd.struct_passwd:
     name = user or os.environ.get("SUDO_USER", "")
     if not name:
-        raise CannotServe("name who runs the service with --user; useradd --system rmb makes a user for that alone")
+        raise CannotServe("give the service's user with --user; useradd --system rmb creates a dedicated one")
     try:
         return pwd.getpwnam(name)
     except KeyError:
-        raise CannotServe(f"there is no user {name!r}: useradd --system {name} makes one") from None
+        raise CannotServe(f"there is no user {name!r}: useradd --system {name} creates one") from None
 
 
 def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
-    """What the settings amount to. Relative paths in them would lead elsewhere for a service, as they do here."""
+    """Run `check-config` as the service's user, and return the effective settings that it prints.
+
+    It runs in `/`, so that relative paths fail here as they would in the service.
+    """
     env = {name: value for name, value in os.environ.items() if not name.startswith(("RMB_", "AWS_"))}
     rights: dict[str, object] = {}
     if account is not None:
@@ -176,9 +187,9 @@ def _check(words: Sequence[str], account: pwd.struct_passwd | None) -> str:
         raise CannotServe(
             f"{who} cannot run {words[0]} ({error.strerror}): install it where the user of the service may read it"
         ) from None
-    if checked.returncode or UNNAMED in checked.stderr:  # a service has no terminal that could give one
+    if checked.returncode or UNNAMED in checked.stderr:  # a service has no terminal to prompt for the mnemonic
         reason = checked.stderr.strip().splitlines()[-1:] or [f"exit code {checked.returncode}"]
-        raise CannotServe(f"the settings are not right for a service: {reason[0].rpartition(' check-config: ')[2]}")
+        raise CannotServe(f"the settings are invalid for a service: {reason[0].rpartition(' check-config: ')[2]}")
     return str(checked.stdout)
 
 
@@ -187,24 +198,24 @@ def _check_ours(path: Path) -> None:
 
 
 class Manager:
-    """systemd: that of the machine, or that of a user."""
+    """A wrapper around `systemctl`, for the system's or the user's service manager."""
 
     def __init__(self, *, is_root: bool, folder: Path | None = None) -> None:
-        """Choose one.
+        """Select the service manager.
 
         Args:
-            is_root: whether we are root.
-            folder: of the units; by default where systemd looks.
+            is_root: use the system's manager rather than the user's.
+            folder: the unit directory; by default systemd's standard one.
         """
         self.is_root = is_root
         own = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user"
         self.folder = folder or (Path("/etc/systemd/system") if is_root else own)
 
     def install(self, unit: Unit) -> None:
-        """Write a unit, and start its service now and at every start of the machine. A failure restores the old unit.
+        """Write a unit, then enable and start its service. On failure, restore the previous unit.
 
         Raises:
-            CannotServe: systemd does not run here, or says no.
+            CannotServe: systemd is not running, or `systemctl` failed.
             OSError: the unit cannot be written, or the name belongs to another program.
         """
         self._systemctl("daemon-reload")
@@ -223,11 +234,13 @@ class Manager:
             raise CannotServe(f"{error}; the unit was not installed") from None
         flags = "" if self.is_root else "--user "
         status = self._systemctl("show", "--property=StatusText", "--value", unit.name)
-        print(f"{path}: runs. Look with: systemctl {flags}status {unit.name}; journalctl {flags}-u {unit.name}")
+        print(
+            f"{path}: running. Inspect it with: systemctl {flags}status {unit.name}; journalctl {flags}-u {unit.name}"
+        )
         if status:
             print(f"Status: {status}")
         if not self.is_root:
-            print("It ends when you log out, unless you run: loginctl enable-linger")
+            print("It stops when you log out, unless you run: loginctl enable-linger")
 
     def _write(self, path: Path, text: str) -> None:
         with replacing(path, 0o644) as part:
@@ -247,10 +260,10 @@ class Manager:
             self._systemctl("daemon-reload")
 
     def remove(self, name: str) -> None:
-        """Stop a service for good; its data stays.
+        """Stop and disable a service and delete its unit. Its data is kept.
 
         Raises:
-            CannotServe: there is none, or systemd says no.
+            CannotServe: the unit does not exist, or `systemctl` failed.
             OSError: the unit belongs to another program.
         """
         path = self.folder / f"{name}.service"

@@ -1,4 +1,4 @@
-"""`rmb-peer status`: show whether the gateway of this Redis runs, and is connected.
+"""`rmb-peer status`: shows whether the gateway on a Redis is running and connected.
 
 It reads the state that the gateway publishes every few seconds.
 """
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser, print_fields, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.runtime.error_text import without_wire_prefix
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
@@ -23,32 +24,32 @@ examples:
   rmb-peer status --json | jq '.live.relays[] | {{url, connected, rtt_ms}}'
   rmb-peer status > /dev/null || systemctl restart rmb-peer
 
-Facts that change are written by the gateway every five seconds, and when a relay comes or goes. When they are older
-than fifteen they are called stale.
-For "do messages really flow" see /readyz of --http.
+The gateway publishes its state every five seconds, and when a relay connects or disconnects. State that is older
+than fifteen seconds is reported as stale.
+For an end-to-end delivery check, see /readyz of --http.
 
 --json: running, connected, stale, seen_s_ago, identity, live (relays, in_flight, counts, last_error, ...), depths,
 oldest_s, store_problem.
 
 exit codes:
   {EXIT_OK}  running, and connected to a relay
-  {EXIT_NOT_RUNNING}  not running, or silent
+  {EXIT_NOT_RUNNING}  not running, or its state is stale
   2  wrong usage
   {EXIT_NOT_CONNECTED}  running, but no relay is connected
-  {EXIT_STORE_REFUSES}  running, but Redis refuses writes
+  {EXIT_STORE_REFUSES}  running, but Redis rejects writes
   {EXIT_NO_STORE}  Redis cannot be used
 """
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
-    parser = make_parser(PROG, "Show how the gateway on this Redis is doing.", _EPILOG)
+    """Build the argument parser of `rmb-peer status`."""
+    parser = make_parser(PROG, "Show the status of the gateway on this Redis.", _EPILOG)
     add_store_flags(parser)
     return parser
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer status` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return with_store(PROG, arguments.redis, lambda store: _status(store, arguments))
 
@@ -78,8 +79,9 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         state = f"{running}; it never published a status"
     else:
         stale = "; what follows is stale" if status["stale"] else ""
-        state = f"{running}, heard {span_text(status['seen_s_ago'])} ago{stale}"
+        state = f"{running}, last seen {span_text(status['seen_s_ago'])} ago{stale}"
     last_error = live.get("last_error") or {}
+    error_text = without_wire_prefix(str(last_error.get("text")))
     depths, oldest_s = status["depths"], status["oldest_s"]
     store_problem = status["store_problem"] or live.get("store_trouble")
     fields = {
@@ -99,8 +101,8 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
             name: f"{number}, oldest {span_text(oldest_s[name])}" if name in oldest_s else str(number)
             for name, number in depths.items()
         },
-        "last error": f"{clock_text(last_error['at_s'])} {last_error['text']}" if "at_s" in last_error else "none",
-        "store": store_problem or "takes writes",
+        "last error": f"{clock_text(last_error['at_s'])} {error_text}" if "at_s" in last_error else "none",
+        "store": store_problem or "accepts writes",
         **({"store lost data": f"{lost} since the start"} if (lost := live.get("store_rollbacks")) else {}),
         **({"wrong clock": str(clock)} if (clock := live.get("clock_problem")) else {}),
     }
@@ -114,7 +116,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
             str(relay.get("link") or "-"),
             f"{relay['rtt_ms']} ms" if _number(relay.get("rtt_ms")) else "-",
             str(relay.get("unconfirmed", 0)),
-            printable(str((relay.get("last_error") or {}).get("text", "none"))),
+            printable(without_wire_prefix(str((relay.get("last_error") or {}).get("text", "none")))),
         )
         for relay in relays
     ]
@@ -126,32 +128,34 @@ def _workers(workers: Any) -> dict[str, str]:
     if not isinstance(workers, dict):
         return {}
     running, wanted, jobs = (workers.get(name, 0) for name in ("running", "wanted", "jobs"))
-    return {"workers": f"{running} of {wanted} run, {jobs} messages with them, {workers.get('replaced', 0)} replaced"}
+    return {
+        "workers": f"{running} of {wanted} running, {jobs} messages in progress, {workers.get('replaced', 0)} replaced"
+    }
 
 
 def _topics(topics: Any, counts: Any) -> dict[str, str]:
-    """Nothing without topics."""
+    """Return the status line about topics, or an empty dict if the gateway has none."""
     if not (isinstance(topics, list) and topics and isinstance(counts, dict)):
         return {}
     alone = sum(not topic.get("neighbors") for topic in topics)
-    shown = ", ".join(f"{number} {name}" for name, number in counts.items() if number) or "nothing said yet"
+    shown = ", ".join(f"{number} {name}" for name, number in counts.items() if number) or "no messages yet"
     neighbors, direct = ({peer for topic in topics for peer in topic.get(name, ())} for name in ("neighbors", "direct"))
     per_s = sum(topic.get("per_s", 0) for topic in topics)
     now = f"{len(neighbors)} neighbors ({len(direct)} direct), {per_s:.1f} messages a second"
-    return {"topics": f"{len(topics)}{f', {alone} of them without others' if alone else ''}; {now}; {shown}"}
+    return {"topics": f"{len(topics)}{f', {alone} of them without neighbors' if alone else ''}; {now}; {shown}"}
 
 
 def _order(order: Any) -> dict[str, str]:
-    """Nothing without a px member."""
+    """Return the status line about ordered lists, or an empty dict without a px member."""
     if not isinstance(order, dict):
         return {}
     state = order.get("trouble") or f"at number {order.get('number')}"
     held = (f"{group['name']}: {group['obstacle']}" for group in order.get("groups", ()) if group["obstacle"])
-    return {"ordered lists": "; ".join([state, f"{order.get('waiting')} wait for a number", *held])}
+    return {"ordered lists": "; ".join([state, f"{order.get('waiting')} uncommitted", *held])}
 
 
 def _refused(refused: Any) -> dict[str, str]:
-    """Requests of others that were refused since the start; nothing of a gateway that does not say."""
+    """Return the status line that counts rejected requests, or an empty dict if the gateway does not report them."""
     if not isinstance(refused, dict):
         return {}
     return {"refused": ", ".join(f"{number} {name}" for name, number in refused.items() if number) or "nothing"}

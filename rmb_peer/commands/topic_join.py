@@ -1,4 +1,4 @@
-"""`rmb-peer topic join`: a topic of iroh-gossip as a topic of gateways, in both directions."""
+"""`rmb-peer topic join`: bridges an iroh-gossip topic and a gateway topic in both directions."""
 
 import argparse
 import asyncio
@@ -25,19 +25,19 @@ PROG = "rmb-peer topic"
 KEY_BYTES = 32
 
 FROM_IROH = "application/octet-stream; from=iroh-gossip"
-"""The content type of what nodes say. We hear it again among gateways, and do not carry it back."""
+"""Content type of messages forwarded from iroh. It marks them, so that they are not forwarded back."""
 
 RETRY_S = 1.0
-"""Pause before the gateway is given a message again."""
+"""Seconds before retrying a failed publish to the gateway."""
 
 
 def add_join(parser: argparse.ArgumentParser) -> None:
-    """The flags of this action."""
-    parser.add_argument("topic", metavar="TOPIC", nargs="?", help="its name among gateways (default: its 64 digits)")
+    """Add the flags of `topic join`."""
+    parser.add_argument("topic", metavar="TOPIC", nargs="?", help="name of the gateway topic (default: the iroh id)")
     which = parser.add_mutually_exclusive_group(required=True)
-    which.add_argument("--iroh", type=key, metavar="ID", help="the topic: 64 hexadecimal digits")
+    which.add_argument("--iroh", type=key, metavar="ID", help="id of the iroh topic: 64 hexadecimal digits")
     which.add_argument(
-        "--ticket", help="topic and nodes in one word, as a node prints it; - reads it from standard input"
+        "--ticket", help="ticket with topic id and nodes, as a node prints it; - reads it from standard input"
     )
     parser.add_argument(
         "--peer",
@@ -45,23 +45,24 @@ def add_join(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="ID[@HOST:PORT]",
-        help="a node that takes part; repeat. Without any, others have to join you",
+        help="bootstrap node; repeatable. Without one, other nodes must connect to this one",
     )
     parser.add_argument("--direct-listen", default=":0", metavar="[IP]:PORT", help="UDP port (default: any)")
+    parser.add_argument("--iroh-relay", action="append", default=[], metavar="URL", help="a self-hosted iroh relay")
     parser.add_argument(
-        "--iroh-relay", action="append", default=[], metavar="URL", help="relay of the iroh project that you host"
+        "--key-file",
+        type=path_type,
+        metavar="FILE",
+        help="file that keeps this node's id across restarts; created if missing",
     )
     parser.add_argument(
-        "--key-file", type=path_type, metavar="FILE", help="keeps this node's id over restarts; made if it is not there"
-    )
-    parser.add_argument(
-        "--alpn", type=alpn, default="/iroh-gossip/1", help="if the swarm has a protocol name of its own"
+        "--alpn", type=alpn, default="/iroh-gossip/1", help="ALPN protocol name, if the swarm uses a custom one"
     )
     add_redis_flag(parser)
 
 
 def key(text: str) -> bytes:
-    """A key or topic in hexadecimal digits."""
+    """Parse a 32-byte key or topic id from hexadecimal, for argparse."""
     try:
         value = bytes.fromhex(plain(text))
     except ValueError:
@@ -72,28 +73,28 @@ def key(text: str) -> bytes:
 
 
 def node(text: str) -> tuple[bytes, tuple[str, ...]]:
-    """A node: its id, and perhaps where it is."""
+    """Parse `ID[@HOST:PORT]` into a node id and its addresses, for argparse."""
     identity, _, address = text.partition("@")
     try:
         return key(identity), (address_text(*parse_address(address)),) if address else ()
     except ValueError:
-        raise argparse.ArgumentTypeError(f"{address[:80]!r}: expected HOST:PORT behind the @") from None
+        raise argparse.ArgumentTypeError(f"{address[:80]!r}: expected HOST:PORT after the @") from None
 
 
 def alpn(text: str) -> bytes:
-    """The name of a protocol in a TLS handshake."""
+    """Parse an ALPN protocol name of 1 to 255 bytes, for argparse."""
     if not 1 <= len(name := os.fsencode(text)) <= 255:
         raise argparse.ArgumentTypeError("expected 1 to 255 bytes")
     return name
 
 
 async def join(arguments: argparse.Namespace) -> int:
-    """Run until stopped.
+    """Forward messages between the iroh-gossip topic and the gateway's topic until stopped.
 
     Raises:
-        CallError, StoreUnavailable: as `Topic`.
-        CannotListen: the package `iroh` is missing, or its socket cannot be had.
-        ValueError: the ticket, a peer or the key file cannot be used.
+        CallError, StoreUnavailable: as for `Topic`.
+        CannotListen: the package `iroh` is missing, or its socket cannot be bound.
+        ValueError: the ticket, a peer or the key file is unusable.
     """
     from rmb_peer.gossip.iroh_topic import open_iroh_topic
     from rmb_peer.sdk.client import Client
@@ -109,19 +110,19 @@ async def join(arguments: argparse.Namespace) -> int:
         carrying = tasks.create_task(carry(topic, iroh))
         with suppress(NotImplementedError):  # Windows
             asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, carrying.cancel)
-        iroh.changed = lambda peer: _tell(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
+        iroh.changed = lambda peer: _report(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
         at = " ".join(f"{iroh.address.key.hex()}@{address}" for address in iroh.address.addresses)
-        _tell(f"topic {name!r} joins {identity.hex()}; others can join {at}, or by this ticket:")
+        _report(f"topic {name!r} joins {identity.hex()}; others can join {at}, or by this ticket:")
         print(iroh.ticket, flush=True)
     return EXIT_OK
 
 
-def _tell(text: str) -> None:
+def _report(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
 async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]:
-    """The topic, and the nodes that are dialled."""
+    """Return the iroh topic id and the bootstrap nodes from `--iroh`, `--ticket` and `--peer`."""
     from rmb_peer.direct.core.addresses import Address
     from rmb_peer.direct.nodes import look_up
     from rmb_peer.gossip.core.tickets import PREFIX
@@ -144,7 +145,7 @@ async def _swarm(arguments: argparse.Namespace) -> tuple[bytes, list["Address"]]
 
 
 def _ticket_from_input() -> str:
-    """Lines up to the end of the ticket, since a pipe may stay open. An empty line ends it, too."""
+    """Read standard input up to the end of a ticket or an empty line, since a pipe may stay open."""
     from rmb_peer.gossip.iroh_topic import read_ticket
     from rmb_peer.protocol.pasted import PIECES_MAX
 
@@ -160,7 +161,7 @@ def _ticket_from_input() -> str:
 
 
 def _seed(file: Path | None) -> bytes:
-    """The secret key of our node."""
+    """Return this node's secret key from `file`, creating it if needed; without a file, return a random key."""
     from rmb_peer.commands.shared.secret import SECRET_BYTES_MAX, write_secret
     from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
@@ -177,25 +178,25 @@ def _seed(file: Path | None) -> bytes:
 
 
 async def carry(topic: "Topic", iroh: "IrohTopic") -> None:
-    """Carry messages between the two until cancelled."""
+    """Forward messages in both directions between the gateway topic and the iroh topic until cancelled."""
     from rmb_peer.protocol.errors import MessageTooLarge
     from rmb_peer.sdk.errors import RmbSdkError
     from rmb_peer.sdk.payloads import Payload
 
     async def inwards() -> None:
         while True:
-            said = [Payload(data, FROM_IROH) for data in await iroh.take()]
+            batch = [Payload(data, FROM_IROH) for data in await iroh.take()]
             if iroh.missed:
                 complain(PROG, f"{iroh.missed} messages of iroh-gossip are lost: the gateway did not keep up")
                 iroh.missed = 0
-            while said:
+            while batch:
                 try:
-                    await topic.say_all(said, on_wait=lambda reason: complain(PROG, printable(reason)))
+                    await topic.say_all(batch, on_wait=lambda reason: complain(PROG, printable(reason)))
                 except RmbSdkError as error:
                     complain(PROG, f"trying again: {printable(str(error))}")
                     await asyncio.sleep(RETRY_S)
                     continue
-                said = []
+                batch = []
 
     async def outwards() -> None:
         async for message in topic:

@@ -1,4 +1,4 @@
-"""`rmb-peer twin accept`: believe that a twin has another account, or an older record, than before."""
+"""`rmb-peer twin accept`: trusts a twin's changed account, or a rolled-back record, in place of the pinned one."""
 
 import argparse
 import json
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def add_accept(parser: argparse.ArgumentParser) -> None:
-    """The flags of `accept`."""
+    """Add the flags of `twin accept`."""
     who = parser.add_mutually_exclusive_group(required=True)
     who.add_argument("id", metavar="ID", type=twin_id, nargs="?", help="twin id")
     who.add_argument(
@@ -31,12 +31,14 @@ def add_accept(parser: argparse.ArgumentParser) -> None:
         help="delete all pinned keys after the registry was recreated; then restart the gateway",
     )
     add_redis_flag(parser)
-    parser.add_argument("--data", metavar="FOLDER", type=Path, help="for a bridge or client without Redis: its folder")
+    parser.add_argument(
+        "--data", metavar="FOLDER", type=Path, help="data directory of a bridge or client without Redis"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
 
 
 def accept(arguments: argparse.Namespace) -> int:
-    """Accept a change; returns the exit code."""
+    """Run `twin accept`: update the twin's pinned key, or delete all pins. Return the exit code."""
     import asyncio
 
     from rmb_peer.store.errors import reason_of
@@ -54,13 +56,13 @@ async def _accept(arguments: argparse.Namespace) -> int:
     from rmb_peer.registry.known_twins import FILE, open_known_twins
 
     if arguments.data is not None and not (arguments.data / FILE).exists():
-        raise OSError(f"there is no {FILE} in {arguments.data}: name the folder `data` of the bridge")
+        raise OSError(f"there is no {FILE} in {arguments.data}: give the bridge's `data` directory")
     async with open_known_twins(arguments.data or arguments.redis) as known:
         if arguments.all:
             return await _forget(known, arguments.json)
         changes = await known.accept(arguments.id)
     if not changes:
-        complain(PROG, f"no change of twin {arguments.id} waits to be accepted")
+        complain(PROG, f"twin {arguments.id} has no pending change to accept")
         return EXIT_FAILED
     for change in changes:
         _print(arguments.id, change, arguments.json)

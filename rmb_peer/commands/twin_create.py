@@ -1,4 +1,4 @@
-"""`rmb-peer twin create`: make a twin for an account."""
+"""`rmb-peer twin create`: registers a twin for an account."""
 
 import argparse
 
@@ -16,19 +16,19 @@ from rmb_peer.commands.twin_common import (
 
 
 def add_create(parser: argparse.ArgumentParser) -> None:
-    """The flags of `create`."""
+    """Add the flags of `twin create`."""
     add_write_flags(parser, f"relay of the twin; repeatable, up to 4 (default {RELAY_DEFAULT})")
     parser.add_argument(
         "--accept-terms",
         nargs=2,
         metavar=("LINK", "HASH"),
-        help="tfchain: accept the network's terms and conditions, which you have read there; HASH of the document, "
-        "such as md5sum prints it",
+        help="tfchain: accept the network's terms and conditions, read at LINK; HASH is the document's hash, "
+        "as md5sum prints it",
     )
 
 
 def create(arguments: argparse.Namespace) -> int:
-    """Make a twin; returns the exit code."""
+    """Run `twin create`: register a twin and print its record. Return the exit code."""
     return told_failures(lambda: _create(arguments))
 
 

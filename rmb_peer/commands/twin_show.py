@@ -31,11 +31,11 @@ if TYPE_CHECKING:
     from rmb_peer.registry.base import Registry
 
 LOOK_UP_S_MAX = 60.0
-"""Longest wait for a registry. Its own limits are shorter, so in most cases its own error is shown."""
+"""Overall timeout for a lookup. The registry's own timeouts are shorter, so its error is usually shown instead."""
 
 
 def add_show(show: argparse.ArgumentParser) -> None:
-    """The flags of `show`."""
+    """Add the flags of `twin show`."""
     who = show.add_mutually_exclusive_group(required=True)
     who.add_argument("id", metavar="ID", type=twin_id, nargs="?", help="twin id")
     who.add_argument("--account", metavar="ACCOUNT", type=account_type, help="account as SS58 text or 64 hex digits")
@@ -45,20 +45,20 @@ def add_show(show: argparse.ArgumentParser) -> None:
         metavar="URL",
         type=flag_type(relay_url),
         default=default_relays()[0],
-        help=f"relay to ask for its registry; also the variable {RELAY_VARIABLE} (default %(default)s)",
+        help=f"relay whose registry to use; also the variable {RELAY_VARIABLE} (default %(default)s)",
     )
     show.add_argument(
         "-r",
         "--redis",
         metavar="URL",
-        help="compare with what the gateway on this Redis remembers of the twin; also the variable RMB_REDIS",
+        help="compare with the key pinned by the gateway on this Redis; also the variable RMB_REDIS",
     )
     add_identity_flags(show)
     show.add_argument("--json", action="store_true", help="print one JSON object")
 
 
 def show(arguments: argparse.Namespace) -> int:
-    """Look up a twin and print it; returns the exit code."""
+    """Run `twin show`: look up a twin and print its record. Return the exit code."""
     return told_failures(lambda: _show_found(arguments))
 
 
@@ -87,14 +87,14 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
                 return await registry.get(arguments.id)
             return await registry.get_by_account(arguments.account)
     except TimeoutError:
-        raise RegistryUnavailable(f"no answer within {LOOK_UP_S_MAX:g} s") from None
+        raise RegistryUnavailable(f"no response within {LOOK_UP_S_MAX:g} s") from None
     finally:
         await registry.close()
 
 
 @asynccontextmanager
 async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterator[None]:
-    """Compare with what the gateway on this Redis remembers; without one the registry is believed."""
+    """Make `registry` check records against the keys pinned in the gateway's Redis, if that is available."""
     if redis_url is None:
         yield
         return
@@ -105,7 +105,7 @@ async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterato
     try:
         redis = open_redis(redis_url)
     except ValueError:  # such as `embedded`, which only the gateway understands
-        complain(PROG, "not compared with what the gateway remembers: give its Redis with --redis URL")
+        complain(PROG, "not compared with the gateway's pinned keys: give its Redis with --redis URL")
         yield
         return
     try:
@@ -115,7 +115,7 @@ async def _compared(registry: "Registry", redis_url: str | None) -> AsyncIterato
         except AWAY as error:
             reason = printable(reason_of(error)).rstrip(".")
             complain(
-                PROG, f"not compared with what the gateway remembers: no Redis at {public_url(redis_url)} ({reason})"
+                PROG, f"not compared with the gateway's pinned keys: no Redis at {public_url(redis_url)} ({reason})"
             )
         yield
     finally:

@@ -15,12 +15,12 @@ from rmb_peer.commands.twin_common import (
 
 
 def add_update(parser: argparse.ArgumentParser) -> None:
-    """The flags of `update`."""
+    """Add the flags of `twin update`."""
     add_write_flags(parser, "relay of the twin; repeatable, up to 4 (default: those that the record lists)")
 
 
 def update(arguments: argparse.Namespace) -> int:
-    """Change a twin; returns the exit code."""
+    """Run `twin update`: change the twin's record and print it. Return the exit code."""
     return told_failures(lambda: _update(arguments))
 
 
@@ -32,7 +32,7 @@ async def _update(arguments: argparse.Namespace) -> int:
     try:
         known = await registry.get_by_account(identity.account)
         if known is None:
-            raise RegistryRefused("this account has no twin: make one with `rmb-peer twin create`")
+            raise RegistryRefused("this account has no twin: create one with `rmb-peer twin create`")
         if known.account != identity.account:
             raise RegistryRefused(f"this is a working key of twin {known.id}: only its root can change the record")
         names = relay_names(registry, arguments.relay) if arguments.relay else known.relays

@@ -1,6 +1,6 @@
-"""`rmb-peer where`: show the steps of a message, and how it ended.
+"""`rmb-peer where`: shows the steps and outcome of a message.
 
-It reads the store of one gateway, which does not have to run.
+It reads the Redis of one gateway, which does not have to be running.
 """
 
 import argparse
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -23,7 +24,7 @@ PROG = "rmb-peer where"
 EXIT_ANSWERED, EXIT_ENDED_BADLY, EXIT_UNDER_WAY, EXIT_UNKNOWN = 0, 1, 3, 4
 
 SHOWN_MAX = 20
-"""The newest messages with one reference are shown, up to this number."""
+"""Maximum number of messages shown for one reference; the newest are chosen."""
 
 _EPILOG = f"""\
 examples:
@@ -33,19 +34,19 @@ examples:
   ssh other-side rmb-peer where 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11     the other half: received, in service, answered
 
 UID is the message's id, the same on both sides: what a service sees as `ref`, and what both gateways log. REF is the
-`ref` that the asking program chose; only its own gateway knows it, and several messages may have it.
+`ref` that the caller chose; only its own gateway knows it, and several messages may have it.
 
-Steps come from the journal (a day and 32 MiB by default) and from what survives everything: outbox, requests that wait,
+Steps come from the journal (a day and 32 MiB by default) and from durable state: the outbox, pending requests and
 dead letters. The last quarter of a second before a crash may be missing from the journal.
 
 --json: one object per message: uid, verdict, summary, steps (at_s, code, text, details, source, tone).
 
 exit codes (of the newest message):
   {EXIT_ANSWERED}  answered
-  {EXIT_ENDED_BADLY}  ended without an answer: refused, expired, an error
+  {EXIT_ENDED_BADLY}  failed: rejected, expired, or an error
   2  wrong usage
   {EXIT_UNDER_WAY}  still in flight
-  {EXIT_UNKNOWN}  nothing is known of it here
+  {EXIT_UNKNOWN}  the message is unknown to this gateway
   {EXIT_NO_STORE}  Redis cannot be used
 """
 
@@ -59,15 +60,15 @@ _STYLES = {"good": "green", "bad": "red", "": ""}
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The flags of this command."""
-    parser = make_parser(PROG, "Show where a message is, or how it ended.", _EPILOG)
+    """Build the argument parser of `rmb-peer where`."""
+    parser = make_parser(PROG, "Trace a message and show its state or outcome.", _EPILOG)
     parser.add_argument("name", metavar="UID|REF", help="a message's id, or the reference its sender gave it")
     add_store_flags(parser)
     return parser
 
 
 def main(argv: list[str]) -> int:
-    """Run the command; see the help for exit codes."""
+    """Run `rmb-peer where` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     return with_store(PROG, arguments.redis, lambda store: _where(store, arguments))
 
@@ -78,14 +79,14 @@ def _where(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
     uids = uids_of(store, arguments.name)
     if not uids:
-        complain(PROG, f"nothing is known of {printable(arguments.name)!r} here; ask on the side that sent it")
+        complain(PROG, f"this gateway has no record of {printable(arguments.name)!r}; try the sender's gateway")
         return EXIT_UNKNOWN
     found = [timeline(trace, store.now_s()) for trace in traces_of(store, uids[:SHOWN_MAX])]
     if arguments.json:
         for message in found:
             print_json(as_json(message))
     else:
-        for message in reversed(found):  # the newest last, where the eye is
+        for message in reversed(found):  # newest last, next to the prompt
             _print(message)
         if len(uids) > SHOWN_MAX:
             complain(PROG, f"{len(uids)} messages have this reference; the newest {SHOWN_MAX} are shown")
@@ -97,14 +98,14 @@ def _print(message: "Timeline") -> None:
 
     began_s = message.steps[0].at_s if message.steps else 0.0
     rows = [
-        (clock_text(step.at_s), f"{step.at_s - began_s:+.3f} s", step.code, printable(step.text), details_text(step))
+        (clock_text(step.at_s), f"{step.at_s - began_s:+.3f} s", step.code, _readable(step.text), details_text(step))
         for step in message.steps
     ]
     heads = ("time", "after", "what", "", "details")
     if not sys.stdout.isatty():
         print(f"message {printable(message.uid)}")
         print_table(heads, rows, numbers={1})
-        print(f"{message.verdict}: {printable(message.summary)}")
+        print(f"{message.verdict}: {_readable(message.summary)}")
         return
     from rich.console import Console
     from rich.table import Table
@@ -119,13 +120,21 @@ def _print(message: "Timeline") -> None:
     console = Console()
     console.print(Text.assemble("message ", (printable(message.uid), "bold")))
     console.print(table)
-    console.print(Text.assemble((message.verdict, verdict_style), f": {printable(message.summary)}"))
+    console.print(Text.assemble((message.verdict, verdict_style), f": {_readable(message.summary)}"))
 
 
 def details_text(step: "TimelineStep") -> str:
-    """The details of a step on one line."""
-    shown = [f"{name}={_value(value)}" for name, value in step.details.items() if value is not None]
+    """Format the details of a step as `name=value` pairs on one line."""
+    shown = [
+        f"{name}={_readable(_value(value)) if name == 'why' else _value(value)}"
+        for name, value in step.details.items()
+        if value is not None
+    ]
     return printable(" ".join(shown))
+
+
+def _readable(text: str) -> str:
+    return printable(without_wire_prefix(text))
 
 
 def _value(value: Any) -> str:

@@ -1,7 +1,7 @@
-"""Log lines: JSON in a pipe, readable on a terminal. Shared by gateway and relay.
+"""Structured logging for gateway and relay: JSON to a pipe, readable text to a terminal.
 
-An *event* is a short fixed text plus fields, so that a machine can group and a person can read. Payloads, secrets and
-tokens are never fields.
+An *event* is a short constant message plus fields, so that tools can group events. Payloads, secrets and tokens are
+never logged.
 """
 
 import logging
@@ -13,12 +13,14 @@ from typing import Any, Literal, TextIO
 
 import orjson
 
+from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.printable import printable
 
 LogFormat = Literal["auto", "json", "text"]
 TRACE = 5
-"""Below DEBUG: what `-dd` shows."""
+"""Log level below DEBUG, enabled by `-dd`."""
 
+_ERROR_FIELDS = frozenset({"reason", "error", "problem", "why"})
 _COLOURS = {"WARNING": "33", "ERROR": "31", "CRITICAL": "31;1", "DEBUG": "2", "TRACE": "2"}
 
 
@@ -39,19 +41,27 @@ def setup_logging(debug: int, log_format: LogFormat = "auto", stream: TextIO | N
     handler.setFormatter(_TextFormatter(colours) if as_text else _JsonFormatter())
     root = logging.getLogger()
     root.handlers[:] = [handler]
-    root.setLevel(logging.WARNING)  # libraries speak only when something is wrong
+    root.setLevel(logging.WARNING)  # libraries log only warnings and errors
     logging.getLogger("rmb").setLevel((logging.INFO, logging.DEBUG, TRACE)[min(debug, 2)])
 
 
 def get_logger(name: str) -> logging.Logger:
-    """The logger of one part; `name` without the common prefix."""
+    """Return the logger `rmb.<name>`."""
     return logging.getLogger(f"rmb.{name}")
 
 
 def event(log: logging.Logger, level: int, text: str, **fields: Any) -> None:
-    """Log `text` with fields. Costs next to nothing when the level is off."""
+    """Log the message `text` with structured fields. Nearly free when the level is disabled."""
     if log.isEnabledFor(level):
         log.log(level, text, extra={"fields": fields})
+
+
+def _fields(record: logging.LogRecord) -> dict[str, Any]:
+    """Return the fields of a log record, with the wire prefix removed from error messages."""
+    return {
+        name: without_wire_prefix(str(value)) if name in _ERROR_FIELDS and isinstance(value, str | Exception) else value
+        for name, value in getattr(record, "fields", {}).items()
+    }
 
 
 class _JsonFormatter(logging.Formatter):
@@ -61,7 +71,7 @@ class _JsonFormatter(logging.Formatter):
             "level": record.levelname.lower(),
             "part": record.name.removeprefix("rmb."),
             "event": record.getMessage(),
-            **getattr(record, "fields", {}),
+            **_fields(record),
         }
         if record.exc_info:
             line["trace"] = self.formatException(record.exc_info)
@@ -69,7 +79,7 @@ class _JsonFormatter(logging.Formatter):
 
 
 class _TextFormatter(logging.Formatter):
-    """Lines for people. What others have sent can neither steer the terminal nor begin a line of its own."""
+    """A formatter for human-readable lines. Escapes control characters to prevent terminal and log injection."""
 
     def __init__(self, colours: bool) -> None:
         super().__init__()
@@ -77,7 +87,7 @@ class _TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         clock = time.strftime("%H:%M:%S", time.localtime(record.created)) + f".{record.msecs:03.0f}"
-        fields = "".join(f" {name}={value}" for name, value in getattr(record, "fields", {}).items())
+        fields = "".join(f" {name}={value}" for name, value in _fields(record).items())
         part = record.name.removeprefix("rmb.")
         line = printable(f"{clock} {record.levelname.lower():7} {part}: {record.getMessage()}{fields}")
         if self._colours and record.levelname in _COLOURS:

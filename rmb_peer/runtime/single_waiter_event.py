@@ -1,31 +1,31 @@
-"""An event that one task waits for. `asyncio.Event` keeps a queue of waiters, 800 bytes, and a session has several."""
+"""A lightweight event for one waiter. The queue of an `asyncio.Event` takes 800 bytes, and a session has several."""
 
 import asyncio
 
 
 class SingleWaiterEvent:
-    """Like `asyncio.Event`, for a single waiting task."""
+    """A smaller `asyncio.Event` that supports only one waiting task."""
 
-    __slots__ = ("_rung", "_waiter")
+    __slots__ = ("_is_set", "_waiter")
 
     def __init__(self, rung: bool = False) -> None:
-        """Begin set, or not."""
-        self._rung = rung
+        """Create the event, already set if `rung` is true."""
+        self._is_set = rung
         self._waiter: asyncio.Future[None] | None = None
 
     def is_set(self) -> bool:
-        """Whether `wait` would return at once."""
-        return self._rung
+        """Return whether the event is set."""
+        return self._is_set
 
     def set(self) -> None:
-        """Set the event: the waiting task goes on, and `wait` returns at once until `clear`."""
-        self._rung = True
+        """Set the event and wake the waiting task. `wait` returns immediately until `clear` is called."""
+        self._is_set = True
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
     def clear(self) -> None:
         """Reset the event."""
-        self._rung = False
+        self._is_set = False
 
     async def wait(self) -> None:
         """Wait until the event is set.
@@ -33,10 +33,10 @@ class SingleWaiterEvent:
         Raises:
             RuntimeError: another task is waiting already.
         """
-        if self._rung:
+        if self._is_set:
             return
         if self._waiter is not None:
-            raise RuntimeError("a bell wakes one task")
+            raise RuntimeError("another task is already waiting for this event")
         self._waiter = asyncio.get_running_loop().create_future()
         try:
             await self._waiter
