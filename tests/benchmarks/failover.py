@@ -135,7 +135,7 @@ async def all_connected(place: Site, relays: Sequence[str]) -> None:
 
     def connected(url: str) -> bool:
         lines = [line for line in events if line.get("relay") == url]
-        return bool(lines) and lines[-1].get("event") in ("now connected", "relay answers again")
+        return bool(lines) and lines[-1].get("event") in ("now connected", "relay is responding again")
 
     async with asyncio.timeout(RETRY_S_MAX):
         while not all(map(connected, relays)):

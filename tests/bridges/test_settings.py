@@ -83,7 +83,7 @@ def test_every_key_of_rhio(tmp_path, encoding, line_end):
             "iroh_relay: x",
             r"iroh_relay \(line 6\): expected the URL",
         ),
-        ("relay: wss://relay.example.org", "direct_listen: x:y", r"direct_listen \(line 6\): .* is no address"),
+        ("relay: wss://relay.example.org", "direct_listen: x:y", r"direct_listen \(line 6\): invalid address"),
         ('stream: "PLANT"}]', "}]", r"publish.nats_subjects\[0\].stream.*: is missing"),
         ("plant.*.energy", "plant..energy", r"publish.nats_subjects\[0\].subject \(line 19\): .* empty token"),
         ("plant.*.energy", "plant.>.energy", "may only be the last token"),

@@ -175,7 +175,7 @@ async def test_an_answer_that_is_none_is_an_error(redis_url: str, redis: Redis, 
     async with scripted_gateway(redis, lambda _: [entry]):
         ended = await call("7", "x", "-r", redis_url)
     assert (ended.code, ended.out) == (1, b"")
-    assert ended.err.startswith("rmb-peer call: the gateway pushed an answer that is none: ")
+    assert ended.err.startswith("rmb-peer call: malformed response from the gateway: ")
     assert ended.err.count("\n") == 1
 
 

@@ -98,7 +98,7 @@ async def test_mistakes(tmp_path: Path) -> None:
     """One line each, and no file is made."""
     folder = ("--folder", str(tmp_path / "x"))
     ended = await run_here(join.main, "hello", *folder)
-    assert ended.code == 2 and "this is no invitation" in ended.err
+    assert ended.code == 2 and "no invitation found" in ended.err
     ended = await run_here(join.main, Invitation("ws://127.0.0.1:1", bytes(32)).text(), *folder)
     assert ended.code == 3 and "the relay does not respond" in ended.err
     assert not (tmp_path / "x").exists()

@@ -71,7 +71,7 @@ async def test_where_a_message_is_on_both_sides_and_after_a_kill(net: Network) -
     await b.respond(request)
     await a.pop()
     answered = await until_code(0, "where", "mine", *redis)
-    assert b"answered: everybody who was asked has answered" in answered.out
+    assert b"answered: all destinations have responded" in answered.out
     assert b"\x1b[" not in answered.out
     await until_code(0, "where", request["ref"], "--redis", b.store.url)
     (other,) = objects(await run_peer("where", request["ref"], "--json", "--redis", b.store.url))
@@ -167,7 +167,7 @@ async def test_the_port_for_metrics_and_health(tmp_path: Path) -> None:
         assert sealed is not None
         assert 2 <= int(sealed[1]) < 2 * questions  # each probe and its answer
         await a.redis.config_set("maxmemory", 1)
-        assert "does not take writes" in (await until(503))["reason"]
+        assert "rejects writes" in (await until(503))["reason"]
         assert (await run_here(main, "status", "--redis", a.store.url)).code == 4
         await a.redis.config_set("maxmemory", 0)
         await until(200)

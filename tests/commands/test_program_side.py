@@ -105,7 +105,7 @@ def test_a_broken_request_still_says_whom_to_tell() -> None:
     with pytest.raises(UnreadableRequest, match="`dat` is not standard base64") as caught:
         read_request(b'{"ref":"u","src":"7","cmd":"c","dat":"*","exp":1,"now":1}')
     assert caught.value.return_to == ReturnTo("u", "7", "msgbus.system.reply")
-    with pytest.raises(UnreadableRequest, match="`src` must be a text") as caught:
+    with pytest.raises(UnreadableRequest, match="`src` is missing") as caught:
         read_request(b'{"ref":"u"}')
     assert caught.value.return_to is None
 

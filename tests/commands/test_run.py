@@ -161,7 +161,7 @@ async def test_it_stops_even_if_its_store_is_gone(relay: RelayProgram, tmp_path:
         await gateway.connected()
         assert store.pid is not None
         os.kill(store.pid, signal.SIGKILL)
-        await gateway.event("the store is away, waiting for it")
+        await gateway.event("Redis is unavailable, waiting for it")
         assert await gateway.stop() == 0
 
 

@@ -106,7 +106,7 @@ async def test_who_may_not_ask_hears_it() -> None:
             await peer.send(peer.request(node.twin.id, command, b"1"))
             answer = await peer.receive()
             assert answer.error.code == 403
-            assert answer.error.message == f"twin {peer.twin.id} may not ask for '{command}' here"
+            assert answer.error.message == f"twin {peer.twin.id} is not allowed to call '{command}'"
         assert node.endpoint.counts["NotAllowed"] == 2
         await peer.send(peer.request(node.twin.id, "status", b"1"))
         await node.popped("msgbus.status")

@@ -364,7 +364,9 @@ async def test_a_twin_that_has_its_share_is_refused() -> None:
         await s.peer.send(s.peer.request(s.node.twin.id, "nobody-else", b"1"))
         answer = await s.peer.receive()
         assert answer.error.code == 429
-        assert answer.error.message == f"too much of twin {s.peer.twin.id} waits for services here: try again later"
+        assert (
+            answer.error.message == f"too much data from twin {s.peer.twin.id} is queued for services: try again later"
+        )
         assert s.node.endpoint.counts["NoRoom"] == 1
         assert not s.node.memory.dead
         s.node.request(s.node.twin.id)
@@ -421,7 +423,7 @@ async def test_a_command_that_was_cut_on_the_way_is_refused() -> None:
             envelope.request.command, envelope.schema = "test.echo", schema
             await s.peer.send(envelope)
             error = (await s.peer.receive()).error
-            assert (error.code, "changed on the way" in error.message) == (400, True)
+            assert (error.code, "modified in transit" in error.message) == (400, True)
         await s.nothing_reached_a_service()
 
 

@@ -42,7 +42,7 @@ async def test_sealed_only_takes_nothing_in_clear() -> None:
             await peer.send(peer.response(await peer.receive(), payload))
             answer = await node.popped("my-ret")
             assert (answer["err"]["code"], answer["dat"], answer["src"]) == (106, "", str(peer.twin.id))
-            assert "came in clear" in answer["err"]["message"]
+            assert "the payload is unencrypted" in answer["err"]["message"]
         assert node.endpoint.counts["NotSealed"] == 4
         other.request(node.twin.id)
         node.respond(await node.popped("msgbus.test.echo"))

@@ -77,7 +77,7 @@ async def test_once_sends_a_message_shows_its_way_and_stops(folder: Path) -> Non
         "gateway-b", "relay", "gateway-a", "gateway-a", "client",
     ]  # fmt: skip
     assert all(float(line.split()[0]) >= 0 for line in steps)
-    assert 'The answer: {"hello":"world"}' in out
+    assert 'Response: {"hello":"world"}' in out
     assert processes_of(folder) == set()
     assert list(folder.iterdir()) == []
 
@@ -164,7 +164,7 @@ async def test_a_folder_that_cannot_be_used_is_explained(tmp_path: Path) -> None
     (tmp_path / "file").write_text("in the way")
     ended = await run_peer("dev", "--once", "--keep", str(tmp_path / "file"))
     assert (ended.code, ended.err.count("\n")) == (1, 1)
-    assert "cannot use the folder" in ended.err
+    assert "cannot use the data directory" in ended.err
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from tests.support.programs import START_S, RelayProgram, payload, running, site
 from tests.support.services import put_back, snapshot
 
 pytestmark = pytest.mark.slow
-LOST = "the store has lost data: it was flushed, or went back to an earlier state"
+LOST = "Redis has lost data: it was flushed, or went back to an earlier state"
 
 
 async def round_trip(a, b, tag):

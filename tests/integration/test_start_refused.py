@@ -32,7 +32,7 @@ async def test_a_gateway_that_waits_for_its_store_can_be_stopped(tmp_path: Path)
         )
         gateway = Gateway(config, identity)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(own_record, "KNOWN_PATIENCE_S", 0.0)
+            patch.setattr(own_record, "KNOWN_TIMEOUT_S", 0.0)
             running = asyncio.create_task(gateway.run())
             async with asyncio.timeout(60):
                 while gateway.twin is None:

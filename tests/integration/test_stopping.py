@@ -63,7 +63,7 @@ async def test_what_is_not_acknowledged_goes_out_at_the_next_start(tmp_path: Pat
     """After five seconds the gateway ends all the same; the message stays, and is sent again as the same one."""
     async with gateway_and_relay(tmp_path) as (gateway, relay, redis):
         assert await gateway.stop() == 0
-        assert any(line["event"].startswith("stopped before everything had ended") for line in gateway.events)
+        assert any(line["event"].startswith("drain timed out") for line in gateway.events)
         assert await redis.xlen(keys.OUTBOX) == 1
         relay.ends = lambda envelope: IS_SAFE
         await gateway.start()

@@ -34,12 +34,12 @@ async def test_start_without_twin_and_without_chain(tmp_path: Path) -> None:
             blocks = node.best.number
             await gateway.start()
             await gateway.event(
-                "our record lists relays that were not given, and is left so: --overwrite-relays takes them out"
+                "keeping unconfigured relays in our registry record; use --overwrite-relays to remove them"
             )
             assert await gateway.stop() == 0
             assert node.best.number == blocks
         await gateway.start()
-        await gateway.event("the registry of twins does not answer: going on with our record as it was last seen")
+        await gateway.event("the registry of twins does not respond: continuing with our cached record")
         assert gateway.twin == 1
         assert await gateway.stop() == 0
     finally:

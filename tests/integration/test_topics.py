@@ -277,7 +277,7 @@ async def test_an_author_whose_store_went_back(net: Network) -> None:
     await publish(a, "back", "new")
     entry = await b.pop("back")
     assert (entry["num"], payload(entry), entry["restarted"]) == (2, b"new", True)
-    await a.gateway.event("a neighbor has seen later messages of this gateway; its clock or store may have gone back")
+    await a.gateway.event("a neighbor has seen later messages of this gateway; its clock or Redis may have gone back")
     await publish(a, "back", "next")
     assert (await b.pop("back")).get("restarted") is None
     assert int(await a.redis.get(keys.TOPIC_INCARNATION)) > future

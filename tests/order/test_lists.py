@@ -248,7 +248,7 @@ async def test_a_sender_that_gives_up_knows_whether_to_send_again(place: Place) 
                 await order.send(b"x")
         taking = asyncio.create_task(place.redis.brpop(keys.ORDERED, PATIENCE_S))
         await eventually(lambda: _blocked_by(place.redis, "brpop"))
-        with pytest.raises(NoAnswer, match="orders it when it can"):
+        with pytest.raises(NoAnswer, match="not committed yet"):
             await order.send(b"x", timeout_s=0.05)
         await taking
 
@@ -342,7 +342,7 @@ async def test_the_command_says_what_is_wrong(place: Place) -> None:
     for words, code, text in [
         (["status"], 1, "cannot connect to a px member"),
         (["listen", "h"], 1, "--order-groups g,h"),
-        (["send", "a b", "x"], 2, "no name of a group"),
+        (["send", "a b", "x"], 2, "not a valid group name"),
     ]:
         ended = await run_here(main, *words, "-r", place.url)
         assert (ended.code, text in ended.out.decode() + ended.err) == (code, True), ended
@@ -355,7 +355,7 @@ async def test_the_settings(place: Place) -> None:
     for settings, text in [
         ({"order": "absent.json"}, "absent.json: No such file"),
         ({"order-groups": "a"}, "give --order"),
-        ({"order": "px.sock", "order-groups": "a/b"}, "no name of a group"),
+        ({"order": "px.sock", "order-groups": "a/b"}, "not a valid group name"),
         ({"order": "px.sock", "order-groups": list(map(str, range(65)))}, "may name 64"),
     ]:
         with pytest.raises(BadRequest, match=text):
@@ -369,7 +369,7 @@ async def test_a_line_that_is_too_long_hides_no_number(place: Place, monkeypatch
         ended = await run_here(main, "send", "g", "-", "-r", place.url)
     assert (ended.code, ended.out) == (1, b"1\n")
     assert "line 1: a payload of" in ended.err
-    assert "nothing behind line 2 was sent" in ended.err
+    assert "nothing after line 2 was sent" in ended.err
 
 
 @pytest.mark.parametrize("turns", range(4))

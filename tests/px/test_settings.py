@@ -36,7 +36,7 @@ def test_a_file_of_the_original_works(tmp_path) -> None:
         ({"me": "alpha"}, 'me must be {"id": "alpha", …}, not "alpha"'),
         ({"retry_delay": -1}, "retry_delay must be a number from 0"),
         ({"retry_delay": True}, "retry_delay must be a number from 0"),
-        ({"servers": [{"addr": "beta", "server_name": "beta"}]}, r"servers\[0\].addr : 'beta' is no address"),
+        ({"servers": [{"addr": "beta", "server_name": "beta"}]}, r"servers\[0\].addr : invalid address 'beta'"),
         ({"servers": [{"addr": "b:1", "server_name": "alpha"}]}, "names a member twice"),
         ({"log": {"fromat": "json"}}, "log.fromat is not a setting; did you mean format?"),
         ({"log": {"in": ["lines"]}}, 'log.in must be "-" or "fifo:PATH"'),

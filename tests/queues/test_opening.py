@@ -18,9 +18,11 @@ async def test_a_password_that_is_missing_or_wrong(tmp_path: Path) -> None:
     async with valkey(tmp_path, port=0) as (server, redis):
         admin: Any = redis
         await admin.config_set("requirepass", "right")
-        with pytest.raises(OtherError, match=r"cannot use Redis at redis://127.*wants a password, as in redis://:PASS"):
+        with pytest.raises(
+            OtherError, match=r"cannot use Redis at redis://127.*requires a password, as in redis://:PASS"
+        ):
             await connect(server.url)
-        with pytest.raises(OtherError, match="refuses the user name or the password") as refused:
+        with pytest.raises(OtherError, match="rejects the user name or password") as refused:
             await connect(server.url.replace("://", "://gate:s3#cret@"))
         assert "s3" not in str(refused.value)
         await (await connect(server.url.replace("://", "://:right@"))).aclose()
@@ -40,7 +42,7 @@ async def test_a_store_that_may_throw_messages_away(tmp_path: Path, caplog: pyte
         await admin.config_set("maxmemory", "100mb")
         await admin.config_set("maxmemory-policy", "allkeys-lru")
         await (await connect(server.url)).aclose()
-    assert "Redis may throw away messages when memory is full: maxmemory-policy is allkeys-lru" in caplog.text
+    assert "Redis may evict messages when memory is full: maxmemory-policy is allkeys-lru" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def test_json_of_other_languages() -> None:
 @pytest.mark.parametrize(
     ("change", "text"),
     [
-        ({"top": ""}, "a topic has a name"),
+        ({"top": ""}, "a topic name must be 1 to"),
         ({"top": None}, "`top` must be a string"),
         ({"last": 257}, "`last` must be an integer from 0 to 256"),
         ({"last": True}, "`last` must be"),

@@ -84,7 +84,7 @@ async def test_socks_without_its_package(monkeypatch: pytest.MonkeyPatch) -> Non
 async def test_no_proxy_at_all(monkeypatch: pytest.MonkeyPatch) -> None:
     """What is wrong with the environment is said."""
     monkeypatch.setenv("http_proxy", "ftp://127.0.0.1:1")
-    with pytest.raises(RegistryUnavailable, match="the proxy in the environment has no URL such as http://HOST:PORT"):
+    with pytest.raises(RegistryUnavailable, match="invalid proxy in the environment"):
         await ask("http://relay.test")
 
 

@@ -27,7 +27,7 @@ def answering(answer: bytes) -> Answer:
     ("answer", "reason"),
     [
         (b"*4\r\n$7\r\nversion\r\n$6\r\n6.0.16\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n", "it is Redis 6.0.16"),
-        (b"-NOAUTH Authentication required.\r\n", "it wants a password, as in redis://:PASSWORD@"),
+        (b"-NOAUTH Authentication required.\r\n", "it requires a password, as in redis://:PASSWORD@"),
     ],
 )
 async def test_a_store_that_cannot_be_used(answer: bytes, reason: str) -> None:
@@ -60,4 +60,4 @@ async def test_a_store_that_loads_is_waited_for(caplog: pytest.LogCaptureFixture
         starting.cancel()
         with pytest.raises(asyncio.CancelledError):
             await starting
-    assert caplog.text.count("the store is not ready, waiting for it") == 1
+    assert caplog.text.count("Redis is not ready, waiting for it") == 1

@@ -153,7 +153,7 @@ async def test_the_start_timeout_is_extended_while_an_external_store_loads(heard
         url = f"redis://127.0.0.1:{store.sockets[0].getsockname()[1]}"
         words = ("--listen", "127.0.0.1:0", "--redis", url, "--processes", "2", "--log-format", "json")
         async with running(Program("relay", *words, env={"NOTIFY_SOCKET": str(tmp_path / "notify")})) as relay:
-            await relay.event("the store is not ready, waiting for it")
+            await relay.event("Redis is not ready, waiting for it")
             heard.settimeout(60)
             message, ((_, _, sender),), _, _ = await asyncio.to_thread(heard.recvmsg, 100, 100)
             assert message.startswith(b"EXTEND_TIMEOUT_USEC=")

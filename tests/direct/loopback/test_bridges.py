@@ -37,7 +37,7 @@ async def test_a_configuration_of_rhio_needs_no_relay(clusters):
     async with program(*words, cwd=a.folder) as first:
         await says(first, "bridge runs")
         async with program(*words, cwd=b.folder) as second:
-            assert any("taking any free port" in line for line in await says(second, "bridge runs"))
+            assert any("using a free port" in line for line in await says(second, "bridge runs"))
             await a.say("plant.a", b"1")
             await b.until_stored("PLANT", 1)
             first.kill()
@@ -111,7 +111,7 @@ async def test_deny_applies_on_an_open_link(clusters, tmp_path):
         await until(lambda: links.reach(author.twin.id) and links.is_open(author.twin.id))
         assert await links.ask(author.twin.id, "bridge.author") == author.author
         author.reload(replace(offers, rules=Rules(deny=Access.read((), [f"{reader.twin.id}:*"], ()))))
-        with pytest.raises(ErrorAnswer, match="may not ask"):
+        with pytest.raises(ErrorAnswer, match="is not allowed to call"):
             await links.ask(author.twin.id, "bridge.author")
 
 

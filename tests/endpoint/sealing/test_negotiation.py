@@ -79,7 +79,7 @@ async def test_relays_see_no_command_tag_type_or_error(node, relay):
 
 async def test_least_format_2_and_an_old_gateway_tell_both_senders(node):
     async with node(least_format=2) as new, node(most_format=1) as old:
-        for a, b, words in ((new, old, "supports only format 1"), (old, new, "takes only sealed format 2")):
+        for a, b, words in ((new, old, "supports only format 1"), (old, new, "accepts only sealed format 2")):
             a.request(b.twin.id)
             error = (await a.popped("my-ret"))["err"]
             assert (error["code"], words in error["message"], b.memory.pop_oldest(ECHO)) == (106, True, None)

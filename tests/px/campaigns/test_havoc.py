@@ -108,7 +108,7 @@ class Gateway(GatewayProgram):
             try:
                 await GatewayProgram.start(self)
             except AssertionError:
-                if not any(word in str(self.events[-1]) for word in ("no Redis at", "the store at")):
+                if not any(word in str(self.events[-1]) for word in ("Redis at",)):
                     raise
                 await self.ended()
             return self.runs

@@ -64,7 +64,7 @@ def test_mistakes(tmp_path: Path, text: str, said: str, capsys: pytest.CaptureFi
     [
         ('tls-cert = "none.pem"', "--tls-cert: cannot read none.pem: No such file"),
         ('admission = "list"\nadmit-file = "none.txt"', "cannot read none.txt"),
-        ('admission = "list"\nadmit-file = "bad"', "bad, line 1: 'my' is no twin id"),
+        ('admission = "list"\nadmit-file = "bad"', "bad, line 1: 'my' is not a twin id"),
         ('admission = "ticket"\nticket-file = "bad"', "bad, line 1 does not begin with the SHA-256 of a ticket"),
         ('key-file = "none.key"', "cannot read the key file none.key"),
         ('registry = "file:none.toml"', "none.toml"),

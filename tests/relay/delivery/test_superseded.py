@@ -74,13 +74,13 @@ async def test_they_take_over_more_and_more_seldom(bed: TestBed, monkeypatch: py
     heard: dict[int, list[float]] = {0: [], 1: []}
     links = [link_to(bed), link_to(bed)]
     for number, link in enumerate(links):
-        closed = link._manners.closed
+        closed = link._reconnect_policy.closed
 
         def counted(code: int, reason: str, held_s: float, number: int = number, closed=closed) -> float:  # type: ignore[no-untyped-def]
             heard[number].append(closed(code, reason, held_s))
             return heard[number][-1]
 
-        monkeypatch.setattr(link._manners, "closed", counted)
+        monkeypatch.setattr(link._reconnect_policy, "closed", counted)
     tasks = [asyncio.create_task(link.run()) for link in links]
     await until(lambda: min(map(len, heard.values())) >= 3)
     for task in tasks:

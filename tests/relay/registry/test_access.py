@@ -97,7 +97,7 @@ async def test_an_id_takes_a_ticket(host):
     await host.invite("old", 1)
     returning = sign_twin(Twin(9, signer("9").account, host.names, None, 2), signer("9")).to_json()
     async with aiohttp.ClientSession(host.bed.http) as web:
-        for ticket, why in (("", "needs a ticket"), ("wrong", "not known"), ("old", "is over")):
+        for ticket, why in (("", "needs a ticket"), ("wrong", "not known"), ("old", "has expired")):
             if ticket:  # without one the id is provisional
                 with pytest.raises(RegistryUnavailable, match=why):
                     await host.register(1, ticket)
@@ -180,7 +180,7 @@ async def test_commands_and_bridges_show_who_they_are(host, tmp_path):
     assert refused.code == 1 and "only members may read" in refused.err
     assert (await run_here(main, "twin", "show", "1", *relay, *ticket)).code == 0
     await host.invite("guest", 1)
-    assert "is over" in (await run_here(main, "twin", "show", "1", *relay, *ticket)).err
+    assert "has expired" in (await run_here(main, "twin", "show", "1", *relay, *ticket)).err
     assert (await run_here(main, "twin", "show", "1", *relay, *ticket, *key)).code == 0
     settings = toml_settings.read({"relay": host.url, "relay-ticket-file": ticket[1], "data": str(tmp_path)})
     async with running(settings, 1) as bridge:

@@ -363,7 +363,7 @@ async def test_more_than_the_window(bed: TestBed, calling: CallingRelay) -> None
         await link.send(*(request(7, 9, f"m{n}") for n in range(WINDOW.messages + 1)))
         code, text = await link.closed()
         assert code == 1002
-        assert f"more than the window of {WINDOW.messages} is on its way" in text
+        assert f"exceeded the window of {WINDOW.messages} messages" in text
     bed.directory.gates.pop(9).set()
 
 
