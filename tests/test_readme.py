@@ -48,6 +48,11 @@ SHELL_LINES = [
 INLINE = [(page, code) for page, text in PAGES.items() for code in re.findall(r"`([^`\n]+)`", prose(text))]
 
 
+def is_checked_here(page: str, line: str) -> bool:
+    """The tutorial's commands need a shell; tests/integration/test_tutorial.py runs them."""
+    return line.startswith(PROGRAMS) and page != "docs/tutorial.md"
+
+
 def test_the_readme_fits_two_screens() -> None:
     """What is longer belongs on a page of docs/."""
     assert len(README.splitlines()) <= LINES_MAX
@@ -104,7 +109,7 @@ def test_every_link_leads_somewhere(page: str) -> None:
         assert not anchor or anchor in anchors(target.read_text()), link
 
 
-@pytest.mark.parametrize(("page", "line"), [one for one in SHELL_LINES if one[1].startswith(PROGRAMS)])
+@pytest.mark.parametrize(("page", "line"), [one for one in SHELL_LINES if is_checked_here(*one)])
 def test_every_command_line_is_one(page: str, line: str) -> None:
     """Commands and flags in the examples are understood by the programs."""
     check_command_line(shlex.split(line, comments=True))
