@@ -5,6 +5,7 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, TypeVar
 
+from rmb_peer.runtime.config_tables import ConfigTable
 from rmb_peer.runtime.setting_values import file_path, plain, several, switch, whole_number
 
 T = TypeVar("T")
@@ -18,13 +19,8 @@ class BadSetting(ValueError):
     """An invalid setting; the message names its path in the configuration."""
 
 
-class Fields:
-    """Typed reader for one table of a configuration file.
-
-    Attributes:
-        place: the table's path in the file.
-        values: the raw values.
-    """
+class Fields(ConfigTable):
+    """Typed reader for one table of a bridge's configuration file."""
 
     def __init__(self, values: object, place: str = "", lines: Lines | None = None) -> None:
         """Wrap the parsed table `values`, found at the path `place`.
@@ -32,19 +28,12 @@ class Fields:
         Raises:
             BadSetting: `values` is not a table.
         """
-        self.place = place
         self.lines = lines or {}
-        self._used: set[str] = set()
-        if values is None:
-            values = {}
-        if not isinstance(values, Mapping):
-            raise self.wrong("", f"expected a table of settings, not {_kind(values)}")
-        self.values: Mapping[str, Any] = values
-        self._by_key = {key_of(name): value for name, value in values.items()}
+        super().__init__({} if values is None else values, place)
 
     def wrong(self, name: str, why: str) -> BadSetting:
         """Return a `BadSetting` error that names the setting's path and line."""
-        place = f"{self.place}.{name}".strip(".") or "the file"
+        place = self._place_of(name)
         line = self.lines.get(key_of(place))
         return BadSetting(f"{place}{f' (line {line})' if line else ''}: {why}")
 
@@ -156,12 +145,12 @@ class Fields:
 
     def table(self, name: str) -> "Fields":
         """Return a nested table, which is empty if it is missing."""
-        return Fields(self._take(name), f"{self.place}.{name}".strip("."), self.lines)
+        return Fields(self._take(name), self._place_of(name), self.lines)
 
     def tables(self, name: str) -> Iterator["Fields"]:
         """Yield each table of a setting that is a list of tables."""
         for place, value in enumerate(self.several(name)):
-            yield Fields(value, f"{self.place}.{name}[{place}]".strip("."), self.lines)
+            yield Fields(value, self._place_of(f"{name}[{place}]"), self.lines)
 
     def checked(self, name: str, check: Callable[[str], T]) -> T:
         """Return a required string setting as converted by `check`, whose `ValueError` becomes `BadSetting`."""
@@ -183,10 +172,9 @@ class Fields:
     def unknown(self) -> list[BadSetting]:
         """Return an error for each setting in the table that was never read, suggesting the closest known name."""
         found = []
-        for name in self.values:
-            if key_of(name) not in map(key_of, self._used):
-                near = get_close_matches(str(name), sorted(self._used), n=1)
-                found.append(self.wrong(str(name), f"no such setting{f'; did you mean {near[0]}?' if near else ''}"))
+        for name in self._unread():
+            near = get_close_matches(name, sorted(self._used), n=1)
+            found.append(self.wrong(name, f"no such setting{f'; did you mean {near[0]}?' if near else ''}"))
         return found
 
     def refuse_unknown(self) -> None:
@@ -194,9 +182,11 @@ class Fields:
         for wrong in self.unknown():
             raise wrong
 
-    def _take(self, name: str) -> Any:
-        self._used.add(name)
-        return self._by_key.get(key_of(name))
+    def _not_a_table(self, value: object) -> BadSetting:
+        return self.wrong("", f"expected a table of settings, not {_kind(value)}")
+
+    def _key(self, name: str) -> str:
+        return key_of(name)
 
 
 def key_of(name: object) -> str:

@@ -11,6 +11,7 @@ import orjson
 
 from rmb_peer.px.storage.data_directory import find_data_directory
 from rmb_peer.runtime.address import parse_address
+from rmb_peer.runtime.config_tables import ConfigTable
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 FILE_BYTES_MAX = 1 << 20
@@ -96,25 +97,23 @@ class Settings:
         return frozenset(peer.name for peer in self.peers if not peer.reader).union(() if self.reader else [self.name])
 
 
-class _Section:
+class _Section(ConfigTable):
     """Validating reader for one JSON object of the configuration file. Its errors name the key."""
 
     def __init__(self, path: Path, name: str, value: Any) -> None:
-        self.path, self.name = path, name
-        if not isinstance(value, dict):
-            raise self.error("", "must be an object, as in {…}")
-        self._values = value
-        self._known: list[str] = []
+        self.path = path
+        super().__init__(value, name)
+
+    def _not_a_table(self, value: object) -> SettingsError:
+        return self.error("", "must be an object, as in {…}")
 
     def error(self, key: str, what: str) -> SettingsError:
-        where = ".".join(part for part in (self.name, key) if part) or "the file"
-        return SettingsError(f"{self.path}: {where} {what}")
+        return SettingsError(f"{self.path}: {self._place_of(key)} {what}")
 
     def get(self, key: str, kind: type, example: str, default: Any = None) -> Any:
-        self._known.append(key)
-        value = self._values.get(key, default)
+        value = self._take(key, default)
         if value is None:
-            close = _closest(key, self._values.keys() - set(self._known))
+            close = _closest(key, self._unread())
             hint = f"is {close!r} a misspelling of it?" if close else f"write for example {example}"
             raise self.error(key, f"is missing; {hint}")
         if type(value) is not kind:
@@ -128,7 +127,7 @@ class _Section:
         return value
 
     def choice(self, key: str, choices: tuple[str, ...]) -> str:
-        value = self._values.get(key, choices[0])
+        value = self._take(key, choices[0])
         if value not in choices:
             raise self.error(key, f"must be one of {', '.join(choices)}")
         return str(value)
@@ -140,8 +139,8 @@ class _Section:
             raise self.error(key, f": {error}") from None
 
     def __contains__(self, key: str) -> bool:
-        self._known.append(key)
-        return key in self._values
+        self._used.add(key)
+        return key in self.values
 
     def written_path(self, key: str) -> Path:
         text: str = self.get(key, str, '"a path"')
@@ -168,7 +167,7 @@ class _Section:
         return str(self._beside(value.removeprefix(scheme)))
 
     def check_keys(self, known: tuple[str, ...]) -> None:
-        for key in self._values.keys() - set(known):
+        for key in self.values.keys() - set(known):
             close = get_close_matches(key, known, 1)
             raise self.error(
                 key,
@@ -177,9 +176,9 @@ class _Section:
 
     def unknown_keys(self) -> Iterable[str]:
         """Yield a warning for each key that was not read. The original px ignores those, so they are no errors."""
-        for key in self._values:
-            if key not in self._known and not key.lower().startswith(_COMMENT_PREFIXES):
-                close = _closest(key, self._known) or _closest(key, (f"log.{one}" for one in LOG_KEYS), "log.")
+        for key in self._unread():
+            if not key.lower().startswith(_COMMENT_PREFIXES):
+                close = _closest(key, self._used) or _closest(key, (f"log.{one}" for one in LOG_KEYS), "log.")
                 hint = f"; did you mean {close}?" if close else ""
                 yield str(self.error("", f"has the unknown key {key!r}, which is ignored{hint}"))
 
