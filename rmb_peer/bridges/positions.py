@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -10,6 +9,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from rmb_peer.protocol.errors import OtherError
+from rmb_peer.runtime.output_files import replacing
+from rmb_peer.runtime.unfinished_files import remove_unfinished
 
 KEY = "rmb:bridge:positions"
 """Key of the Redis hash that holds the positions."""
@@ -90,6 +91,7 @@ class FilePositions:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._path = path
         self._writing = threading.Lock()
+        self._written = False
         self._all: dict[str, str] = {}
         if path.exists():
             try:
@@ -111,10 +113,9 @@ class FilePositions:
         await asyncio.to_thread(self._write)  # a disk that is busy with objects can take seconds
 
     def _write(self) -> None:
-        beside = self._path.with_suffix(".new")
         with self._writing:
-            with beside.open("w", encoding="utf-8") as file:
+            if not self._written:  # not on opening: a process that only reads must not disturb one that writes
+                remove_unfinished(self._path.parent, self._path.name)
+                self._written = True
+            with replacing(self._path, 0o666) as new, new.open("w", encoding="utf-8") as file:
                 json.dump(self._all.copy(), file, indent=1, sort_keys=True)
-                file.flush()
-                os.fsync(file.fileno())
-            beside.replace(self._path)

@@ -13,6 +13,8 @@ from typing import IO, NamedTuple
 
 from blake3 import blake3
 
+from rmb_peer.runtime.output_files import replacing
+
 HASH_BYTES = 16
 NO_HASH = bytes(HASH_BYTES)
 _HEAD = Struct(f"<4sI{HASH_BYTES}s")
@@ -77,17 +79,9 @@ def write_all(file: int, data: bytes) -> None:
 
 def write_durably(path: Path, parts: Iterable[bytes]) -> None:
     """Write a file atomically, and fsync both the file and its directory."""
-    new = path.with_suffix(".new")
-    file = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    try:
+    with replacing(path) as new, new.open("wb", buffering=0) as file:
         for part in parts:
-            write_all(file, part)
-        os.fsync(file)
-        new.replace(path)
-    finally:
-        os.close(file)
-        new.unlink(missing_ok=True)
-    sync_path(path.parent)
+            write_all(file.fileno(), part)
 
 
 def sync_path(path: Path) -> None:

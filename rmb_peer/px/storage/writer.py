@@ -33,6 +33,7 @@ from rmb_peer.px.storage.reader import (
     file_name,
 )
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.unfinished_files import remove_unfinished
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 
@@ -180,6 +181,8 @@ class Journal:
         os.fsync(self._file)
         for unfinished in self.folder.glob("*.new"):
             unfinished.unlink()
+        for pattern in (IDENTITY, f"*.{SNAPSHOT}"):
+            remove_unfinished(self.folder, pattern)
         sync_path(self.folder)
 
     # --- writing ------------------------------------------------------------------------------------------------------
