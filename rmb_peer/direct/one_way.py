@@ -4,9 +4,8 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.errors import NoDirectLink
-from rmb_peer.direct.quic import FrameReader, FrameWriter, open_endpoint, told
+from rmb_peer.direct.quic import BaseIncoming, BaseSocket, FrameReader, FrameWriter, open_endpoint, told
 
 STREAMS_MAX = 256
 """Maximum number of concurrent streams that one peer may open."""
@@ -47,58 +46,21 @@ class Connection:
         self._connection.close(0, b"")
 
 
-class Knock:
-    """An incoming connection attempt that has not been accepted yet."""
+class Knock(BaseIncoming[Connection]):
+    """An incoming attempt to open a connection with unidirectional streams."""
 
-    def __init__(self, incoming: Any) -> None:
-        self._incoming = incoming
-
-    async def accept(self) -> Connection:
-        """Complete the QUIC handshake and return the connection.
-
-        Raises:
-            NoDirectLink: the handshake failed.
-        """
-        with told():
-            return Connection(await (await self._incoming.accept()).connect())
+    _connection_class = Connection
 
     async def refuse(self) -> None:
-        """Reject the connection attempt."""
-        with suppress(NoDirectLink), told():
-            await self._incoming.refuse()
+        """Reject the connection attempt, and ignore a failure to do so."""
+        with suppress(NoDirectLink):
+            await super().refuse()
 
 
-class Socket:
-    """An iroh endpoint that dials and accepts connections with unidirectional streams.
+class Socket(BaseSocket[Connection]):
+    """An iroh endpoint that dials and accepts connections with unidirectional streams."""
 
-    Attributes:
-        key: the local public key.
-        relays: the URLs of the operator's iroh relays, as normalised by iroh.
-    """
-
-    def __init__(self, endpoint: Any, alpn: bytes, relays: tuple[str, ...]) -> None:
-        self.relays = relays
-        self._endpoint, self._alpn = endpoint, alpn
-        self.key = bytes(endpoint.id().to_bytes())
-
-    def address(self) -> Address:
-        """Return the currently known addresses at which peers can dial this socket."""
-        address = self._endpoint.addr()
-        return Address(self.key, tuple(address.direct_addresses()), address.relay_url() or "")
-
-    async def dial(self, address: Address) -> Connection:
-        """Connect to the peer at `address`.
-
-        Raises:
-            NoDirectLink: no peer with this key responds there.
-        """
-        import iroh
-
-        with told():
-            to = iroh.EndpointAddr(
-                iroh.EndpointId.from_bytes(address.key), address.relay or None, list(address.addresses)
-            )
-            return Connection(await self._endpoint.connect(to, self._alpn))
+    _connection_class = Connection
 
     async def close(self) -> None:
         """Close the endpoint and all its connections."""

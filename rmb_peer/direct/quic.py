@@ -5,11 +5,11 @@ iroh is an optional dependency and is imported only when a socket is opened.
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from io import BytesIO
 from ipaddress import IPv6Address, ip_address
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from rmb_peer.direct import fast_copy
 from rmb_peer.direct.core.addresses import Address
@@ -57,6 +57,8 @@ CLOSE_S = 1.0
 _ANYWHERE = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - as the operator asks
 _HERE = {4: "127.0.0.1", 6: "::1"}
 _LOOPBACKS = ("127.", "[::1]")
+
+C = TypeVar("C")
 
 
 class Stream:
@@ -251,20 +253,22 @@ class Connection:
         return None if rtt is None else int(rtt)
 
 
-class Incoming:
-    """An incoming connection attempt that has not been accepted yet."""
+class BaseIncoming(Generic[C]):
+    """An incoming connection attempt that has not been accepted yet. Subclasses set the connection class."""
+
+    _connection_class: Callable[[Any], C]
 
     def __init__(self, incoming: Any) -> None:
         self._incoming = incoming
 
-    async def accept(self) -> Connection:
+    async def accept(self) -> C:
         """Complete the QUIC handshake and return the connection.
 
         Raises:
             NoDirectLink: the handshake failed.
         """
         with told():
-            return Connection(await (await self._incoming.accept()).connect())
+            return self._connection_class(await (await self._incoming.accept()).connect())
 
     async def refuse(self) -> None:
         """Reject the connection attempt."""
@@ -272,27 +276,33 @@ class Incoming:
             await self._incoming.refuse()
 
 
-class Socket:
-    """An iroh endpoint that dials and accepts direct links.
+class Incoming(BaseIncoming[Connection]):
+    """An incoming attempt to open a direct link."""
+
+    _connection_class = Connection
+
+
+class BaseSocket(Generic[C]):
+    """An iroh endpoint that dials connections of one ALPN protocol. Subclasses set the connection class.
 
     Attributes:
         key: the local public key.
         relays: the URLs of the operator's iroh relays, as normalised by iroh.
     """
 
-    def __init__(self, endpoint: Any, relays: Sequence[str]) -> None:
-        self._endpoint = endpoint
+    _connection_class: Callable[[Any], C]
+
+    def __init__(self, endpoint: Any, alpn: bytes, relays: Sequence[str]) -> None:
+        self._endpoint, self._alpn = endpoint, alpn
         self.key = bytes(endpoint.id().to_bytes())
         self.relays = tuple(relays)
 
     def address(self) -> Address:
-        """Return the known addresses at which peers can dial this socket; loopback only if there is no other."""
+        """Return the currently known addresses at which peers can dial this socket."""
         address = self._endpoint.addr()
-        found = tuple(address.direct_addresses())
-        far = tuple(one for one in found if not one.startswith(_LOOPBACKS))
-        return Address(self.key, far or found, address.relay_url() or "")
+        return Address(self.key, tuple(address.direct_addresses()), address.relay_url() or "")
 
-    async def dial(self, address: Address) -> Connection:
+    async def dial(self, address: Address) -> C:
         """Connect to the peer at `address`.
 
         Raises:
@@ -304,7 +314,22 @@ class Socket:
             to = iroh.EndpointAddr(
                 iroh.EndpointId.from_bytes(address.key), address.relay or None, list(address.addresses)
             )
-            return Connection(await self._endpoint.connect(to, ALPN))
+            return self._connection_class(await self._endpoint.connect(to, self._alpn))
+
+
+class Socket(BaseSocket[Connection]):
+    """An iroh endpoint that dials and accepts direct links."""
+
+    _connection_class = Connection
+
+    def __init__(self, endpoint: Any, relays: Sequence[str]) -> None:
+        super().__init__(endpoint, ALPN, relays)
+
+    def address(self) -> Address:
+        """Return the known addresses at which peers can dial this socket; loopback only if there is no other."""
+        found = super().address()
+        far = tuple(one for one in found.addresses if not one.startswith(_LOOPBACKS))
+        return Address(self.key, far or found.addresses, found.relay)
 
     async def incoming(self) -> AsyncIterator[Incoming]:
         """Yield incoming connection attempts until the socket is closed."""
