@@ -16,6 +16,7 @@ from rmb_peer.order.core import entries
 from rmb_peer.order.member import RETRY_S, founded
 from rmb_peer.order.resuming import checksum, in_cluster, last_shared
 from rmb_peer.order.store import OrderStore, Position
+from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.px.api.socket_client import Agreed, Gap, MemberSocket, MemberUnavailable, connected
 from rmb_peer.px.core.validation import is_name
 from rmb_peer.queues import keys
@@ -220,16 +221,19 @@ class HandOver:
     async def _push_with_retries(
         self, group: Group, after: Position, values: _Values, checksums: dict[int, int]
     ) -> None:
-        pause_s = FULL_S_FIRST
+        backoff = Backoff(FULL_S_FIRST, FULL_S_MAX, lambda: 0.0)  # no jitter: the warning needs the exact maximum
+        pause_s = backoff.next_s()
         while True:
             pushed = await self._push(group, after, values, checksums)
             if not group.obstacle:
                 return
             values = values[pushed:]
-            if not pushed and pause_s < FULL_S_MAX <= 2 * pause_s:
+            if pushed:
+                backoff.reset()
+            previous_s, pause_s = pause_s, backoff.next_s()
+            if previous_s < FULL_S_MAX <= pause_s:
                 name = keys.ORDER_PREFIX + group.name
                 event(_LOG, logging.WARNING, "an ordered list waits for its reader", list=name, reason=group.obstacle)
-            pause_s = FULL_S_FIRST if pushed else min(2 * pause_s, FULL_S_MAX)
             await asyncio.sleep(pause_s)
 
 
