@@ -6,6 +6,7 @@ import socket
 import struct
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -28,6 +29,15 @@ async def test_ed25519_and_p521_certificates(members) -> None:
     members.start("ab")
     await until(lambda: all(members[name]._links.certificates for name in "ab"))  # both handshakes
     assert await members["a"].submit(b"one") == 1
+    assert members["a"].status()["carriers"] == {"b": "quic"}
+
+
+async def test_quic_works_without_the_private_transport_of_qh3(members, monkeypatch) -> None:
+    import_module("rmb_peer.px.transport.quic")  # qh3 itself imports the module
+    monkeypatch.setitem(sys.modules, "qh3.asyncio._transport", None)
+    members.make("ab", carrier="quic")
+    members.start("ab")
+    assert await members["a"].submit(b"x" * 100_000) == 1
     assert members["a"].status()["carriers"] == {"b": "quic"}
 
 

@@ -2,25 +2,38 @@
 
 import gzip
 import json
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from botocore.loaders import JSONFileLoader
 from botocore.session import get_session
 
 
 def lean_session() -> Any:
-    """Return a new botocore session that loads service models without their documentation."""
+    """Return a new botocore session that loads service models without their documentation.
+
+    The loader is not a public API of botocore. If it is not where it is expected, the session is an ordinary one.
+    """
     session = get_session()
-    session.get_component("data_loader").file_loader = _LeanLoader()
+    with suppress(AttributeError, ValueError):
+        loader = session.get_component("data_loader")
+        loader.file_loader = _LeanLoader(loader.file_loader)
     return session
 
 
-class _LeanLoader(JSONFileLoader):  # type: ignore[misc]
+class _LeanLoader:
+    """A wrapper of botocore's file loader that replaces only `load_file`."""
+
+    def __init__(self, original: Any) -> None:
+        self._original = original
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._original, name)
+
     def load_file(self, file_path: str) -> Any:
         plain, packed = Path(f"{file_path}.json"), Path(f"{file_path}.json.gz")
         if not plain.is_file() and not packed.is_file():
-            return super().load_file(file_path)
+            return self._original.load_file(file_path)
         text = plain.read_bytes() if plain.is_file() else gzip.decompress(packed.read_bytes())
         return json.loads(text, object_hook=_without_documentation)
 

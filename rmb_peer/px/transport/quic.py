@@ -9,7 +9,6 @@ from itertools import groupby
 from typing import Any
 
 from cryptography import x509
-from qh3.asyncio._transport import create_optimized_datagram_transport
 from qh3.asyncio.protocol import QuicConnectionProtocol
 from qh3.asyncio.server import QuicServer
 from qh3.quic import events
@@ -273,5 +272,10 @@ async def _open_socket(protocol: _Connection | _Server, host: str, port: int, at
     except OSError:
         line.close()
         raise
-    await create_optimized_datagram_transport(loop, lambda: protocol, sock=line)
+    try:
+        from qh3.asyncio._transport import create_optimized_datagram_transport
+    except ImportError:  # private to qh3; the standard transport works too, but does not batch datagrams
+        await loop.create_datagram_endpoint(lambda: protocol, sock=line)
+    else:
+        await create_optimized_datagram_transport(loop, lambda: protocol, sock=line)
     return address
