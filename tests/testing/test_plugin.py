@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.support.processes import ROOT, environment
 
-TITLES = ("Answer", "Test your service")
+TITLES = ("Write a service", "Test your service")
 MORE = '''
 import sys
 
