@@ -1,8 +1,7 @@
-"""Where another relay is, and whether we may connect to it. Pure.
+"""Address policy: the URL of a remote relay, and whether this relay may connect to it. No I/O.
 
-Records of twins name relays, and anybody can write a record. So a name must not make this relay connect to machines
-that only it can reach (spec rmb 10.9). The address decides: `check_address` is called again when a name has been
-resolved.
+Twin records name relays, and any user can write a record. To prevent server-side request forgery (SSRF), a name must
+not make this relay connect to internal hosts (spec rmb 10.9). `check_address` is called again after DNS resolution.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,11 +15,11 @@ LOOPBACK_NAMES = ("localhost", "localhost.localdomain")
 
 
 class PlaceRefused(LocalError):
-    """We must not connect to this relay. The text is fit for a remote requester."""
+    """The address policy forbids connecting to a relay. The message is safe to send to a remote requester."""
 
 
 class Places:
-    """Names into URLs."""
+    """The address policy: maps relay names to URLs, and rejects denied names and non-public addresses."""
 
     def __init__(
         self,
@@ -31,14 +30,14 @@ class Places:
         deny: Iterable[str] = (),
         at_home: bool = False,
     ) -> None:
-        """Set the rules.
+        """Configure the policy.
 
         Args:
-            own: the names of this relay, normalised.
-            places: URLs of relays that are elsewhere than their name says; trusted.
-            allow: patterns; when there are any, we connect only to names that match, at any address.
-            deny: patterns of names that we do not connect to.
-            at_home: the relay is being tried out on one machine, see `is_at_home`: it may connect to others there.
+            own: the normalised names of this relay.
+            places: trusted URL overrides, by relay name.
+            allow: name patterns; if any are given, only matching names are allowed, at any address.
+            deny: patterns of forbidden names.
+            at_home: this relay is a local test setup (see `is_at_home`) and may connect to relays on loopback.
         """
         self._own = own
         self._places = dict(places or {})
@@ -48,13 +47,14 @@ class Places:
         self._at_home = at_home
 
     def url(self, name: str) -> str:
-        """The URL to post to: `https://<name>/`, or http on this machine (spec rmb 6.8).
+        """Return the URL for posts to a relay: its override, else `https://<name>/`, or http on loopback (spec rmb
+        6.8).
 
         Args:
-            name: of the relay, normalised.
+            name: the normalised relay name.
 
         Raises:
-            PlaceRefused: we must not connect to it.
+            PlaceRefused: the policy forbids connecting to the relay.
         """
         if name in self._own:
             raise PlaceRefused(f"{name} is this relay")
@@ -73,14 +73,14 @@ class Places:
         return f"http://{name}/" if _is_loopback(name) else f"https://{name}/"
 
     def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
-        """Refuse addresses that a public relay cannot have.
+        """Check that a resolved address is public, or explicitly allowed.
 
         Args:
-            name: host, or host and port, that is connected to.
-            address: what it was resolved to.
+            name: the host, or host and port, to connect to.
+            address: the address that `name` resolved to.
 
         Raises:
-            PlaceRefused: loopback, private, link-local, multicast, reserved or unspecified, and not allowed.
+            PlaceRefused: it is loopback, private, link-local, multicast, reserved or unspecified, and not allowed.
         """
         if host_of(name) in self._trusted_hosts or _matches(name, self._allow):
             return
@@ -93,28 +93,27 @@ class Places:
 
 
 def is_at_home(listen_host: str, named: Iterable[str]) -> bool:
-    """Whether a relay is being tried out on one machine: its operator gave it a loopback name, or no name, and others
-    cannot reach it.
+    """Return whether a relay is a local test setup: it has a loopback name, or no name and listens on loopback.
 
-    The names that a relay has by default say nothing: one that is open to strangers has them, too, and a record of
-    theirs must not lead it to the other servers of its machine. Nor does the address alone: a public relay behind a
-    reverse proxy listens on loopback.
+    Default names are ignored: a public relay has them too, and an untrusted record must not make it connect to other
+    servers on its machine. The listen address alone is not enough either: a public relay behind a reverse proxy listens
+    on loopback.
 
     Args:
-        listen_host: the address that it listens on.
-        named: the names that its operator gave it, normalised.
+        listen_host: the address that the relay listens on.
+        named: the normalised names that the operator configured.
     """
     names = tuple(named) or (f"[{listen_host}]" if ":" in listen_host else listen_host,)
     return any(map(_is_loopback, names))
 
 
 def host_of(name: str) -> str:
-    """The host in a relay's name, without brackets."""
+    """Return the host part of a relay name, without IPv6 brackets."""
     return urlsplit(f"//{name}").hostname or ""
 
 
 def _meant(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
-    """The IPv4 address inside one that a translator (NAT64, RFC 6052; 6to4, RFC 3056) takes apart."""
+    """Return the IPv4 address embedded in a NAT64 (RFC 6052) or 6to4 (RFC 3056) address, else the address itself."""
     if isinstance(address, IPv4Address):
         return address
     if address.sixtofour is not None:

@@ -1,9 +1,9 @@
-"""Requests whose answers may come without a signature: those that this relay has posted to a relay that posts back.
+"""Tracks requests posted to other relays, so that their responses can be accepted without a relay signature.
 
-Relays of other makes cannot sign. Their answers to our requests are taken nevertheless, without any setting, but
-nothing else: only for the uid of the request, which nobody off its way knows, only for its asker, and only as long as
-it lives. The address does not count, because many relays send from another one than they listen at. The requests are
-noted in the store, since any process of this relay may get the answer.
+Other relay implementations cannot sign their posts. By default their responses to this relay's requests are accepted,
+and nothing else. A response must match the request's uid (known only along its path) and its caller, and arrive before
+the request expires. The source address is not checked, because many relays send from a different address than they
+listen on. Requests are recorded in Redis, since any process of this relay may receive the response.
 """
 
 import asyncio
@@ -20,37 +20,33 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.runtime.logs import event, get_logger
 
 WAITING_MAX = 100_000
-"""Requests that are remembered, about 10 MB; those that end first are forgotten first."""
+"""Maximum number of recorded requests (about 10 MB). Those that expire first are evicted first."""
 
 CALLS_MAX = 16
-"""Commands under way at once, which bounds connections to the store."""
+"""Maximum number of concurrent Redis commands, which bounds the number of connections."""
 
 _MARK_BYTES = 16
 _LOG = get_logger("relay.federation")
 
 
 class AwaitedAnswers:
-    """The requests that wait for an answer."""
+    """The set, in Redis, of posted requests whose responses may arrive without a relay signature."""
 
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
-        """Set up; nothing is sent yet.
-
-        Args:
-            store: where they are noted; closed by the caller.
-            now_s: Unix seconds.
-        """
-        self._store: Any = store  # the types of both clients' commands differ without need
+        """Register the Lua script. The caller closes `store`; `now_s` returns Unix seconds."""
+        self._store: Any = store  # the standalone and cluster clients have incompatible type hints
         self._now_s = now_s
         self._note = self._store.register_script(read_lua("relay.federation", "awaited"))
         self._calls = asyncio.Semaphore(CALLS_MAX)
 
     async def note(self, data: bytes, expires_at_s: int) -> None:
-        """Note an envelope that is about to be posted, if it is a request. When the store fails, its answer needs a
-        signature.
+        """Record an envelope that is about to be posted, if it is a request.
+
+        If Redis fails, a warning is logged, and the response will need a signature.
 
         Args:
-            data: the envelope.
-            expires_at_s: Unix second at which nobody waits any more.
+            data: the serialised envelope.
+            expires_at_s: when the request expires, in Unix seconds.
         """
         envelope = _read(data)
         if envelope is None or envelope.WhichOneof("message") != "request":
@@ -63,11 +59,11 @@ class AwaitedAnswers:
             event(_LOG, logging.WARNING, "a request to another relay could not be noted", reason=str(error))
 
     async def any(self) -> bool:
-        """Whether any request waits for an answer."""
+        """Return whether any posted request is still recorded."""
         return bool(await self._ask("exists", AWAITED))
 
     async def answered_by(self, body: bytes) -> bool:
-        """Whether this is the answer, or an error, to a request that waits for one."""
+        """Return whether `body` is a response or error for a recorded request that has not expired."""
         envelope = _read(body)
         if envelope is None or envelope.WhichOneof("message") not in ("response", "error"):
             return False

@@ -1,8 +1,7 @@
-"""The key by which other relays recognise this one: ed25519, one per store, so that all processes on it are one relay.
+"""The relay's ed25519 identity key. All processes that share a Redis use the same key and act as one relay.
 
-The seed is made when a store is used for the first time and stays there, or comes from a file of the operator. Who can
-read the store can act as this relay, but also read every mailbox. The secret is never logged, and never part of an
-error or a `repr`.
+The seed is generated on first use and stored in Redis, or read from the operator's key file. Read access to Redis
+allows impersonating the relay, but it also exposes every mailbox. The secret never appears in logs, errors or a `repr`.
 """
 
 import os
@@ -23,27 +22,27 @@ from rmb_peer.runtime.setting_values import secret_text
 from rmb_peer.runtime.text_file import NotText, decode_text
 
 KEY_BYTES = 32
-"""Of a seed and of a public key (RFC 8032)."""
+"""Size of an ed25519 seed and of a public key (RFC 8032)."""
 
 SIGNATURE_BYTES = 64
-"""RFC 8032."""
+"""Size of an ed25519 signature (RFC 8032)."""
 
 KEY_FILE_BYTES_MAX = 4096
-"""24 words have under 220 bytes; a larger file was given by mistake."""
+"""Maximum size of a key file. A 24-word mnemonic has under 220 bytes, so a larger file is the wrong file."""
 
 _HEX_SEED = re.compile(r"[0-9a-fA-F]{64}")
 _OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 
 class IdentityFailed(LocalError):
-    """There is no key to sign with; the text says what to change, and holds no part of a secret."""
+    """The relay's key cannot be loaded. The message explains the fix and contains no part of a secret."""
 
 
 class RelayIdentity:
-    """Signs in the name of this relay. Its `repr` shows the public key only.
+    """The key pair with which this relay signs. Its `repr` shows only the public key.
 
     Attributes:
-        public_key: 32 bytes, what `/.well-known/rmb` shows in hex as `relay_key`.
+        public_key: 32 bytes, published in hex as `relay_key` in `/.well-known/rmb`.
     """
 
     __slots__ = ("_key", "public_key")
@@ -62,27 +61,27 @@ class RelayIdentity:
         return f"RelayIdentity({self.public_key.hex()})"
 
     def sign(self, message: bytes) -> bytes:
-        """The 64-byte signature of a message (RFC 8032). A message begins with the name of what it is for."""
+        """Return the 64-byte ed25519 signature of `message`, which must start with a domain separation prefix."""
         return self._key.sign(message).signature
 
 
 def signed_by(public_key: bytes, message: bytes, signature: bytes) -> bool:
-    """Whether a relay's key made this signature of this message; no input raises."""
+    """Return whether `signature` is a valid ed25519 signature of `message` by `public_key`. Never raises."""
     try:
         VerifyKey(public_key).verify(message, signature)
-    except (BadSignatureError, ValueError):  # ValueError: not the size of a key or of a signature
+    except (BadSignatureError, ValueError):  # ValueError: wrong key or signature length
         return False
     return True
 
 
 async def identity_in_store(store: Store) -> RelayIdentity:
-    """The key of all relays on this store; the first one that asks makes it.
+    """Load the relay's key from Redis, generating it on first use.
 
     Raises:
-        IdentityFailed: what the store holds is no seed.
-        redis.RedisError: the store does not answer.
+        IdentityFailed: the stored value is not a valid seed.
+        redis.RedisError: Redis is unavailable.
     """
-    client: Any = store  # the types of both clients' commands differ without need
+    client: Any = store  # the standalone and cluster clients have incompatible type hints
     await client.set(IDENTITY, secrets.token_hex(KEY_BYTES), nx=True)
     held = await client.get(IDENTITY)
     text = held.decode("ascii", "replace") if isinstance(held, bytes) else str(held)
@@ -94,12 +93,12 @@ async def identity_in_store(store: Store) -> RelayIdentity:
 
 
 def identity_in_file(path: Path) -> RelayIdentity:
-    """The key in a file that only its owner can read: 64 hex digits, or a mnemonic as `rmb-peer keys new` writes it.
+    """Load the relay's key from a private file: 64 hex digits, or a mnemonic from `rmb-peer keys new`.
 
-    A file that is missing is not made: it is a folder that was not mounted more often than a first start.
+    A missing file is not created, because it more often means an unmounted directory than a first start.
 
     Raises:
-        IdentityFailed: there is no such file, others may read or change it, or it holds no key.
+        IdentityFailed: the file is missing, accessible to other users, or contains no key.
     """
     text = _read_private(path)
     try:

@@ -1,12 +1,12 @@
-"""How a relay proves its name when it opens a lasting link. Pure: randomness and time come in.
+"""Authentication of a relay that opens a link. No I/O: the nonce and the time are arguments.
 
-The upgrade carries the `Authorization` header of a post (`signature`) and
+The WebSocket upgrade carries the same `Authorization` header as a post (`signature`), and
 
     RMB-Nonce: <32 hex digits>
 
-What is signed is the nonce instead of a body, for another purpose. Without it, two links that one relay opens within a
-second would have the same signature, and the second would be taken for a replay of the first. The nonce is ours, rather
-than `Sec-WebSocket-Key`, because web servers between two relays may make a WebSocket of their own.
+The signature covers the nonce instead of a body, with a different purpose prefix. Without the nonce, two links opened
+within one second would have the same signature, and the second would look like a replay. `Sec-WebSocket-Key` cannot
+serve as the nonce, because a proxy may open its own WebSocket.
 """
 
 import re
@@ -17,7 +17,7 @@ from relay.federation.signature import LINK, BadPostSignature, sign_post
 
 NONCE_HEADER = "RMB-Nonce"
 NONCE_BYTES = 16
-"""Two of them are never the same (2^64 links from one relay within two minutes)."""
+"""Size of a link nonce. A collision would take about 2^64 links from one relay within two minutes."""
 
 _NONCE = re.compile(r"[0-9a-f]{32}")
 
@@ -25,12 +25,12 @@ _NONCE = re.compile(r"[0-9a-f]{32}")
 def sign_link(
     identity: RelayIdentity, from_domain: str, to_domain: str, nonce: bytes, now_s: float
 ) -> Mapping[str, str]:
-    """The headers that make an upgrade ours.
+    """Return the headers that authenticate this relay's WebSocket upgrade.
 
     Args:
-        identity: our key.
-        from_domain: the name that we go by, normalised.
-        to_domain: the relay that the link goes to, under the name by which records list it, normalised.
+        identity: this relay's key.
+        from_domain: this relay's normalised name.
+        to_domain: the remote relay's normalised name, as twin records list it.
         nonce: `NONCE_BYTES` random bytes.
         now_s: Unix seconds.
     """
@@ -39,10 +39,10 @@ def sign_link(
 
 
 def parse_nonce(header: str | None) -> bytes:
-    """Read the nonce of an upgrade.
+    """Parse the `RMB-Nonce` header of an upgrade.
 
     Raises:
-        BadPostSignature: it is missing or malformed.
+        BadPostSignature: the header is missing or malformed.
     """
     text = (header or "").strip(" \t")
     if not _NONCE.fullmatch(text):

@@ -1,10 +1,9 @@
-"""The keys of other relays: fetched when needed, remembered, and fetched again when they seem to have changed.
+"""A cache of other relays' public keys, fetched on demand and refetched when they appear to have changed.
 
-A post names the relay whose key is fetched, so strangers could make this relay send requests to any host. Therefore
-requests are limited: one at a time per relay, none for a while after a failure, so many per address that causes them,
-and so many in all. A known key needs no request, so these limits cannot keep a known relay out.
-
-`outbound/well_known.py` fetches a key.
+A post names the relay whose key is fetched, so untrusted clients could make this relay send requests to any host.
+Fetches are therefore limited: one at a time per relay, a backoff after a failure, a rate per client address, and a
+global rate. A cached key needs no fetch, so these limits cannot lock out a known relay. `outbound/well_known.py` does
+the fetching.
 """
 
 import asyncio
@@ -19,43 +18,42 @@ from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
 
 FRESH_S = 600.0
-"""A key older than this is still used, and fetched again meanwhile. A changed key is noticed earlier, since signatures
-fail."""
+"""Age after which a cached key is refreshed in the background. A failed signature triggers an earlier refresh."""
 
 STALE_S = 24 * 3600.0
-"""A key older than this is not used before its relay has answered. Long enough for an outage of that relay."""
+"""Age after which a cached key must be refetched before use. Long enough to cover an outage of its relay."""
 
 REFETCH_S = 10.0
-"""A younger key is not fetched again when a signature fails. This limits the requests that bad signatures cause."""
+"""Minimum age of a key before a failed signature triggers a refetch. Limits the requests that bad signatures cause."""
 
 FAILED_S = 10.0
-"""How long after a failure the relay is asked again: about a restart."""
+"""Backoff after a failed key fetch: about the duration of a restart."""
 
 KEYS_MAX = 5000
-"""Keys remembered, 0.2 KiB each. The existing network has tens of relays."""
+"""Maximum number of cached keys, 0.2 KiB each. The existing network has tens of relays."""
 
 FAILURES_MAX = 5000
-"""Failures remembered; the oldest are forgotten first."""
+"""Maximum number of cached fetch failures, with LRU eviction."""
 
 ASKING_MAX = 16
-"""Requests under way at once."""
+"""Maximum number of concurrent key fetches."""
 
 NEW_PER_MINUTE = 10.0
-"""Requests that one address may cause. A host has one relay, or a few."""
+"""Rate limit of key fetches per client address. A host runs only one or a few relays."""
 
 ALL_PER_MINUTE = 120.0
-"""Requests that all addresses together may cause: two a second, which no web server notices."""
+"""Global rate limit of key fetches: two a second, a negligible load for any web server."""
 
 ADDRESSES_MAX = 10_000
-"""Addresses remembered for the bound above."""
+"""Maximum number of client addresses tracked for `NEW_PER_MINUTE`."""
 
 
 class KeyUnknown(PeerError):
-    """The key of a relay is not known. `str()` says why, in a form that may be shown to a stranger.
+    """A relay's public key is unavailable. The message is safe to show to an untrusted client.
 
     Attributes:
-        final: the relay answers and publishes none, or must not be asked; else it may work later.
-        after_s: when to try again.
+        final: the failure is permanent: the relay publishes no key, or the address policy forbids it.
+        after_s: the retry delay.
     """
 
     code = 401
@@ -79,19 +77,19 @@ class _Failed:
 
 
 class KeptKeys(Protocol):
-    """Keys that outlive the process."""
+    """The interface of a persistent cache for other relays' public keys."""
 
     async def read(self, name: str) -> bytes | None:
-        """The key that a relay had within the last day; `None` when it is not known."""
+        """Return the public key cached for relay `name` within the last day, or `None`."""
         ...
 
     async def keep(self, name: str, key: bytes) -> None:
-        """Remember what a relay has published; nothing when it publishes none any more."""
+        """Cache the public key of relay `name`. An empty `key` invalidates the entry."""
         ...
 
 
 class RelayKeys:
-    """Keys by the name of the relay."""
+    """A cache of other relays' public keys, by relay name, with rate-limited fetching."""
 
     def __init__(
         self,
@@ -105,14 +103,14 @@ class RelayKeys:
         new_per_minute: float = NEW_PER_MINUTE,
         all_per_minute: float = ALL_PER_MINUTE,
     ) -> None:
-        """Start without any.
+        """Create an empty cache.
 
         Args:
-            fetch: asks a relay for its key, with bounds on time and size; raises `KeyUnknown`.
-            clock: seconds of a monotonic clock.
-            kept: has the keys of earlier runs: after a restart strangers cannot use up the requests that known relays
-                would need.
-            keys_max, failures_max, asking_max, new_per_minute, all_per_minute: see the constants.
+            fetch: fetches a relay's key within time and size limits; raises `KeyUnknown`.
+            clock: returns monotonic seconds.
+            kept: the persistent cache, so that after a restart untrusted clients cannot lock out known relays by
+                exhausting the rate limits.
+            keys_max, failures_max, asking_max, new_per_minute, all_per_minute: see the constants of the same names.
         """
         self._fetch = fetch
         self._clock = clock
@@ -125,38 +123,38 @@ class RelayKeys:
         self._together = AddressRates(all_per_minute, 1)
 
     def __len__(self) -> int:
-        """Keys that are remembered."""
+        """Return the number of cached keys."""
         return len(self._known)
 
     async def key(self, name: str, asker: str) -> bytes:
-        """The key of a relay.
+        """Return a relay's public key, from the cache if possible.
 
         Args:
-            name: of the relay, normalised.
-            asker: the address that causes the request.
+            name: the relay's normalised name.
+            asker: the client address that is charged for a fetch.
 
         Raises:
-            KeyUnknown: it is not known.
+            KeyUnknown: the key cannot be fetched.
         """
         known = self._known.get(name) or await self._recall(name)
         age_s = 0.0 if known is None else self._clock() - known.at
         if known is None or age_s >= STALE_S:
             return await self._ask(name, asker)
         if age_s >= FRESH_S:
-            with suppress(KeyUnknown):  # another time
+            with suppress(KeyUnknown):  # a later call retries
                 self._question(name, asker)
         return known.key
 
     async def newer_key(self, name: str, than: bytes, asker: str) -> bytes | None:
-        """Another key than the one with which a signature failed; `None` when the relay still has that one.
+        """Return a relay's new key after a signature failed with the old one, or `None` if the key is unchanged.
 
         Args:
-            name: of the relay, normalised.
-            than: what `key` said.
-            asker: the address that causes the request.
+            name: the relay's normalised name.
+            than: the key with which verification failed.
+            asker: the client address that is charged for a fetch.
 
         Raises:
-            KeyUnknown: the relay has to be asked, and that fails.
+            KeyUnknown: a refetch was needed and failed.
         """
         known = self._known.get(name)
         if known is not None and known.key != than:
@@ -167,11 +165,11 @@ class RelayKeys:
         return None if key == than else key
 
     async def close(self) -> None:
-        """Cancel requests that are under way."""
+        """Cancel the key fetches in flight."""
         await end_tasks(list(self._asking.values()))
 
     async def _recall(self, name: str) -> _Known | None:
-        """What an earlier run knew; it is used, and fetched anew meanwhile."""
+        """Load a relay's key from the persistent cache, marked as due for a background refresh."""
         if self._kept is None or self._failed.get(name) is not None:
             return None
         key = await self._kept.read(name)
@@ -182,13 +180,13 @@ class RelayKeys:
         return known
 
     async def _ask(self, name: str, asker: str) -> bytes:
-        found = await asyncio.shield(self._question(name, asker))  # others may wait for it, too
+        found = await asyncio.shield(self._question(name, asker))  # shared with other callers
         if isinstance(found, KeyUnknown):
             raise KeyUnknown(str(found), final=found.final, after_s=found.after_s)
         return found
 
     def _question(self, name: str, asker: str) -> "asyncio.Task[bytes | KeyUnknown]":
-        """The one that is under way, or a new one."""
+        """Return the fetch task in flight for relay `name`, or start one; raise `KeyUnknown` during a backoff."""
         now = self._clock()
         failed = self._failed.get(name)
         if failed is not None and now - failed.at < FAILED_S:

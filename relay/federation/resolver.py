@@ -1,7 +1,7 @@
-"""Resolves the names of other relays, and leaves out addresses that `Places` refuses (spec rmb 10.9).
+"""A DNS resolver for other relays that drops addresses forbidden by the address policy (spec rmb 10.9).
 
-It has threads of its own: strangers choose these names, and a name server that does not answer must not delay other
-look-ups of this process.
+It has its own thread pool: untrusted users choose these names, and an unresponsive name server must not delay the
+process's other lookups.
 """
 
 import asyncio
@@ -15,25 +15,24 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from relay.federation.address_policy import PlaceRefused, Places
 
 THREADS = 32
-"""Look-ups at once. Each remote relay has one at most, with long pauses when there is no answer."""
+"""Maximum number of concurrent DNS lookups. Each remote relay has at most one, and backs off after a failure."""
 
 
 class CheckedResolver(AbstractResolver):
-    """The system's resolver, without addresses that we must not connect to."""
+    """An aiohttp resolver that returns only the addresses that the address policy allows."""
 
     def __init__(self, places: Places) -> None:
-        """Set up; `places` decides."""
         self._places = places
         self._threads = ThreadPoolExecutor(THREADS, "relay-names")
 
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
-        """All addresses of a host that we may connect to.
+        """Resolve a host, and return the addresses that the address policy allows.
 
         Raises:
-            PlaceRefused: it has addresses, but none of these.
-            OSError: it has none.
+            PlaceRefused: all of its addresses are forbidden.
+            OSError: it has no address.
         """
         ask = partial(socket.getaddrinfo, host, port, family=family, type=socket.SOCK_STREAM)
         found = await asyncio.get_running_loop().run_in_executor(self._threads, ask)
@@ -60,5 +59,5 @@ class CheckedResolver(AbstractResolver):
         return permitted
 
     async def close(self) -> None:
-        """End the threads, without waiting for answers."""
+        """Shut down the resolver threads without waiting for pending lookups."""
         self._threads.shutdown(wait=False, cancel_futures=True)

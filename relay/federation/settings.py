@@ -1,4 +1,4 @@
-"""The operator's settings for messages to other relays, and their flags."""
+"""Settings and command-line flags for outbound federation."""
 
 import argparse
 import re
@@ -9,40 +9,40 @@ from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.settings import Several, flag_type, list_type
 
 RANKER_PERIOD_S = 3600
-"""How long a failure counts (spec rmb 8.2)."""
+"""Default for how long a failure counts against a relay's rank (spec rmb 8.2)."""
 
 _SCHEME = re.compile("^(https?|wss?)://")
 
 PERIOD_S_MAX = 30 * 24 * 3600
-"""Longest `--ranker-period`: older failures say nothing."""
+"""Maximum of `--ranker-period`; older failures are meaningless."""
 
 
 @dataclass(frozen=True, slots=True)
 class FederationSettings:
-    """How envelopes for twins of other relays leave.
+    """Settings for forwarding envelopes to other relays.
 
     Attributes:
-        enabled: false refuses them, as relays without federation do.
-        places: URLs of relays that are not at `https://<name>/`; these are trusted.
-        allow: patterns (`*.example.org`); when there are any, only relays that match are spoken to, wherever they are.
-        deny: patterns of relays that are never spoken to.
-        ranker_period_s: how long a failure of a relay counts against it.
-        entries_max: envelopes that may wait for one relay; as many as for one session.
-        bytes_max: their bytes: a gigabyte for sixteen dead relays.
-        all_entries_max: envelopes that may wait for all relays together: ten full outboxes.
-        all_bytes_max: their bytes; an ordinary host has the memory for it.
-        remotes_max: relays for which something may wait; strangers choose their names. The existing network has
-            tens.
-        parallel: posts on their way to one relay at once, for as many destinations (spec rmb 6.8: four per consumer).
-        connect_s_max: time for a connection (spec rmb 6.8).
-        answer_s_max: time for an answer. Other relays give 3 s in all; a loaded store stalls for longer, and a
-            post that is given up may have been accepted and comes twice. Nobody else waits for this relay meanwhile.
-        retry_s_first, retry_s_max: pause after a failure, doubled up to the maximum, each shortened by up to half at
-            random. A restart takes a second, and a relay that is back should be noticed soon.
-        open_after: failures in a row after which only probes are sent.
-        look_s: how often the store is looked at for outboxes that no process empties. What is put into one is
-            announced at once.
-        lease_ms: how long a lease of an outbox lasts without being renewed.
+        enabled: if false, envelopes for twins of other relays are rejected.
+        places: trusted URL overrides for relays that are not at `https://<name>/`.
+        allow: patterns (`*.example.org`); if any are given, only matching relays are allowed, at any address.
+        deny: patterns of forbidden relays.
+        ranker_period_s: how long a failure counts against a relay's rank.
+        entries_max: the maximum number of envelopes per outbox; the same as per session.
+        bytes_max: the maximum bytes per outbox: a gigabyte for sixteen dead relays.
+        all_entries_max: the maximum number of envelopes in all outboxes: ten full ones.
+        all_bytes_max: the maximum bytes in all outboxes; fits the memory of an ordinary host.
+        remotes_max: the maximum number of relays with queued envelopes, since untrusted users choose the names. The
+            existing network has tens.
+        parallel: concurrent posts per relay, one per destination (spec rmb 6.8: four per consumer).
+        connect_s_max: the connect timeout (spec rmb 6.8).
+        answer_s_max: the response timeout. Other implementations allow 3 s in total, but a loaded Redis stalls for
+            longer, and a timed-out post may have been accepted and is then duplicated. Waiting delays no other relay.
+        retry_s_first, retry_s_max: the range of the exponential backoff; jitter shortens each delay by up to half. A
+            restart takes a second, and a recovery should be noticed soon.
+        open_after: the number of consecutive failures that opens the circuit breaker.
+        look_s: the interval at which Redis is polled for outboxes without a consumer. New envelopes are announced at
+            once.
+        lease_ms: the TTL of an outbox lease.
     """
 
     enabled: bool = True
@@ -66,7 +66,7 @@ class FederationSettings:
 
 
 def add_federation_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags for other relays (spec rmb 8.2, and our own)."""
+    """Add the command-line flags for outbound federation to `parser` (those of spec rmb 8.2, and more)."""
     add = parser.add_argument_group("other relays").add_argument
     add(
         "--no-federation",
@@ -105,7 +105,7 @@ def add_federation_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def federation_settings(flags: argparse.Namespace) -> FederationSettings:
-    """The settings that the flags ask for."""
+    """Build the outbound federation settings from parsed flags."""
     return FederationSettings(
         enabled=not flags.no_federation,
         places=tuple(dict(flags.federation_map or ()).items()),

@@ -1,27 +1,27 @@
-"""How a relay signs what it posts to another one, and how that is checked. Pure: no I/O, the time comes in.
+"""Signing and verification of posts between relays. No I/O: the time is an argument.
 
-The request carries
+A request carries
 
     Authorization: RMB-Relay from="<domain>", to="<domain>", ts="<seconds>", sig="<base64>"
 
-Relays that know nothing of it ignore it (spec rmb 6.8: posts are not authenticated there, which 10.9 lists as a
-weakness). What is signed, with the ed25519 key of the relay that posts (`relay/federation/identity.py`):
+Other implementations ignore the header (spec rmb 6.8 does not authenticate posts, which 10.9 lists as a weakness). The
+posting relay signs these bytes with its ed25519 key (`relay/federation/identity.py`):
 
-| Bytes | What |
+| Bytes | Content |
 |---|---|
-| 15 | what it is for, `rmb-relay-post` and a zero byte, so that no other use of the key makes such a signature |
+| 15 | the purpose, `rmb-relay-post` and a zero byte, for domain separation |
 | 2 + n | length of `from` (unsigned, big-endian), then `from` in ASCII |
 | 2 + n | the same for `to` |
 | 8 | `ts`, Unix seconds (unsigned, big-endian) |
-| 32 | BLAKE2b-256 (RFC 7693, without key) of the body |
+| 32 | BLAKE2b-256 (RFC 7693, unkeyed) of the body |
 
-`from` and `to` are names as records hold them (`normalize_relay`): lower case, `host` or `host:port`. `to` keeps a post
-from being shown to a second relay; `ts` and the receiver's memory keep it from being shown twice.
+`from` and `to` are normalised relay names (`normalize_relay`): lower case, `host` or `host:port`. `to` prevents replay
+to another relay; `ts` and deduplication prevent replay to the same one.
 
-The same header opens a lasting link (`link_signature`): another purpose of 15 bytes, so that neither signature can
-stand in for the other.
+The same header opens a link (`link_signature`), with a different 15-byte purpose, so that neither signature can replace
+the other.
 
-Nothing here compares secrets: what is checked is public, and the library's signing takes the same time for every key.
+No constant-time comparison is needed: all checked values are public, and the library signs in constant time.
 """
 
 import base64
@@ -40,14 +40,14 @@ HEADER = "Authorization"
 SCHEME = "RMB-Relay"
 
 CLOCK_S_MAX = 60
-"""How far the clocks of two relays may be apart, either way. With NTP it is milliseconds."""
+"""Maximum clock skew between two relays, in either direction. With NTP it is milliseconds."""
 
 HEADER_CHARS_MAX = 1024
-"""Two names of 253 characters, a time and a signature take 700."""
+"""Maximum length of the signature header. Two 253-character names, a time and a signature need 700."""
 
 POST = b"rmb-relay-post\0"
 LINK = b"rmb-relay-link\0"
-"""What a signature is for."""
+"""Domain separation prefixes for the signatures of posts and of links."""
 
 _NAMES = ("from", "to", "ts", "sig")
 _PARAMETER = re.compile(r'[ \t]*([A-Za-z][A-Za-z0-9_-]{0,31})[ \t]*=[ \t]*"([^"\\\x00-\x1f\x7f]*)"[ \t]*(?:,|\Z)')
@@ -56,19 +56,19 @@ _SIG_CHARS = 88  # base64 of 64 bytes
 
 
 class BadPostSignature(PeerError):
-    """A post whose signature cannot count. `str()` says why, in a form that may be shown to its sender."""
+    """The signature of a post is malformed or not acceptable. The message is safe to return to the sender."""
 
     code = 401
 
 
 @dataclass(frozen=True, slots=True)
 class SignedPost:
-    """What the header of a post claims; nothing of it is verified yet.
+    """The parsed, not yet verified, signature header of a post.
 
     Attributes:
-        from_domain: the relay that posts, normalised.
-        to_domain: the relay that it is for, normalised.
-        ts_s: when it was signed, Unix seconds by the sender's clock.
+        from_domain: the posting relay's normalised name.
+        to_domain: the receiving relay's normalised name.
+        ts_s: the signing time, in Unix seconds by the sender's clock.
         signature: 64 bytes.
     """
 
@@ -78,23 +78,20 @@ class SignedPost:
     signature: bytes
 
     def check_addressee(self, domains: frozenset[str]) -> None:
-        """Refuse a post that is meant for another relay.
+        """Check that the post is addressed to one of `domains`, the names of this relay.
 
         Raises:
-            BadPostSignature: it is.
+            BadPostSignature: it is addressed to another relay.
         """
         if self.to_domain not in domains:
             names = ", ".join(sorted(domains))
             raise BadPostSignature(f"the signature is made out to {self.to_domain}; this relay is {names}")
 
     def check_time(self, now_s: float) -> None:
-        """Refuse a post from another time.
-
-        Args:
-            now_s: Unix seconds by our clock.
+        """Check that the signing time is within `CLOCK_S_MAX` of `now_s` (Unix seconds).
 
         Raises:
-            BadPostSignature: the clocks are more than `CLOCK_S_MAX` apart; the text names both times.
+            BadPostSignature: it is not; the message gives both times.
         """
         ours_s = int(now_s)
         apart_s = abs(self.ts_s - ours_s)
@@ -106,12 +103,12 @@ class SignedPost:
             )
 
     def is_signed_by(self, public_key: bytes, body: bytes, purpose: bytes = POST) -> bool:
-        """Whether this relay's key signed this body under these names at this time.
+        """Return whether the signature is valid for `body` and this header's names and time.
 
         Args:
-            public_key: of the relay that `from_domain` names.
-            body: as it came.
-            purpose: what the signature must be for.
+            public_key: the key of the relay `from_domain`.
+            body: the body as received.
+            purpose: `POST` or `LINK`.
         """
         message = signed_bytes(self.from_domain, self.to_domain, self.ts_s, body, purpose)
         return signed_by(public_key, message, self.signature)
@@ -120,15 +117,15 @@ class SignedPost:
 def sign_post(
     identity: RelayIdentity, from_domain: str, to_domain: str, body: bytes, now_s: float, purpose: bytes = POST
 ) -> Mapping[str, str]:
-    """The headers that make a post ours.
+    """Sign a post and return its `Authorization` header.
 
     Args:
-        identity: our key.
-        from_domain: the name that we go by: our first `--domain`, normalised.
-        to_domain: the relay that the post goes to, under the name by which records list it, normalised.
-        body: the envelope, exactly the bytes that will be sent.
+        identity: this relay's key.
+        from_domain: this relay's name: the first `--domain`, normalised.
+        to_domain: the remote relay's normalised name, as twin records list it.
+        body: exactly the bytes that will be sent.
         now_s: Unix seconds.
-        purpose: what the signature is for.
+        purpose: `POST` or `LINK`.
     """
     ts_s = int(now_s)
     signature = base64.b64encode(identity.sign(signed_bytes(from_domain, to_domain, ts_s, body, purpose))).decode()
@@ -136,22 +133,16 @@ def sign_post(
 
 
 def signed_bytes(from_domain: str, to_domain: str, ts_s: int, body: bytes, purpose: bytes = POST) -> bytes:
-    """What the signature covers; see the table above."""
+    """Return the bytes that a relay signs: purpose, both names, time and the hash of the body."""
     names = b"".join(len(name).to_bytes(2) + name.encode("ascii") for name in (from_domain, to_domain))
     return purpose + names + ts_s.to_bytes(8) + hashlib.blake2b(body, digest_size=32).digest()
 
 
 def parse_header(header: str | None) -> SignedPost | None:
-    """Read an `Authorization` header.
-
-    Args:
-        header: its value; `None` when there is none.
-
-    Returns:
-        what it claims; `None` when there is no header, or one of another scheme.
+    """Parse an `RMB-Relay` `Authorization` header; return `None` if it is absent or has another scheme.
 
     Raises:
-        BadPostSignature: it is of our scheme and cannot be read.
+        BadPostSignature: the header is malformed.
     """
     scheme, _, rest = (header or "").strip(" \t").partition(" ")
     if scheme.lower() != SCHEME.lower():
@@ -167,7 +158,7 @@ def parse_header(header: str | None) -> SignedPost | None:
 
 
 def _parameters(text: str) -> dict[str, str]:
-    """`name="value"` pairs (RFC 9110, 11.4, quoted and without escapes); names that we do not know are left alone."""
+    """Parse `name="value"` pairs (RFC 9110, 11.4; quoted, without escapes). Unknown names are allowed."""
     found: dict[str, str] = {}
     position = 0
     while position < len(text):
@@ -203,13 +194,13 @@ def _signature(text: str) -> bytes:
         raw = base64.b64decode(text, validate=True) if len(text) == _SIG_CHARS else b""
     except (binascii.Error, ValueError):  # ValueError: not ASCII
         raw = b""
-    if len(raw) != SIGNATURE_BYTES or base64.b64encode(raw).decode() != text:  # one spelling per signature
+    if len(raw) != SIGNATURE_BYTES or base64.b64encode(raw).decode() != text:  # canonical encoding only
         raise BadPostSignature(f"sig in the {SCHEME} header is not the base64 of {SIGNATURE_BYTES} bytes")
     return raw
 
 
 def _shown(seconds: int) -> str:
-    """A time for people and for programs. A `ts` may be beyond the last year that a calendar here knows."""
+    """Format Unix seconds as "ISO 8601 (seconds)", or as the number alone if the date is out of range."""
     try:
         return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ} ({seconds})"
     except (ValueError, OverflowError, OSError):

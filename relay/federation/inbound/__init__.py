@@ -1,4 +1,4 @@
-"""Envelopes that other relays bring: by posts and by links."""
+"""Inbound federation: envelopes received from other relays, by HTTP POST or over links."""
 
 from rmb_peer.runtime.former_names import keep_former_names
 

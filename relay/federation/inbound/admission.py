@@ -1,16 +1,16 @@
-"""Which relays may post here, and what a relay that posts is answered. Pure.
+"""Admission rules and HTTP responses for posts from other relays. No I/O.
 
-| The post | is |
+| Post | Result |
 |---|---|
-| signed, and the signature holds | accepted in the name of that relay |
-| signed, and it does not hold | 401, whatever else is allowed |
-| not signed, from an address of a listed relay | accepted in the name of that relay |
-| not signed, an answer to a request that this relay has posted | accepted, see `awaited` |
-| not signed, otherwise | accepted with `--federation-open`, else 401 |
+| valid signature | accepted as that relay |
+| invalid signature | 401, regardless of other settings |
+| unsigned, from the address of a listed relay | accepted as that relay |
+| unsigned response to a request that this relay posted | accepted, see `expected_responses` |
+| any other unsigned post | accepted with `--federation-open`, else 401 |
 
-A signature proves a name, not good intentions: anybody can own a domain. It makes limits and refusals count for that
-name. Other relays take every 4xx as a final "destination offline" (spec rmb 6.8). So relays that cannot sign get 503
-when they post too fast; those that sign get 429.
+A signature authenticates a name but does not make it trustworthy, since anyone can own a domain. It lets limits and
+rejections apply per name. Other implementations treat every 4xx as a permanent "destination offline" (spec rmb 6.8), so
+unsigned relays get 503 when they exceed the rate limit; signing relays get 429.
 """
 
 import math
@@ -26,12 +26,12 @@ UNAVAILABLE = 503  # RFC 9110, 15.6.4
 
 @dataclass(frozen=True, slots=True)
 class PostAnswer:
-    """An answer to a post (spec rmb 6.8).
+    """The HTTP response to a post from another relay (spec rmb 6.8).
 
     Attributes:
-        status: of HTTP. The sending relay takes 4xx as final, except 429.
+        status: the HTTP status. The sending relay treats 4xx as permanent, except 429.
         text: the body.
-        retry_after_s: whole seconds for `Retry-After` (RFC 9110, 10.2.3); 0 for none.
+        retry_after_s: seconds for `Retry-After` (RFC 9110, 10.2.3); 0 omits the header.
     """
 
     status: int
@@ -43,23 +43,23 @@ ACCEPTED = PostAnswer(202)
 
 
 def bad_request(text: str) -> PostAnswer:
-    """400; the sending relay takes it as final."""
+    """Return a 400 response, which the sending relay treats as permanent."""
     return PostAnswer(400, f"bad request: {text}")
 
 
 def answer_of(refusal: Refusal) -> PostAnswer:
-    """The answer for a refusal whose code is a status of HTTP."""
+    """Convert a `Refusal` whose code is an HTTP status into an HTTP response."""
     return PostAnswer(refusal.code, refusal.text, math.ceil(refusal.retry_after_ms / 1000))
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The relay that posts.
+    """The identity of a remote relay that posts to this relay.
 
     Attributes:
-        name: of the relay; of an unknown one, its address.
-        signed: whether it has proven its name.
-        budget: what its rate is counted under; never the same for a name and an address.
+        name: the relay's name, or its address if the name is unknown.
+        signed: whether the name is authenticated by a signature.
+        budget: its rate limit key; keys of names and of addresses never collide.
     """
 
     name: str
@@ -68,17 +68,17 @@ class Caller:
 
 
 def admit_signed(claim: SignedPost) -> Caller:
-    """The relay that posts, once the signature holds."""
+    """Return the `Caller` for a signed post. It may be trusted only after the signature is verified."""
     return Caller(claim.from_domain, True, f"relay {claim.from_domain}")
 
 
 def admit_unsigned(address: str, listed: str | None, open_to_all: bool) -> Caller | None:
-    """Who posts without a signature; `None` for a relay that may post nothing but awaited answers.
+    """Return the `Caller` for an unsigned post, or `None` if the sender may post only expected responses.
 
     Args:
-        address: where it comes from.
-        listed: the listed relay that the address belongs to, if there is one.
-        open_to_all: `--federation-open`.
+        address: the source address.
+        listed: the name of the listed relay that has this address, if any.
+        open_to_all: the value of `--federation-open`.
     """
     if listed is not None:
         return Caller(listed, False, f"listed {listed}")
@@ -86,7 +86,7 @@ def admit_unsigned(address: str, listed: str | None, open_to_all: bool) -> Calle
 
 
 def unsigned(address: str) -> Refusal:
-    """The refusal of a post without a signature that is no awaited answer."""
+    """Return the 401 rejection for an unsigned post that is not an expected response."""
     return Refusal(
         "relay_unsigned",
         f"this relay takes messages of relays that sign what they post ({SCHEME}); its operator can accept one that "
@@ -96,10 +96,10 @@ def unsigned(address: str) -> Refusal:
 
 
 def refuse_claim(claim: SignedPost, domains: frozenset[str], now_s: float) -> Refusal | None:
-    """Why a signature cannot count, whatever key it was made with.
+    """Return a rejection if the signature header has the wrong recipient, a skewed time, or this relay as sender.
 
     Args:
-        claim: what the header says.
+        claim: the parsed header.
         domains: the names of this relay.
         now_s: Unix seconds.
     """
@@ -114,19 +114,19 @@ def refuse_claim(claim: SignedPost, domains: frozenset[str], now_s: float) -> Re
 
 
 def bad_signature(text: str) -> Refusal:
-    """The refusal of a signature that does not count."""
+    """Return a 401 rejection for an invalid signature, with `text` as the reason."""
     return Refusal("relay_signature", text, UNAUTHORIZED)
 
 
 def wrong_signature(claim: SignedPost) -> Refusal:
-    """The refusal of a signature that the published key did not make."""
+    """Return the 401 rejection for a signature that does not verify against the relay's published key."""
     return bad_signature(
         f"the signature was not made for this body with the relay_key of https://{claim.from_domain}/.well-known/rmb"
     )
 
 
 def no_key(claim: SignedPost, text: str, final: bool, after_s: float) -> Refusal:
-    """The refusal when the key of the named relay cannot be had: never, or not now."""
+    """Return the rejection for a relay whose key is unavailable: 401 if `final`, else 503 with a retry delay."""
     if final:
         return Refusal("relay_key", f"the signature of {claim.from_domain} cannot be checked: {text}", UNAUTHORIZED)
     wait_s = _whole(after_s)
@@ -135,12 +135,12 @@ def no_key(claim: SignedPost, text: str, final: bool, after_s: float) -> Refusal
 
 
 def too_fast(caller: Caller, what: str, per_minute: int, after_s: float) -> Refusal:
-    """The refusal of a relay that posts more than its rate allows."""
+    """Return the rejection for a relay over its rate limit: 429 if it signs its posts, else 503."""
     wait_s = _whole(after_s)
     text = f"more than {per_minute} {what} per minute from {caller.name}: try again in {wait_s} s"
     return Refusal("relay_rate", text, TOO_MANY if caller.signed else UNAVAILABLE, wait_s * 1000)
 
 
 def _whole(seconds: float) -> int:
-    """`Retry-After` has whole seconds (RFC 9110, 10.2.3)."""
+    """Round up to whole seconds, at least 1, as `Retry-After` requires (RFC 9110, 10.2.3)."""
     return max(1, math.ceil(seconds))

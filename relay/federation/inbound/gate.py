@@ -1,7 +1,7 @@
-"""Checks posts and links of other relays: which relay is it, does it send too fast, did this post come before.
+"""Authentication, rate limiting and deduplication of posts and links from other relays.
 
-The rules are in `admission.py`. Everything that can be checked before the body is, so that strangers cannot make this
-relay read what it will not take.
+The rules are in `admission.py`. All checks that do not need the body run before it is read, so that untrusted clients
+cannot make this relay read data that it will reject.
 """
 
 import logging
@@ -39,16 +39,16 @@ from rmb_peer.runtime.logs import event, get_logger
 keep_former_names(__name__)
 
 CALLERS_MAX = 10_000
-"""Relays and addresses whose rate is remembered. The one seen longest ago is forgotten first."""
+"""Maximum number of relays and addresses whose rate is tracked, with LRU eviction."""
 
 BYTES_PER_MINUTE = 4 * 1024**3
-"""Of one relay: half of what one twin may send by default, and what a line of 500 Mbit/s carries."""
+"""Byte rate limit per remote relay: half of a twin's default limit, and about 500 Mbit/s."""
 
 TOLD_S = 60.0
-"""Refusals are logged this often at most, so that strangers cannot fill the log."""
+"""Minimum interval between warnings about rejected relays, so that untrusted clients cannot flood the log."""
 
 BEGUN_RETRY_S = 1
-"""When to repeat a post that is being handled already."""
+"""`Retry-After` for a duplicate of a post that is still being processed."""
 
 _CONFLICT = 409  # RFC 9110, 15.5.10
 _FAILED = 500
@@ -57,14 +57,14 @@ _LOG = get_logger("relay.federation")
 
 @dataclass(frozen=True, slots=True)
 class AdmittedRelay:
-    """A relay whose post may be read.
+    """A remote relay that has passed the header checks, so that the body of its post may be read.
 
     Attributes:
-        address: where the post comes from.
-        caller: the relay; with a claim, only if the signature holds.
-        claim: the signature, if there is one.
-        key: that the signature must be made with.
-        answers_only: it may post nothing but answers to requests that this relay has posted there.
+        address: the source address of the post.
+        caller: the relay's identity; if `claim` is set, it is valid only once the signature is verified.
+        claim: the parsed signature header, if any.
+        key: the public key to verify the signature with.
+        answers_only: the relay may post only responses to requests that this relay has posted.
     """
 
     address: str
@@ -75,7 +75,7 @@ class AdmittedRelay:
 
 
 class PostGate:
-    """Decides on all posts and links of other relays."""
+    """The admission check for all posts and links from other relays: authentication, rate limits, deduplication."""
 
     def __init__(
         self,
@@ -90,18 +90,18 @@ class PostGate:
         now_s: Callable[[], float],
         clock: Callable[[], float],
     ) -> None:
-        """Set up.
+        """Create the gate.
 
         Args:
-            settings: the operator's.
-            domains: the names of this relay, normalised.
-            keys: of other relays.
-            listed: recognises relays that cannot sign.
-            repeats: recognises posts that came before.
-            awaited: knows which answers may come without a signature.
-            metrics: counts refusals.
-            now_s: Unix seconds.
-            clock: seconds of a monotonic clock.
+            settings: the inbound federation settings.
+            domains: the normalised names of this relay.
+            keys: the cache of other relays' public keys.
+            listed: identifies unsigned relays by address.
+            repeats: deduplicates posts.
+            awaited: the responses that may arrive unsigned.
+            metrics: counts rejections.
+            now_s: returns Unix seconds.
+            clock: returns monotonic seconds.
         """
         self._settings = settings
         self._domains = domains
@@ -117,14 +117,14 @@ class PostGate:
         self._told_at: float | None = None
 
     async def enter(self, authorization: str | None, address: str) -> AdmittedRelay | PostAnswer:
-        """Decide whether a post may be read.
+        """Check a post's header and source address before its body is read.
 
         Args:
-            authorization: the header, if there is one.
-            address: where the post comes from, as far as it can be trusted.
+            authorization: the `Authorization` header, if any.
+            address: the trusted source address.
 
         Returns:
-            the relay, else the answer.
+            the admitted relay, or the HTTP response that rejects the post.
         """
         address = str(read_address(address) or address)
         try:
@@ -145,18 +145,18 @@ class PostGate:
     async def accept(
         self, entrant: AdmittedRelay, body: bytes, handle: Callable[[bytes], Awaitable[PostAnswer]]
     ) -> PostAnswer:
-        """Check the signature over a body, and have the envelope handled.
+        """Verify, rate-limit and deduplicate the body of a post, pass it to `handle`, and return the HTTP response.
 
         Args:
-            entrant: from `enter`.
-            body: all of it.
-            handle: stores or refuses an envelope: 202; 4xx when it will never be taken; 5xx when it may be later.
+            entrant: the result of `enter`.
+            body: the complete body.
+            handle: stores or rejects the envelope; returns 202, 4xx (permanent) or 5xx (temporary).
         """
         caller = entrant.caller
         refusal = await self._refuse_signature(entrant, body)
-        if refusal is None and entrant.claim is not None:  # only now is the budget its own
+        if refusal is None and entrant.claim is not None:  # charge a name only once it is authenticated
             refusal = self._too_fast(caller, len(body))
-        elif refusal is None:  # it was counted before it was read
+        elif refusal is None:  # the post was counted in `enter`; only its bytes remain
             self._bytes.charge(caller.budget, len(body), self._clock())
         if refusal is None and entrant.answers_only and not await self._awaited.answered_by(body):
             refusal = unsigned(entrant.address)
@@ -179,19 +179,19 @@ class PostGate:
         return answer
 
     async def open_link(self, authorization: str | None, nonce: str | None, address: str) -> Caller | PostAnswer:
-        """Decide whether another relay may open a lasting link; only one that signs may.
+        """Authenticate a WebSocket upgrade by which another relay opens a link. A signature is required.
 
         Args:
-            authorization, nonce: the headers, see `link_signature`.
-            address: where the upgrade comes from, as far as it can be trusted.
+            authorization, nonce: the header values, see `link_signature`.
+            address: the trusted source address.
 
         Returns:
-            the relay, else the answer.
+            the authenticated relay, or the HTTP response that rejects the upgrade.
         """
         entrant = await self.enter(authorization, address)
         if isinstance(entrant, PostAnswer):
             return entrant
-        assert entrant.claim is not None  # an upgrade without one is a client's
+        assert entrant.claim is not None  # an unsigned upgrade is handled as a client's
         try:
             signed = parse_nonce(nonce)
         except BadPostSignature as error:
@@ -206,11 +206,11 @@ class PostGate:
         if seen is not Seen.NEW:
             self._metrics.repeats += 1
             return PostAnswer(_CONFLICT, "this very signature has opened a link before")
-        await self._repeats.refused(proof)  # it is used up
+        await self._repeats.refused(proof)  # the signature is single-use
         return entrant.caller
 
     def refuse_rate(self, caller: Caller, size_bytes: int = 0) -> Refusal | None:
-        """Count an envelope on a link like a post. Returns the refusal when the relay sends too fast."""
+        """Charge one envelope received on a link to the relay's rate limits; return a rejection if it exceeds them."""
         return self._too_fast(caller, size_bytes)
 
     async def _enter_unsigned(self, address: str) -> AdmittedRelay | PostAnswer:
@@ -224,7 +224,10 @@ class PostGate:
         return AdmittedRelay(address, caller, answers_only=admitted is None)
 
     async def _refuse_signature(self, entrant: AdmittedRelay, body: bytes, purpose: bytes = POST) -> Refusal | None:
-        """Check the signature. One that fails may have been made with a new key, so the key is fetched once more."""
+        """Verify the signature, if any, and return a rejection if it is invalid.
+
+        On failure, refetch the key once, in case it was rotated.
+        """
         claim = entrant.claim
         if claim is None or claim.is_signed_by(entrant.key, body, purpose):
             return None

@@ -1,4 +1,4 @@
-"""Keeps the keys of other relays in the store for a day, so that a restart does not forget who is known."""
+"""A one-day cache of other relays' public keys in Redis, so that they survive a restart."""
 
 from typing import Any
 
@@ -10,14 +10,14 @@ _KEY_BYTES = 32
 
 
 class StoredKeys:
-    """See `peers.KeptKeys`. A store that does not answer knows none."""
+    """The Redis implementation of `peers.KeptKeys`. Redis errors count as cache misses."""
 
     def __init__(self, store: Store) -> None:
-        """Set up; the store is not owned."""
-        self._store: Any = store  # the types of both clients' commands differ without need
+        """Use `store`, which the caller closes."""
+        self._store: Any = store  # the standalone and cluster clients have incompatible type hints
 
     async def read(self, name: str) -> bytes | None:
-        """The key that a relay had within the last day."""
+        """Return the public key cached for relay `name` within the last day, or `None`."""
         try:
             key: bytes | None = await self._store.get(peer_key(name))
         except STORE_ERRORS:
@@ -25,7 +25,7 @@ class StoredKeys:
         return key if key is not None and len(key) == _KEY_BYTES else None
 
     async def keep(self, name: str, key: bytes) -> None:
-        """Remember a key; without the store it will be fetched again."""
+        """Cache the public key of relay `name` for a day. Redis errors are ignored."""
         try:
             await self._store.set(peer_key(name), key, ex=int(STALE_S))
         except STORE_ERRORS:

@@ -1,11 +1,11 @@
-"""A link that another relay has opened to us: it sends envelopes over rmb.2, and each of them ends.
+"""Inbound links: WebSockets over which another relay sends envelopes with rmb.2, each of which is acknowledged.
 
-Envelopes go one way on it, towards us; what is for the other relay goes out on a link that we open. It is no session:
-no mailbox belongs to it, and a newer one supersedes nothing, since several processes may be one relay. The number of
-links from one relay is bounded.
+A link is one-way; envelopes for the other relay use a link that this relay opens. A link is not a session: it has no
+mailbox, and a newer link does not supersede it, since one relay may have several processes. The number of links per
+relay is limited.
 
-What has not ended when the link does is the other relay's again. What was taken is delivered nevertheless, so some of
-it may come twice; gateways of ours recognise a repeat.
+When a link closes, the other relay resends the unacknowledged envelopes. Those already accepted are still delivered, so
+duplicates are possible; rmb-peer gateways deduplicate them.
 """
 
 import asyncio
@@ -31,8 +31,10 @@ from rmb_peer.protocol.link.link import Link
 from rmb_peer.runtime.logs import event, get_logger
 
 LINKS_PER_RELAY_MAX = 8
-"""A relay needs one, since one of its processes at a time sends to us; more while old ones are not known to be dead.
-Estimate."""
+"""Maximum number of inbound links from one relay (an estimate).
+
+A relay needs only one, since one of its processes sends at a time. The rest allow for dead links not yet detected.
+"""
 
 TOO_MANY = Refusal("relay_links", "too many links from this relay")
 
@@ -40,41 +42,36 @@ _LOG = get_logger("relay.federation")
 
 
 def claims_relay(authorization: str | None) -> bool:
-    """Whether this header is a relay's, and not the token of a client."""
+    """Return whether an `Authorization` header uses the relay signature scheme rather than a client token."""
     return (authorization or "").strip().partition(" ")[0].lower() == SCHEME.lower()
 
 
 class RelayLink(Peer):
-    """The other relay, as one of its links sees it."""
+    """The remote relay at the other end of one inbound link."""
 
     def __init__(self, domain: str, links: Occupancy[str]) -> None:
-        """Prepare.
-
-        Args:
-            domain: who opened the link; proven.
-            links: how many each relay has.
-        """
+        """Represent a link from the authenticated relay `domain`; `links` counts the open links per relay."""
         self.name = domain
         self._links = links
         self._entered = False
 
     def enter(self, supersede: Callable[[], None]) -> Refusal | None:
-        """Count the link."""
+        """Count the link against the relay's link limit; return a rejection if the limit is reached."""
         self._entered = self._links.enter(self.name)
         return None if self._entered else TOO_MANY
 
     def opened(self) -> None:
-        """Say so."""
+        """Log that the link is open."""
         event(_LOG, logging.INFO, "link of another relay opened", relay=self.name)
 
     async def ready(self, ended: "asyncio.Future[End]") -> None:
-        """At once."""
+        """Return immediately: a link needs no preparation."""
 
     def leave(self) -> None:
-        """The link counts until it is closed."""
+        """Do nothing: the link counts against the limit until it is closed."""
 
     def closed(self, end: End, unconfirmed: int) -> None:
-        """Count it no longer."""
+        """Release the link's slot in the relay's link limit, and log the close."""
         if self._entered:
             self._links.leave(self.name)
             event(_LOG, logging.INFO, "link of another relay closed", relay=self.name, reason=end.reason)
@@ -91,17 +88,17 @@ def relay_connection(
     refuse_rate: Callable[[int], Refusal | None],
     block: str = "",
 ) -> Connection:
-    """Take over a WebSocket that another relay opened.
+    """Create the rmb.2 connection for a WebSocket that another relay opened.
 
     Args:
-        socket: the connection.
-        domain: who opened it; proven.
-        exchange: what all connections share.
-        links: how many each relay has.
-        rhythm: pings.
-        message_bytes_max: largest envelope.
-        refuse_rate: see `RelayPolicy`.
-        block: of its address, see `block_of`.
+        socket: the WebSocket.
+        domain: the authenticated name of the remote relay.
+        exchange: the state shared by all connections.
+        links: counts the open links per relay.
+        rhythm: the keepalive timing.
+        message_bytes_max: the maximum envelope size.
+        refuse_rate: the rate limiter, see `RelayPolicy`.
+        block: the address block of the remote relay, see `block_of`.
     """
 
     def speak(connection: Connection) -> Rmb2:

@@ -1,10 +1,10 @@
-"""The rules for another relay that sends envelopes over its link to us: those of a post (`post`), and order.
+"""Rules for envelopes received on an inbound link: the same as for posts (`post`), plus ordering.
 
-- The destination must use this relay, and only errors may come without a twin's signature. Nothing is forwarded to a
-  third relay.
-- Once an envelope was refused with a time to wait (its mailbox is full, the rate is too high), later ones for the same
-  twin on the same connection are refused, too: they must not overtake it. The other relay sends them again, in order,
-  on a new connection. A rate that is too high concerns all twins.
+- The destination must use this relay, and only errors may lack a twin's signature. Nothing is forwarded to a third
+  relay.
+- After an envelope is rejected with a retry delay (full mailbox, rate limit), later envelopes for the same twin on that
+  connection are rejected too, so that they do not overtake it. The remote relay resends them in order on a new
+  connection. Exceeding the rate limit defers all twins.
 """
 
 from collections.abc import Callable
@@ -21,33 +21,33 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup_queue import LookupResult
 
 PUT_OFF_MAX = 4096
-"""Twins whose envelopes are refused on one connection; with more, everybody's are. As many as a window has."""
+"""Number of deferred twins at which a connection defers all twins. Equals the size of the send window."""
 
 BEHIND = Refusal(
     "behind", "an envelope before this one has to be sent again first, on a new link", retry_after_ms=RETRY_STORE_MS
 )
-"""It would overtake one that was put off."""
+"""The rejection for an envelope that would overtake a deferred one."""
 
 PING_ENDS_HERE = Refusal("ping", "a ping is between a client and its own relay")
-"""Spec rmb 6.5."""
+"""The rejection for a ping envelope, which is never forwarded between relays (spec rmb 6.5)."""
 
 
 class RelayPolicy:
-    """The rules for one connection; see `SenderPolicy`."""
+    """The `SenderPolicy` for one inbound link: rate limit, ordering, and checks of signature and destination."""
 
     allowance: Allowance | None = None
-    """`refuse_rate` counts instead: the rate is that of the relay, not of a twin."""
+    """No per-twin rate limit: `refuse_rate` limits the relay as a whole."""
 
     def __init__(
         self, exchange: Exchange, refuse_rate: Callable[[int], Refusal | None], via: Via | None = None
     ) -> None:
-        """Start with a connection that was just made.
+        """Create the policy for a new connection.
 
         Args:
-            exchange: what all connections share.
-            refuse_rate: counts an envelope of so many bytes against the rate of the other relay; says so when that is
-                too high.
-            via: the other relay.
+            exchange: the state shared by all connections.
+            refuse_rate: charges an envelope of the given size to the remote relay; returns a rejection if over the
+                limit.
+            via: the remote relay.
         """
         self.via = via
         self._exchange = exchange
@@ -56,7 +56,7 @@ class RelayPolicy:
         self._all_put_off = False
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
-        """Keep the order, then the rate, then what a post has to be."""
+        """Check ordering, the rate limit and the rules for posts, in that order; return the rejection, if any."""
         if self._all_put_off or destination.twin in self._put_off:
             return BEHIND
         if refusal := self._refuse_rate(size_bytes):
@@ -72,17 +72,20 @@ class RelayPolicy:
             and not exchange.delivery.connected(destination)
             and exchange.presence.peek(destination) is False
         ):
-            return refuse_early(envelope, destination, now_s) or OFFLINE  # no look-up is needed
+            return refuse_early(envelope, destination, now_s) or OFFLINE  # needs no registry lookup
         return None
 
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
-        """Its mailbox here, or nowhere. While nobody can tell whose the twin is, it may well belong here."""
+        """Return `None` to store the envelope in a local mailbox, or a rejection. Never forwards.
+
+        While the registry is unavailable, the envelope is stored, since its twin may use this relay.
+        """
         if is_fail_fast(envelope):
             return OFFLINE
         return None if isinstance(twin, RegistryUnavailable) else refuse_foreign(twin, self._exchange)
 
     def refused(self, envelope: Envelope, refusal: Refusal) -> None:
-        """Remember whose envelopes have to wait for the next connection."""
+        """After a temporary rejection, defer all later envelopes for the same twin on this connection."""
         if refusal.retry_after_ms:
             self._put_off.add(destination_of(envelope).twin)
             self._all_put_off = self._all_put_off or len(self._put_off) >= PUT_OFF_MAX

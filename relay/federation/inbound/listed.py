@@ -1,8 +1,8 @@
-"""Recognises relays by their address. The operator lists relays that cannot sign and may post nevertheless.
+"""The allowlist of relays that may post without a signature, identified by source address.
 
-`--federation-from NAME` means the addresses that DNS has for the name; `NAME=NETWORK` means these networks and no DNS,
-for relays that post from other addresses than they listen on. An address is a weaker proof than a signature: every
-program that can post from it is believed.
+`--federation-from NAME` allows the addresses that the name resolves to. `NAME=NETWORK` allows those networks instead,
+for relays that post from other addresses than they listen on. An address is weaker authentication than a signature:
+every program that can send from it is trusted.
 """
 
 import asyncio
@@ -18,27 +18,27 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.relay_values import relay_name
 
 Resolve = Callable[[str], Awaitable[Iterable[str]]]
-"""The addresses of a host; raises `OSError` when it has none, or DNS does not answer."""
+"""A function that resolves a host to its addresses; it raises `OSError` if there are none or DNS fails."""
 
 RESOLVED_S = 300.0
-"""How long an answer of DNS counts; common for records of servers."""
+"""How long DNS results are cached; a common TTL for server records."""
 
 AGAIN_S = 30.0
-"""An address that fits no name may be the new one of a listed relay: names are asked for again, this often at most."""
+"""Minimum interval between DNS refreshes triggered by an unknown address, which may be a listed relay's new one."""
 
 RESOLVE_S_MAX = 5.0
-"""How long an answer is waited for; the default of resolvers."""
+"""Timeout of a DNS query; the usual default of resolvers."""
 
 _LOG = get_logger("relay.federation")
 
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """One relay of the list.
+    """One `--federation-from` entry: a relay that may post without a signature.
 
     Attributes:
-        name: normalised.
-        networks: where it posts from; none means the addresses of its name.
+        name: the normalised relay name.
+        networks: its source networks; if empty, the addresses that its name resolves to.
     """
 
     name: str
@@ -46,39 +46,39 @@ class Listed:
 
 
 def parse_listed(text: str) -> Listed:
-    """Read `NAME` or `NAME=NETWORK[,NETWORK...]`; a network is an address or has the form 192.0.2.0/24.
+    """Parse `NAME` or `NAME=NETWORK[,NETWORK...]`; a network is an address or has the form 192.0.2.0/24.
 
     Raises:
-        BadRequest: the name is none.
-        ValueError: a network is none; the text says what is expected.
+        BadRequest: the name is invalid.
+        ValueError: a network is invalid.
     """
     name, equals, networks = text.partition("=")
     return Listed(relay_name(name), tuple(map(_network, networks.split(","))) if equals else ())
 
 
 async def resolve(host: str) -> list[str]:
-    """The addresses of a host, by the system's resolver.
+    """Resolve a host to its addresses with the system resolver.
 
     Raises:
-        OSError: it has none, or DNS does not answer.
+        OSError: the host has no address, or DNS fails.
     """
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except UnicodeError as error:  # a label that DNS cannot hold
+    except UnicodeError as error:  # an invalid DNS label
         raise OSError(str(error)) from error
     return [str(sockaddr[0]) for *_, sockaddr in found]
 
 
 class ListedRelays:
-    """Finds the listed relay that an address belongs to."""
+    """A lookup from a source address to the `--federation-from` relay that has it, with cached DNS results."""
 
     def __init__(self, listed: Sequence[Listed], clock: Callable[[], float], find: Resolve = resolve) -> None:
-        """Set up; nothing is asked before an address has to be recognised.
+        """Create the lookup; names are resolved on first use.
 
         Args:
-            listed: what the operator gave.
-            clock: seconds of a monotonic clock.
-            find: the addresses of a host.
+            listed: the `--federation-from` entries.
+            clock: returns monotonic seconds.
+            find: resolves a host to its addresses.
         """
         self._networks = [(relay.name, network) for relay in listed for network in relay.networks]
         self._names = [relay.name for relay in listed if not relay.networks]
@@ -89,7 +89,7 @@ class ListedRelays:
         self._asking = asyncio.Lock()
 
     async def named(self, address: str) -> str | None:
-        """The name of the listed relay that posts from this address; `None` if there is none."""
+        """Return the name of the listed relay that has this source address, or `None`."""
         ip = read_address(address)
         if ip is None:
             return None
@@ -98,7 +98,7 @@ class ListedRelays:
                 return name
         if not self._names:
             return None
-        async with self._asking:  # one question at a time, whatever posts meanwhile
+        async with self._asking:  # one DNS refresh at a time, however many posts arrive
             found = self._by_dns(ip)
             if self._asked_at is None or self._clock() - self._asked_at >= (RESOLVED_S if found else AGAIN_S):
                 await asyncio.gather(*map(self._ask, self._names))
@@ -110,11 +110,11 @@ class ListedRelays:
         return next((name for name in self._names if ip in self._addresses.get(name, ())), None)
 
     async def _ask(self, name: str) -> None:
-        """Keep the addresses that were known while DNS does not answer."""
+        """Resolve a listed relay's name and cache its addresses. On failure, keep the previous ones."""
         try:
             async with asyncio.timeout(RESOLVE_S_MAX):
                 found = await self._find(urlsplit(f"//{name}").hostname or name)
-        except OSError as error:  # TimeoutError is one
+        except OSError as error:  # includes TimeoutError
             text = str(error) or f"no answer within {RESOLVE_S_MAX:g} s"
             event(_LOG, logging.WARNING, "the address of a listed relay is not known", relay=name, reason=text)
             return

@@ -1,4 +1,4 @@
-"""Puts the way in from other relays together from its settings."""
+"""Factories that build the inbound side of federation from its settings."""
 
 import time
 from collections.abc import AsyncIterator, Callable
@@ -21,14 +21,10 @@ from relay.store.client import STORE_ERRORS, Store
 
 
 async def open_identity(key_file: Path | None, store: Store) -> RelayIdentity:
-    """The key of this relay.
-
-    Args:
-        key_file: where the operator keeps it; `None` for the store.
-        store: where it is otherwise.
+    """Load this relay's key from `key_file`, or from Redis if `key_file` is `None`.
 
     Raises:
-        IdentityFailed: there is none; the text says what to do.
+        IdentityFailed: the key cannot be loaded.
     """
     if key_file is not None:
         return identity_in_file(key_file)
@@ -51,20 +47,20 @@ async def open_gate(
     now_s: Callable[[], float],
     clock: Callable[[], float] = time.monotonic,
 ) -> AsyncIterator[PostGate]:
-    """The gate for posts and links of other relays.
+    """Yield the `PostGate` that admits posts and links from other relays, and close its connections on exit.
 
-    Its connections are separate from those of the way out, so that strangers who make us fetch keys delay no envelope.
+    It has its own HTTP connections, so that key fetches triggered by untrusted clients do not delay outbound envelopes.
 
     Args:
-        store: where marks are; closed by the caller.
-        settings: the operator's.
-        places: where other relays are, and which may be spoken to.
-        connect_s_max: time for a connection to another relay.
-        domains: the names of this relay, normalised.
-        awaited: knows which answers may come without a signature.
-        metrics: counts.
-        now_s: Unix seconds.
-        clock: seconds of a monotonic clock.
+        store: holds the deduplication keys; the caller closes it.
+        settings: the inbound federation settings.
+        places: the address policy.
+        connect_s_max: the timeout for connecting to another relay.
+        domains: the normalised names of this relay.
+        awaited: the responses that may arrive unsigned.
+        metrics: counts rejections.
+        now_s: returns Unix seconds.
+        clock: returns monotonic seconds.
     """
     session = open_session(places, connect_s_max)
     keys = RelayKeys(WellKnown(session, places).key, clock, kept=StoredKeys(store))

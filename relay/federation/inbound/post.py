@@ -1,8 +1,8 @@
-"""Decides on an envelope that another relay posts (spec rmb 6.8), and stores it.
+"""Validation and delivery of an envelope posted by another relay (spec rmb 6.8).
 
-The destination must use this relay, and only errors may come without a twin's signature. This holds for relays that
-have proven their name, too. Other gateways accept an unsigned request as one from their relay; if it were passed on,
-anybody on the Internet could call any service (spec rmb 10.1).
+The destination must use this relay, and only errors may lack a twin's signature, even from an authenticated relay.
+Other gateway implementations treat an unsigned request as coming from their relay, so delivering one would let anyone
+on the Internet call any service (spec rmb 10.1).
 """
 
 from relay.federation.inbound.admission import ACCEPTED, PostAnswer, answer_of, bad_request
@@ -20,12 +20,12 @@ from rmb_peer.registry.base import RegistryUnavailable
 
 
 async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -> PostAnswer:
-    """Decide on a body, and store it if it is accepted.
+    """Validate a posted envelope, deliver it to a session or mailbox, and return the HTTP response.
 
     Args:
         data: the body of the post.
-        exchange: what all sessions share.
-        via: the relay that posts.
+        exchange: the state shared by all sessions.
+        via: the posting relay.
     """
     try:
         envelope = parse_envelope(data)
@@ -45,7 +45,7 @@ async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -
 
 
 def refuse_unsigned(envelope: Envelope) -> Refusal | None:
-    """The refusal of an envelope without a twin's signature, unless it is an error (spec rmb 10.1)."""
+    """Return a rejection if the envelope lacks a twin's signature and is not an error (spec rmb 10.1)."""
     signed = source_of(envelope).twin != 0 and len(envelope.signature) == SIGNATURE_BYTES
     if signed or envelope.WhichOneof("message") == "error":
         return None
@@ -61,16 +61,16 @@ async def _refuse_absent(envelope: Envelope, exchange: Exchange) -> Refusal | No
     try:
         refusal = refuse_foreign(await exchange.lookup.get(destination.twin), exchange)
     except RegistryUnavailable:
-        refusal = None  # it may belong here, and a short outage of the registry must not lose it
+        refusal = None  # the twin may use this relay; a short registry outage must not lose the envelope
     return SHUTTING_DOWN if refusal is None and exchange.delivery.draining else refusal
 
 
 def refuse_foreign(twin: Twin | None, exchange: Exchange) -> Refusal | None:
-    """The refusal of an envelope whose destination is neither connected here nor uses this relay.
+    """Return a rejection unless the destination twin uses this relay and may have a mailbox here.
 
     Args:
         twin: the destination's record, `None` if it has none.
-        exchange: knows the names of this relay, and who may have a mailbox.
+        exchange: provides this relay's names and its admission rules.
     """
     if twin is None:
         return UNKNOWN_TWIN  # no client could ever fetch it (spec rmb 10.5)

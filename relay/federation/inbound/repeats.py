@@ -1,11 +1,11 @@
-"""Recognises posts that came before, by marks in the store that expire. All processes of the relay share them.
+"""Deduplication of posts, with expiring Redis keys that all processes of the relay share.
 
-A mark is for a relay and a body, not for a signature: a relay that did not hear our answer signs the same envelope
-again, at a later time. An envelope that was stored is not stored again, and the answer is the same. A signature that
-was refused does not count again: it may be a replay by a third party.
+A key identifies a relay and a body, not a signature, because a relay that missed the response signs the same envelope
+again with a later time. A stored envelope is not stored again and gets the same response. A rejected signature cannot
+be reused, since that may be a replay by a third party.
 
-A post is marked as begun before it is handled. If this process dies in between, the mark stays until it expires, and
-then the post counts as new. It may have been stored already; gateways recognise the repeat.
+A post is marked as in progress before it is handled. If the process dies then, the key stays until it expires, after
+which the post counts as new. It may already have been stored; gateways deduplicate it.
 """
 
 import asyncio
@@ -21,17 +21,19 @@ from relay.store.keys import posted_key
 from rmb_peer.runtime.logs import event, get_logger
 
 BEGUN_MS = 60_000
-"""Longer than a post can take: 10 s for the registry and 20 s for the store."""
+"""TTL of the in-progress state. Longer than a post can take: 10 s for the registry and 20 s for Redis."""
 
 STORED_MS = 300_000
-"""How long a repeat is recognised: ten of the longest pauses of our sender. Later ones are recognised by the gateway. A
-relay at its rate limit has 150,000 marks of about 130 bytes, 20 MB."""
+"""Deduplication window for stored posts: ten times the sender's maximum backoff.
+
+Gateways detect later duplicates. A relay at its rate limit has 150,000 keys of about 130 bytes, or 20 MB.
+"""
 
 REFUSED_MS = 130_000
-"""A signature may come from `CLOCK_S_MAX` in the future, and counts until as long after that: two minutes."""
+"""How long a rejected signature is remembered. It is valid for `CLOCK_S_MAX` on each side of its time: two minutes."""
 
 CALLS_MAX = 16
-"""Commands under way at once, which bounds connections to the store."""
+"""Maximum number of concurrent Redis commands, which bounds the number of connections."""
 
 _NEW, _BEGUN, _STORED, _REFUSED = b"", b"b", b"s", b"r"
 
@@ -49,27 +51,27 @@ _LOG = get_logger("relay.federation")
 
 
 class MarksFailed(Exception):
-    """The store does not answer."""
+    """A post cannot be deduplicated because Redis is unavailable."""
 
 
 class Seen(Enum):
-    """What is known about a post."""
+    """The deduplication state of a post."""
 
     NEW = _NEW
     BEGUN = _BEGUN
-    """It is being handled, here or by another process."""
+    """The post is being handled by this or another process."""
     STORED = _STORED
     REFUSED = _REFUSED
-    """With this very signature."""
+    """The post was rejected before, with the same signature."""
 
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """What recognises a post.
+    """The identity of a post for deduplication.
 
     Attributes:
-        key: of its mark.
-        signature: hex, empty when there is none.
+        key: its deduplication key in Redis.
+        signature: the relay's signature in hex, empty if unsigned.
     """
 
     key: str
@@ -77,35 +79,36 @@ class Post:
 
 
 def post_of(caller: str, body: bytes, signature: bytes) -> Post:
-    """What recognises a post.
+    """Compute the deduplication identity of a post.
 
     Args:
-        caller: who posts; what one relay posts never hides what another one does.
-        body: as it came.
-        signature: of the relay, empty when there is none.
+        caller: the posting relay; posts of different relays are never duplicates of each other.
+        body: the body as received.
+        signature: the relay's signature, empty if unsigned.
     """
     digest = hashlib.blake2b(body, digest_size=16, key=hashlib.blake2b(caller.encode(), digest_size=32).digest())
     return Post(posted_key(digest.hexdigest()), signature.hex())
 
 
 class Repeats:
-    """Marks in a store."""
+    """A deduplicator that records the state of each post (in progress, stored, rejected) in Redis."""
 
     def __init__(self, store: Store, stored_ms: int = STORED_MS, refused_ms: int = REFUSED_MS) -> None:
-        """Set up; nothing is sent yet."""
-        self._store: Any = store  # the types of both clients' commands differ without need
+        self._store: Any = store  # the standalone and cluster clients have incompatible type hints
         self._stored_ms = stored_ms
         self._refused_ms = refused_ms
         self._script = self._store.register_script(_BEGIN)
         self._calls = asyncio.Semaphore(CALLS_MAX)
 
     async def begin(self, post: Post) -> Seen:
-        """Mark a post as begun, unless it is marked already. After `NEW`, call one of the others.
+        """Mark a post as in progress unless it is a duplicate, and return its previous state.
+
+        After `NEW`, the caller must call `stored`, `refused` or `failed`.
 
         Raises:
-            MarksFailed: the store does not answer.
+            MarksFailed: Redis is unavailable.
         """
-        attempt = secrets.token_hex(8)  # the client repeats a command whose answer was lost; that is no other post
+        attempt = secrets.token_hex(8)  # keeps the script idempotent when the Redis client retries it
         try:
             async with self._calls:
                 found: Any = await self._script(keys=[post.key], args=[post.signature, BEGUN_MS, attempt])
@@ -114,22 +117,25 @@ class Repeats:
         return Seen(found)
 
     async def stored(self, post: Post) -> None:
-        """It is in a mailbox."""
+        """Record that the post's envelope was stored."""
         await self._set(post, _STORED, self._stored_ms)
 
     async def refused(self, post: Post) -> None:
-        """It was refused, so this signature is used up. Without a signature there is nothing to remember."""
+        """Record that the post was rejected, so that its signature cannot be reused. Forget an unsigned post."""
         if post.signature:
             await self._set(post, _REFUSED + post.signature.encode(), self._refused_ms)
         else:
             await self.failed(post)
 
     async def failed(self, post: Post) -> None:
-        """We could not handle it: it may come again at once."""
+        """Delete the post's deduplication key after a temporary failure, so that it can be retried at once."""
         await self._set(post, None, 0)
 
     async def _set(self, post: Post, value: bytes | None, ms: int) -> None:
-        """Change a mark. A failure is logged only: the post is answered in any case."""
+        """Set the post's deduplication key for `ms`, or delete it if `value` is `None`.
+
+        Redis errors are only logged.
+        """
         try:
             async with self._calls:
                 if value is None:

@@ -1,4 +1,4 @@
-"""The operator's settings for relays that post here, and their flags."""
+"""Settings and command-line flags for inbound federation."""
 
 import argparse
 from dataclasses import dataclass
@@ -10,19 +10,21 @@ from rmb_peer.runtime.setting_values import several
 from rmb_peer.runtime.settings import Several, flag_type, path_type
 
 POSTS_PER_MINUTE = 30_000
-"""Posts of one relay: 500 a second, or a backlog of 30,000 at once. This is several times what the existing network
-carries together."""
+"""Default rate limit per remote relay: 500 posts a second, or a burst of 30,000.
+
+This is several times the total traffic of the existing network.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class InboundSettings:
-    """Who may post here, and as whom we post elsewhere.
+    """Settings for inbound federation: which relays may post, at what rate, and this relay's key.
 
     Attributes:
-        open_to_all: relays that do not sign may post, too.
+        open_to_all: accept unsigned posts from any relay.
         listed: relays that need not sign.
-        posts_per_minute: of one relay, or of one address that does not say which relay it is.
-        key_file: holds the secret key of this relay; `None` for one in the store.
+        posts_per_minute: the rate limit per relay, or per address for unidentified relays.
+        key_file: the file with this relay's secret key; `None` keeps the key in Redis.
     """
 
     open_to_all: bool = False
@@ -31,12 +33,8 @@ class InboundSettings:
     key_file: Path | None = None
 
     def well_known(self, name: str) -> dict[str, Any]:
-        """What `/.well-known/rmb` tells relays that want to post here.
-
-        Args:
-            name: under which this relay posts to others.
-        """
-        from relay.federation.signature import CLOCK_S_MAX  # with its libraries only where there are posts
+        """Return the `federation` object of `/.well-known/rmb`; `name` is the name under which this relay posts."""
+        from relay.federation.signature import CLOCK_S_MAX  # lazy, to load its libraries only when needed
 
         unsigned = "accepted" if self.open_to_all else "listed" if self.listed else "refused"
         return {
@@ -49,7 +47,7 @@ class InboundSettings:
 
 
 def add_inbound_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags for relays that post here."""
+    """Add the command-line flags for inbound federation to `parser`."""
     add = parser.add_argument_group("relays that post here").add_argument
     add(
         "--federation-open",
@@ -82,7 +80,7 @@ def add_inbound_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def inbound_settings(flags: argparse.Namespace) -> InboundSettings:
-    """The settings that the flags ask for."""
+    """Build the inbound federation settings from parsed flags."""
     return InboundSettings(
         open_to_all=flags.federation_open,
         listed=tuple(dict.fromkeys(flags.federation_from or ())),
@@ -92,7 +90,7 @@ def inbound_settings(flags: argparse.Namespace) -> InboundSettings:
 
 
 def _read_listed(text: str) -> tuple[Listed, ...]:
-    """One relay with its networks, or several relays without."""
+    """Parse a `--federation-from` value: one relay with its networks, or several relay names."""
     return tuple(map(parse_listed, (text,) if "=" in text else several(text) or ("",)))
 
 

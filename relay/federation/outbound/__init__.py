@@ -1,4 +1,4 @@
-"""Envelopes for other relays: outboxes, the choice of a relay, and the ways there."""
+"""Outbound federation: outboxes, relay selection, and the transports to other relays."""
 
 from rmb_peer.runtime.former_names import keep_former_names
 

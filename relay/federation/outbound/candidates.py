@@ -1,6 +1,6 @@
-"""Which relay an envelope goes to: one of the destination's record that we may connect to, the healthiest first. Pure.
+"""Relay selection: picks the healthiest allowed relay from the destination's record. No I/O.
 
-A destination keeps its relay while that one works, so that its envelopes stay in order.
+The choice is sticky while that relay is healthy, so that a destination's envelopes stay in order.
 """
 
 from collections.abc import Callable, Iterable
@@ -14,21 +14,21 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.lru import Lru
 
 STICKY_MAX = 10_000
-"""Destinations whose relay is remembered, with their records; about 4 MB."""
+"""Maximum number of destinations whose chosen relay and record are cached (about 4 MB)."""
 
 CANDIDATES_MAX = 4
-"""Relays of a record that are looked at (spec rmb 7.3); a chain's record may hold more."""
+"""Maximum number of relays considered per record (spec rmb 7.3); a TFChain record may list more."""
 
 _REFUSED = "!"
 
 
 @dataclass(frozen=True, slots=True)
 class Tried:
-    """Which relays had an envelope already.
+    """The relays to which an envelope has already been offered.
 
     Attributes:
-        refused: relays that refused it for good.
-        failed: relays that could not take it.
+        refused: relays that rejected it permanently.
+        failed: relays that failed temporarily.
     """
 
     refused: frozenset[str] = frozenset()
@@ -36,18 +36,18 @@ class Tried:
 
     @classmethod
     def read(cls, text: str) -> "Tried":
-        """Read what `text` wrote. Never fails."""
+        """Parse the output of `Tried.text`. Never raises."""
         words = text.split()
         refused = frozenset(word.removeprefix(_REFUSED) for word in words if word.startswith(_REFUSED))
         return cls(refused, frozenset(words) - {_REFUSED + name for name in refused})
 
     def text(self) -> str:
-        """For the outbox: names of relays hold neither blanks nor `!`."""
+        """Serialise for the outbox: names separated by spaces, with `!` before relays that rejected the envelope."""
         return " ".join([*sorted(_REFUSED + name for name in self.refused), *sorted(self.failed)])
 
 
 class Candidates:
-    """Chooses a relay for each envelope."""
+    """The selector of the remote relay for each envelope, on the first attempt and on failover."""
 
     def __init__(
         self,
@@ -56,13 +56,13 @@ class Candidates:
         works: Callable[[str], bool],
         doubted_since: Callable[[str], float | None],
     ) -> None:
-        """Set up.
+        """Create the selector.
 
         Args:
-            places: which relays we may connect to.
-            ranker: which relay failed how often.
-            works: whether a relay works, as far as we know.
-            doubted_since: when the pause of a relay that failed was over, if it is; `None` if not, or if it works.
+            places: the address policy.
+            ranker: orders relays by their recent failures.
+            works: returns whether a relay is considered healthy.
+            doubted_since: returns when a failing relay's backoff ended; `None` if it has not, or the relay is healthy.
         """
         self._places = places
         self._ranker = ranker
@@ -70,13 +70,13 @@ class Candidates:
         self._doubted_since = doubted_since
         self._chosen: Lru[int, tuple[Twin, str]] = Lru(STICKY_MAX)
         self._probed: Lru[str, float] = Lru(RELAYS_MAX)
-        """Relays that were sent a probe, and after which pause."""
+        """For each probed relay, the end of the backoff after which it was probed."""
 
     def permitted(self, twin: Twin) -> list[str]:
-        """The relays of a record that we may connect to, in alphabetical order.
+        """Return the twin's relays that the address policy allows, in alphabetical order.
 
         Raises:
-            PlaceRefused: there is none; the text says why.
+            PlaceRefused: none is allowed.
         """
         names, why = [], ""
         for relay in sorted(twin.relays)[: 2 * CANDIDATES_MAX]:
@@ -94,13 +94,13 @@ class Candidates:
         return list(dict.fromkeys(names))[:CANDIDATES_MAX]
 
     def choose(self, twin: Twin, now_s: float) -> str:
-        """The relay for a new envelope. When none works, one that may work again.
+        """Return the relay for a new envelope to `twin`. If none is healthy, return the best-ranked one.
 
         Raises:
-            PlaceRefused: we may connect to none.
+            PlaceRefused: the address policy allows none of the twin's relays.
         """
         known, chosen = self._chosen.get(twin.id) or (None, "")
-        if known is twin and self._works(chosen):  # nearly always; `permitted` costs more than all else here
+        if known is twin and self._works(chosen):  # fast path that avoids the costly `permitted`
             return chosen
         names = self.permitted(twin)
         if chosen not in names or not self._works(chosen):
@@ -109,18 +109,18 @@ class Candidates:
         return chosen
 
     def after_failure(self, twin: Twin, name: str, tried: Tried, now_s: float, *, whole: bool) -> str | None:
-        """Another relay that works, for an envelope that `name` could not take. `None`: the envelope stays and waits.
+        """Return a failover relay for an envelope that `name` failed to accept, or `None` to keep the envelope queued.
 
-        When no other relay works either, one envelope goes as a probe to each of them after each of its pauses. Without
-        it, the recovery of a relay for which nothing waits would not be noticed.
+        If no other relay is healthy, each gets one envelope as a probe after each backoff. Otherwise the recovery of a
+        relay with an empty outbox would go unnoticed.
 
         Args:
             twin: the destination.
-            name: where it is now.
-            tried: relays that had it already.
+            name: the relay whose outbox holds the envelope.
+            tried: the relays already tried.
             now_s: Unix seconds.
-            whole: the relay takes nothing at all. Else it does not take this envelope, and each relay gets it once, or
-                it would travel to and fro between two full mailboxes.
+            whole: the relay fails for all envelopes. If false, each relay is tried only once, so that the envelope does
+                not bounce between two full mailboxes.
         """
         spent = tried.refused | {name} | (frozenset() if whole else tried.failed)
         others = self._others(twin, spent)
@@ -137,7 +137,7 @@ class Candidates:
         return True
 
     def after_refusal(self, twin: Twin, name: str, tried: Tried, now_s: float) -> str | None:
-        """Another relay for an envelope that `name` refused, preferably one that works; `None` if all have."""
+        """Return the next relay, preferably healthy, for an envelope that `name` rejected; `None` if none is left."""
         return self._move(self._others(twin, tried.refused | {name}), now_s)
 
     def _others(self, twin: Twin, spent: Iterable[str]) -> list[str]:

@@ -1,8 +1,7 @@
-"""Chooses the way to each other relay: a lasting link where the relay offers one, else single posts.
+"""Transport selection for each remote relay: a persistent link if the relay offers one, else HTTP posts.
 
-What a relay offers is asked once in a while. A relay that refuses the link although it offers one gets posts for some
-time: a web server in front of it may pass no WebSocket on, or it does not accept our key. A batch that the link did not
-take goes by posts at once.
+A relay's capabilities are fetched periodically. If it offers a link but rejects the upgrade (a proxy may not support
+WebSockets, or the relay does not accept this relay's key), posts are used for a while, starting with the same batch.
 """
 
 import logging
@@ -31,20 +30,20 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.runtime.logs import event, get_logger
 
 POSTS_S = 600.0
-"""How long a relay without a link, or one that refuses it, gets posts. Relays are seldom replaced by ours."""
+"""How long posts are used for a relay that offers no link or rejects it. Relays rarely change implementation."""
 
 UNKNOWN_S = 10.0
-"""The same when it did not say what it offers, or a web server refused the link in its place: about a restart."""
+"""How long posts are used when a relay's capabilities are unknown or its proxy rejected the link: about a restart."""
 
 _PORTS = {"http": 80, "https": 443}
 _LOG = get_logger("relay.federation")
 
 Card = Mapping[str, Any]
-"""What a relay publishes in its `/.well-known/rmb`."""
+"""The JSON document that a relay publishes at `/.well-known/rmb`."""
 
 
 def offers_link(card: Card) -> bool:
-    """Whether a relay that publishes this card takes links of other relays."""
+    """Return whether a `/.well-known/rmb` document advertises links for other relays."""
     protocols, federation = card.get("protocols"), card.get("federation")
     return (
         isinstance(protocols, list)
@@ -55,7 +54,7 @@ def offers_link(card: Card) -> bool:
 
 
 class LinkOrPosts(Speaker):
-    """Speaks to one relay over a link if there is one, else by posts."""
+    """A transport to one relay that uses a link when available and falls back to HTTP posts."""
 
     def __init__(
         self,
@@ -66,15 +65,15 @@ class LinkOrPosts(Speaker):
         own_key: str,
         clock: Callable[[], float],
     ) -> None:
-        """Take over two speakers; they are closed with this one.
+        """Wrap two transports, which are closed with this one.
 
         Args:
-            name: of the other relay.
-            link: may raise `LinkRefused`.
-            posts: takes everything.
-            ask: gets the card of the other relay; `None` when it does not answer now.
-            own_key: the key that this relay publishes, in hex.
-            clock: monotonic seconds.
+            name: the remote relay's name.
+            link: the link transport; may raise `LinkRefused`.
+            posts: the fallback transport.
+            ask: fetches the relay's `/.well-known/rmb`; returns `None` if it is temporarily unavailable.
+            own_key: this relay's public key, in hex.
+            clock: returns monotonic seconds.
         """
         self._name = name
         self._link = link
@@ -88,7 +87,7 @@ class LinkOrPosts(Speaker):
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         if not self._by_link and self._clock() >= self._ask_at_s:
             card = await self._ask()
-            if card is not None and card.get(FIELD) == self._own_key:  # names mislead, keys do not
+            if card is not None and card.get(FIELD) == self._own_key:  # this relay under another name
                 text = f"{REJECTED}{self._name} is this relay itself, under a name that it does not know"
                 return [Rejected("itself", text)] * len(batch)
             self._by_link = card is not None and offers_link(card)
@@ -108,7 +107,7 @@ class LinkOrPosts(Speaker):
 
 
 class Speakers:
-    """Makes the speaker for each relay. All of them share connections and threads."""
+    """A factory of transports, one per remote relay, that share HTTP connections and resolver threads."""
 
     def __init__(
         self,
@@ -123,18 +122,18 @@ class Speakers:
         now_s: Callable[[], float],
         clock: Callable[[], float],
     ) -> None:
-        """Set up; nothing is asked or dialled yet.
+        """Create the factory; no connection is opened yet.
 
         Args:
-            session: makes posts; closed by the caller.
-            resolver: finds and checks the addresses that links are dialled at; closed by the caller.
-            places: where relays are, and which may be spoken to.
-            settings: the operator's.
-            identity: signs what is posted, and the opening of a link.
-            own_name: the name that this relay goes by.
-            awaited: told of the requests that are posted.
-            now_s: Unix seconds.
-            clock: monotonic seconds.
+            session: the HTTP client for posts; the caller closes it.
+            resolver: resolves and checks the addresses for links; the caller closes it.
+            places: the address policy.
+            settings: the outbound federation settings.
+            identity: signs posts and link upgrades.
+            own_name: the name under which this relay signs.
+            awaited: records the posted requests.
+            now_s: returns Unix seconds.
+            clock: returns monotonic seconds.
         """
         self._session = session
         self._resolver = resolver
@@ -148,7 +147,7 @@ class Speakers:
         self._well_known = WellKnown(session, places)
 
     def speaker(self, name: str) -> Speaker:
-        """One for this relay, not connected yet."""
+        """Return a new, unconnected transport to relay `name`."""
         own_key = self._identity.public_key.hex()
         return LinkOrPosts(name, self._link(name), self._posts(name), partial(self._ask, name), own_key, self._clock)
 

@@ -1,6 +1,4 @@
-"""Fallbacks for an envelope that another relay does not take: the next relay of the record, a mailbox here, or an error
-to the requester.
-"""
+"""Fallbacks for an envelope that a remote relay does not accept: the next relay, a local mailbox, or an error reply."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -21,11 +19,11 @@ from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import RefreshingLookup
 
 DeliverHere = Callable[[Address, bytes, int], Awaitable[object]]
-"""Puts an envelope into a mailbox of this relay: destination, bytes, seconds that are left."""
+"""A function that stores an envelope in a local mailbox, given its destination, bytes and remaining TTL in seconds."""
 
 
 class Fallbacks:
-    """Chooses a fallback and carries it out. Each method returns whether the envelope may leave its outbox."""
+    """The handler of undelivered envelopes. Each method returns whether the envelope may be removed from its outbox."""
 
     def __init__(
         self,
@@ -37,16 +35,16 @@ class Fallbacks:
         deliver_here: DeliverHere,
         now_s: Callable[[], float],
     ) -> None:
-        """Set up.
+        """Create the handler.
 
         Args:
-            outboxes: where envelopes wait.
-            candidates: which relay is next.
-            lookup: the records of twins.
+            outboxes: receives rerouted envelopes.
+            candidates: selects the next relay.
+            lookup: looks up twin records.
             domains: the names of this relay.
             tell: sends an error to a requester.
-            deliver_here: for twins that use this relay by now.
-            now_s: Unix seconds.
+            deliver_here: delivers to twins that have moved to this relay.
+            now_s: returns Unix seconds.
         """
         self._outboxes = outboxes
         self._candidates = candidates
@@ -57,13 +55,13 @@ class Fallbacks:
         self._now_s = now_s
 
     async def expired(self, queued: QueuedEnvelope) -> bool:
-        """The envelope has expired (spec rmb 6.8)."""
+        """Report an expired envelope to its requester, and return true so that it is removed (spec rmb 6.8)."""
         return await self._give_up(queued, EXPIRED.text)
 
     async def refused(self, name: str, queued: QueuedEnvelope, refused: Rejected) -> bool:
-        """The relay refuses the envelope. Try the next one; when all have refused, tell the requester.
+        """Reroute an envelope that relay `name` rejected, or send the requester an error if no relay is left.
 
-        Before that the registry is asked anew: the twin may have left a moment ago.
+        Before giving up, the twin's record is refreshed, since the twin may have just moved.
         """
         tried = Tried.read(queued.tried)
         now_tried = replace(tried, refused=tried.refused | {name})
@@ -82,14 +80,15 @@ class Fallbacks:
         return await self._give_up(queued, self._text(tried, refused.text))
 
     async def failing(self, name: str, queued: QueuedEnvelope, trouble: TryAgain, *, whole: bool) -> bool:
-        """The relay could not take the envelope. Send it to another one that works. Else it waits, unless it is marked
-        `fail-fast`.
+        """Fail an envelope over to a healthy relay after a temporary failure; return whether it may be removed.
+
+        Without such a relay it stays queued, unless it is `fail-fast`: then the requester gets an error.
 
         Args:
-            name: of the relay.
+            name: the relay that failed.
             queued: the envelope.
-            trouble: what happened.
-            whole: the relay takes nothing at all, not only not this envelope.
+            trouble: the failure.
+            whole: the relay fails for all envelopes, not only this one.
         """
         try:
             twin = await self._twin(queued)
@@ -104,7 +103,7 @@ class Fallbacks:
         if target is not None and await self._moved(queued, target, replace(tried, failed=tried.failed | {name})):
             return True
         envelope = _read(queued)
-        if envelope is not None and is_fail_fast(envelope):  # it asks not to be stored for later (spec rmb 6.6)
+        if envelope is not None and is_fail_fast(envelope):  # must not be queued for later (spec rmb 6.6)
             return await self._give_up(queued, self._text(tried, trouble.text))
         return False
 
@@ -117,7 +116,10 @@ class Fallbacks:
         return await self._lookup.get(twin_id) if isinstance(known, NotCached) else known
 
     async def _moved(self, queued: QueuedEnvelope, target: str, tried: Tried) -> bool:
-        """Put it there before it leaves this outbox: after a crash in between it comes twice, but is never lost."""
+        """Append the envelope to the outbox of `target`, and return whether that succeeded.
+
+        The caller removes the original afterwards, so a crash in between duplicates the envelope but never loses it.
+        """
         try:
             await self._outboxes.put(target, queued.data, queued.expires_at_s, tried.text(), queued.payers)
         except OutboxFailed:
@@ -135,7 +137,9 @@ class Fallbacks:
         return True
 
     def _text(self, tried: Tried, text: str) -> str:
-        """For a twin of this relay, the text that this relay always uses (spec rmb 6.4, step 4)."""
+        """Return the error for the requester: "offline" if the twin also uses this relay (spec rmb 6.4, step 4), else
+        `text`.
+        """
         return OFFLINE.text if tried.refused & self._domains else text
 
     async def _give_up(self, queued: QueuedEnvelope, text: str) -> bool:
@@ -149,5 +153,5 @@ class Fallbacks:
 def _read(queued: QueuedEnvelope) -> Envelope | None:
     try:
         return parse_envelope(queued.data)
-    except InvalidPayloadData:  # damaged in the store: the requester is unknown
+    except InvalidPayloadData:  # corrupted in Redis, so the requester is unknown
         return None

@@ -1,4 +1,4 @@
-"""The way out to other relays: takes envelopes for twins of theirs, and puts each into the outbox of one relay."""
+"""The entry point of outbound federation: queues each envelope for a remote twin in the outbox of one relay."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,17 +19,17 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.tasks import end_tasks
 
 UNANSWERED_S_MAX = 15 * 60
-"""How long an envelope waits for a relay that has never taken anything: its name may be made up."""
+"""Maximum time an envelope is queued for a relay that has never accepted one, since the name may be fake."""
 
 SHARE = 25
-"""Percent of the relays that have never answered that one sender may name."""
+"""Per-sender quota of unproven relays, as a percentage of `remotes_max`."""
 
 RETRY_FULL_MS = 5000
-"""When to try a full outbox again: a relay that takes anything has taken thousands by then."""
+"""Retry delay reported for a full outbox. A working relay accepts thousands of envelopes in this time."""
 
 
 class _Behind(NamedTuple):
-    """An envelope that waits until older mail of its twin has left a mailbox here."""
+    """An envelope held back until older messages for its twin have been migrated out of the local mailboxes."""
 
     twin: Twin
     data: bytes
@@ -38,11 +38,11 @@ class _Behind(NamedTuple):
 
 
 class Federation:
-    """All other relays, as the rest of this relay sees them.
+    """The interface through which this relay forwards envelopes to other relays.
 
     Attributes:
-        relays: what is known of each.
-        moved_mail: sends what waits here after twins that use other relays by now.
+        relays: the backlog and health of each remote relay.
+        moved_mail: migrates the local mailboxes of twins that have moved to other relays.
     """
 
     def __init__(
@@ -58,18 +58,18 @@ class Federation:
         now_s: Callable[[], float],
         payers: Callable[[bytes], str] = lambda data: "",
     ) -> None:
-        """Set up.
+        """Wire up the components.
 
         Args:
-            outboxes: where envelopes wait.
-            candidates: which relay they go to.
-            relays: what waits for which relay.
-            settings: the operator's.
-            moved_mail: knows whether older mail has to leave first.
+            outboxes: the queues per relay.
+            candidates: selects the relay for an envelope.
+            relays: the backlog and health of each relay.
+            settings: the outbound federation settings.
+            moved_mail: migrates older messages first.
             domains: the names of this relay.
-            wake: told of each relay for which something was put.
-            now_s: Unix seconds.
-            payers: who is charged for an envelope that has to wait, see `Mailboxes.append`.
+            wake: called with a relay's name after an envelope is queued for it.
+            now_s: returns Unix seconds.
+            payers: returns the quota accounts to charge for an envelope, see `Mailboxes.append`.
         """
         self._payers = payers
         self._names = NamesOfSenders(max(1, settings.remotes_max * SHARE // 100), UNANSWERED_S_MAX)
@@ -86,24 +86,24 @@ class Federation:
         self._now_s = now_s
 
     def put(self, twin: Twin, data: bytes, expires_at_s: int, *, absent_here: bool = False) -> "asyncio.Future[int]":
-        """Take an envelope for a twin that uses other relays.
+        """Queue an envelope for a twin that uses other relays.
 
         Args:
             twin: the destination.
-            data: the envelope as it came.
+            data: the envelope as received.
             expires_at_s: Unix seconds.
-            absent_here: the twin uses this relay, too, but is not connected here; so only others are of use.
+            absent_here: the twin also uses this relay but is not connected here, so only its other relays are tried.
 
         Returns:
-            a future, done when the envelope is safe; the result is how many wait for that relay. It fails with
-            `PlaceRefused`, `OutboxFull` or `OutboxFailed`.
+            a future that resolves to the outbox's length once the envelope is stored. It fails with `PlaceRefused`,
+            `OutboxFull` or `OutboxFailed`.
         """
         if not absent_here and (twin.id in self._behind or not self.moved_mail.settled(twin)):
             return self._put_behind(twin, data, expires_at_s)
         return self._put_now(twin, data, expires_at_s, absent_here=absent_here)
 
     def _put_behind(self, twin: Twin, data: bytes, expires_at_s: int) -> "asyncio.Future[int]":
-        """Put an envelope when the mail that waits here for its twin has left."""
+        """Queue an envelope after the twin's local mailboxes have been migrated, to preserve order."""
         if self._behind_bytes + len(data) > HELD_BYTES_MAX:
             return _refused(OutboxFull(f"older messages for twin {twin.id} have not left yet"))
         put: asyncio.Future[int] = asyncio.get_running_loop().create_future()
@@ -124,8 +124,8 @@ class Federation:
         except OutboxFailed as error:
             failure = error
         except PlaceRefused:
-            failure = None  # each envelope is refused with that reason
-        finally:  # in one turn of the event loop, so that nothing newer comes in between
+            failure = None  # `_put_now` rejects each envelope with that reason
+        finally:  # no await below, so that no newer envelope overtakes
             for waiting in self._behind.pop(twin.id):
                 self._behind_bytes -= len(waiting.data)
                 if failure is None:
@@ -135,7 +135,7 @@ class Federation:
                     waiting.put.set_exception(failure)
 
     async def close(self) -> None:
-        """Give back what waits behind older mail. Idempotent."""
+        """Fail the envelopes that are held back for a mailbox migration. Idempotent."""
         await end_tasks(list(self._tasks))
 
     def _put_now(
@@ -168,28 +168,28 @@ class Federation:
             self._wake(name)
 
     async def forward(self, envelope: Envelope, data: bytes, twin: Twin) -> None:
-        """Take over an envelope: it is safe when this returns.
+        """Queue an envelope for another relay, and return once it is stored in Redis.
 
         Args:
-            envelope: the envelope.
-            data: its serialised form, which is what is sent.
-            twin: the destination; it uses other relays.
+            envelope: the parsed envelope.
+            data: its serialised form, which is sent unchanged.
+            twin: the destination, which uses other relays.
 
         Raises:
-            LocalError: it was not taken; the text says why.
+            LocalError: the envelope was rejected.
         """
         await self.put(twin, data, envelope.timestamp + envelope.expiration)
 
     async def retry(self, name: str) -> None:
-        """Let whichever process sends to this relay try at once.
+        """Make the process that sends to relay `name` skip its backoff and retry now.
 
         Raises:
-            OutboxFailed: the store is away.
+            OutboxFailed: Redis is unavailable.
         """
         await self._outboxes.order(name, retry=True)
 
     def reaches(self, twin: Twin) -> bool:
-        """Whether a twin of this relay uses another one, too, that may be spoken to (spec rmb 10.8)."""
+        """Return whether `twin` also uses a remote relay that the address policy allows (spec rmb 10.8)."""
         try:
             return bool(self._candidates.permitted(twin))
         except PlaceRefused:
@@ -197,22 +197,26 @@ class Federation:
 
     @property
     def has_room(self) -> bool:
-        """Whether `room` would not wait."""
+        """Whether the write buffer for the outboxes has free capacity, so that `room` would return at once."""
         return self._outboxes.has_room()
 
     async def room(self) -> None:
-        """Wait while the store is behind."""
+        """Wait until the write buffer for the outboxes has free capacity (backpressure from Redis)."""
         await self._outboxes.room()
 
     def pace_s(self, depth: int) -> float:
-        """How long a sender should pause after an envelope when so many wait. A burst is slowed down before the outbox
-        is full, as for mailboxes."""
+        """Return how long to delay a sender after an envelope, given the outbox length `depth`.
+
+        The delay grows once the outbox is half full, to throttle a burst as mailboxes do.
+        """
         half = self._settings.entries_max // 2
         return PACE_S_MAX * (depth - half) / (self._settings.entries_max - half) if depth > half else 0.0
 
     def _is_crowded(self) -> bool:
-        """Whether more waits than a burst for one relay explains. A stranger's own relays may take just enough to seem
-        well, so from here on shares apply to all."""
+        """Return whether the total backlog exceeds what a burst to one relay explains.
+
+        Per-sender quotas then apply to healthy relays too: an attacker's relays may accept just enough to look healthy.
+        """
         settings, relays = self._settings, self.relays
         many = relays.count > max(settings.entries_max, settings.all_entries_max // 8)
         return many or relays.size_bytes > max(settings.bytes_max, settings.all_bytes_max // 8)
@@ -227,7 +231,10 @@ class Federation:
             raise OutboxFull(f"outboxes for other relays are full: {settings.all_bytes_max} bytes may wait")
 
     def _check_unproven(self, name: str, size: int, payers: str) -> None:
-        """Names of relays are free, so those that have never taken anything leave half of the room to the others."""
+        """Raise `OutboxFull` if a limit for unproven relays (those that have never accepted an envelope) is reached.
+
+        Relay names cost nothing to invent, so unproven relays together get only half of the total capacity.
+        """
         settings, relays, unproven = self._settings, self.relays, self.relays.unproven
         if unproven.count >= settings.all_entries_max // 2 or unproven.size_bytes + size > settings.all_bytes_max // 2:
             raise OutboxFull("too much waits for relays that have never answered")
@@ -246,7 +253,7 @@ def _refused(error: Exception) -> "asyncio.Future[int]":
 
 
 def _pass_on(waiting: "asyncio.Future[int]", put: "asyncio.Future[int]") -> None:
-    """How an envelope was put, to the one who has waited for it."""
+    """Copy the result, exception or cancellation of `put` to `waiting`."""
     if waiting.done():
         return
     if put.cancelled():
@@ -258,7 +265,7 @@ def _pass_on(waiting: "asyncio.Future[int]", put: "asyncio.Future[int]") -> None
 
 
 def refusal_of(error: BaseException | None) -> Refusal:
-    """What a requester is told when an envelope was not taken."""
+    """Convert an error from `Federation.put` into the rejection that is sent to the requester."""
     if isinstance(error, PlaceRefused):
         return Refusal("foreign", str(error))
     if isinstance(error, OutboxFull):

@@ -1,13 +1,13 @@
-"""How another relay is doing: growing pauses between attempts, and a circuit breaker. Pure.
+"""Health of a remote relay: exponential backoff and a circuit breaker. No I/O.
 
 | State | Meaning |
 |---|---|
-| `closed` | everything is sent |
-| `open` | several attempts in a row have failed: nothing is sent until the pause is over |
-| `half-open` | the pause is over: a few probes are sent, and one success closes the breaker |
+| `closed` | all envelopes are sent |
+| `open` | several consecutive attempts failed: nothing is sent until the backoff ends |
+| `half-open` | the backoff has ended: a few probes are sent, and one success closes the breaker |
 
-The pause follows from the number of failures, which is kept in the store: a restart does not shorten it, and another
-process can continue. `rmb_peer.protocol.backoff.Backoff`, which keeps its pause in memory, cannot do that.
+The backoff is derived from the failure count in Redis, so a restart does not shorten it and another process can
+continue. `rmb_peer.protocol.backoff.Backoff` keeps its state in memory and cannot do that.
 """
 
 from collections.abc import Callable
@@ -20,16 +20,16 @@ import orjson
 from rmb_peer.runtime.http_response import CLOCK_S_MAX
 
 RETRY_AFTER_S_MAX = 300.0
-"""Longest pause that another relay may ask for: many envelopes expire within an hour."""
+"""Maximum `Retry-After` that is honoured, since many envelopes expire within an hour."""
 
 ERROR_CHARS_MAX = 200
-"""Characters of an error that are kept."""
+"""Maximum stored length of an error message."""
 
 _DOUBLINGS_MAX = 30
 
 
 class BreakerState(StrEnum):
-    """Of the circuit breaker."""
+    """The state of a remote relay's circuit breaker."""
 
     CLOSED = "closed"
     OPEN = "open"
@@ -38,15 +38,15 @@ class BreakerState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RelayHealth:
-    """What is known of one relay.
+    """The backoff and circuit breaker state of one remote relay.
 
     Attributes:
-        failures: in a row.
-        retry_at_s: Unix seconds before which nothing is tried.
-        reason: of the last failure, short and fixed.
-        error: its text.
-        failed_at_s: Unix seconds of it; 0 for never.
-        answered: whether it has ever taken anything. Anybody can make up the name of a relay that has not.
+        failures: the number of consecutive failures.
+        retry_at_s: the earliest time of the next attempt, in Unix seconds.
+        reason: a short, fixed label for the last failure.
+        error: the message of the last failure.
+        failed_at_s: the time of the last failure, in Unix seconds; 0 for never.
+        answered: whether the relay has ever accepted an envelope. If not, its name may be fake.
     """
 
     failures: int = 0
@@ -57,7 +57,7 @@ class RelayHealth:
     answered: bool = False
 
     def state(self, now_s: float, open_after: int) -> BreakerState:
-        """Of the breaker, which opens after `open_after` failures in a row."""
+        """Return the state of the circuit breaker, which opens after `open_after` consecutive failures."""
         if self.failures < open_after:
             return BreakerState.CLOSED
         return BreakerState.OPEN if now_s < self.retry_at_s else BreakerState.HALF_OPEN
@@ -65,15 +65,15 @@ class RelayHealth:
     def failed(
         self, now_s: float, reason: str, error: str, pause: "Pause", random: Callable[[], float], after_s: float = 0.0
     ) -> "RelayHealth":
-        """After one more failure.
+        """Return the health after one more failure, with the next jittered backoff.
 
         Args:
             now_s: Unix seconds.
-            reason: short and fixed.
-            error: for the operator.
-            pause: how long to wait.
+            reason: a short, fixed label.
+            error: the message for the operator.
+            pause: the backoff range.
             random: returns numbers in [0, 1).
-            after_s: how long the other relay asked us to wait (RFC 9110, 10.2.3); honoured up to five minutes.
+            after_s: the relay's `Retry-After` (RFC 9110, 10.2.3); honoured up to five minutes.
         """
         longest_s = min(pause.first_s * 2 ** min(self.failures, _DOUBLINGS_MAX), pause.most_s)
         own_s = longest_s * (1.0 - random() / 2)
@@ -82,36 +82,36 @@ class RelayHealth:
         return RelayHealth(self.failures + 1, retry_at_s, reason, error[:ERROR_CHARS_MAX], now_s, self.answered)
 
     def corrected(self, now_s: float) -> "RelayHealth":
-        """Without its pause if that began in the future: the clock has been set back since."""
+        """Return this health, without its backoff if the last failure is in the future (the clock was set back)."""
         return self.at_once() if self.failed_at_s > now_s + CLOCK_S_MAX else self
 
     def succeeded(self) -> "RelayHealth":
-        """After a success. The last error stays, for the operator."""
+        """Return the health after a success. The last error is kept for the operator."""
         if self.failures == 0 and self.answered:
             return self
         return replace(self, failures=0, retry_at_s=0.0, answered=True)
 
     def at_once(self) -> "RelayHealth":
-        """The pause is over because the operator says so."""
+        """Return a copy with the backoff cleared, so that the next attempt is immediate."""
         return replace(self, retry_at_s=0.0)
 
     def text(self) -> bytes:
-        """For the store."""
+        """Serialise to JSON for Redis."""
         return orjson.dumps({name.name: getattr(self, name.name) for name in fields(self)})
 
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """How pauses grow: doubled from `first_s` to `most_s`."""
+    """The range of an exponential backoff, which doubles from `first_s` up to `most_s`."""
 
     first_s: float
     most_s: float
 
 
 def read_health(text: bytes | None, now_s: float, pause_s_max: float) -> RelayHealth:
-    """Read what `RelayHealth.text` wrote. Anything else counts as a relay that nothing is known about.
+    """Parse the output of `RelayHealth.text`; return the default health for missing or invalid input.
 
-    A pause longer than the longest is cut: the clock was wrong when it began.
+    A backoff above the maximum is capped, since the clock must have been wrong when it began.
     """
     try:
         value: Any = orjson.loads(text or b"{}")

@@ -1,6 +1,6 @@
-"""What this process knows of each other relay: what waits for it, whether it works, and what it has taken.
+"""This process's view of each remote relay: its backlog, health and delivery counters.
 
-Health comes from the sender of this process, or from the store when another process sends to that relay.
+Health comes from the local sender, or from Redis when another process sends to that relay.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,27 +13,27 @@ from relay.federation.settings import FederationSettings
 from rmb_peer.runtime.lru import Lru
 
 NAMES_COUNTED_MAX = 99
-"""Relays that are counted by name, since strangers choose the names. The existing network has tens."""
+"""Maximum number of relays with their own counters, since untrusted users choose names. The network has tens."""
 
 OTHER = "other"
-"""What all others are counted as."""
+"""The counter label shared by all relays beyond `NAMES_COUNTED_MAX`."""
 
 ANSWERED_MAX = 10_000
-"""Relays remembered that have ever taken anything."""
+"""Maximum number of relays remembered as having accepted an envelope."""
 
 _UNKNOWN = RelayHealth()
 
 
 @dataclass(slots=True)
 class Unproven:
-    """What waits for relays that have never taken anything."""
+    """The total backlog of unproven relays (those that have never accepted an envelope), and their number."""
 
     count: int = 0
     size_bytes: int = 0
     relays: int = 0
 
     def add(self, count: int, size_bytes: int, relays: int) -> None:
-        """Count more of it."""
+        """Add the given amounts, which may be negative, to the totals."""
         self.count += count
         self.size_bytes += size_bytes
         self.relays += relays
@@ -41,7 +41,7 @@ class Unproven:
 
 @dataclass(frozen=True, slots=True)
 class RelayStatus:
-    """One relay, as metrics show it."""
+    """The backlog and health of one remote relay, for metrics."""
 
     name: str
     count: int
@@ -53,24 +53,18 @@ class RelayStatus:
 
 
 class KnownRelays:
-    """A table by the name of the relay.
+    """A table of the backlog, health and counters of remote relays, by name.
 
     Attributes:
-        views: the outboxes, as of the last look.
-        count, size_bytes: what waits for all relays together: as of the last look, and what was put since.
-        unproven: the same for relays that have never taken anything, and how many these are.
-        success: envelopes that each relay has taken.
-        error: attempts that each relay failed, or refused (`federation_message_error`, spec rmb 6.11).
+        views: the state of each outbox at the last poll.
+        count, size_bytes: the total backlog at the last poll, plus what this process has queued since.
+        unproven: the same for relays that have never accepted an envelope, and their number.
+        success: accepted envelopes per relay.
+        error: failed or rejected attempts per relay (`federation_message_error`, spec rmb 6.11).
     """
 
     def __init__(self, ranker: Ranker, settings: FederationSettings, now_s: Callable[[], float]) -> None:
-        """Start empty.
-
-        Args:
-            ranker: hears of each failure.
-            settings: the operator's.
-            now_s: Unix seconds.
-        """
+        """Create an empty table. `ranker` is notified of each failure; `now_s` returns Unix seconds."""
         self.views: Mapping[str, OutboxView] = {}
         self.count = 0
         self.size_bytes = 0
@@ -85,7 +79,7 @@ class KnownRelays:
         self._answered: Lru[str, bool] = Lru(ANSWERED_MAX)
 
     def update(self, views: Mapping[str, OutboxView]) -> None:
-        """Take over what the store says now."""
+        """Replace the outbox states with a fresh poll from Redis, and recompute the totals."""
         self.views = views
         self.count = sum(view.count for view in views.values())
         self.size_bytes = sum(view.size_bytes for view in views.values())
@@ -99,50 +93,50 @@ class KnownRelays:
                 self.unproven.add(view.count, view.size_bytes, 1)
 
     def saved_health(self, view: OutboxView) -> RelayHealth:
-        """What the store says about a relay."""
+        """Return the relay health stored in an outbox's state, corrected for clock changes."""
         return read_health(view.health, self._now_s(), self._settings.retry_s_max).corrected(self._now_s())
 
     def accepted(self, name: str, count: int) -> None:
-        """A relay has taken envelopes."""
+        """Record that relay `name` accepted `count` envelopes."""
         if count:
             self._answered.put(name, True)
         _add(self.success, name, count)
 
     def attempt_failed(self, name: str) -> None:
-        """An attempt at a relay failed, or was refused."""
+        """Count one failed or rejected attempt for relay `name`."""
         _add(self.error, name, 1)
 
     def health_changed(self, name: str, health: RelayHealth) -> None:
-        """The sender of this process has found a relay better or worse."""
+        """Record the health that the local sender reports for relay `name`, and report failures to the ranker."""
         if health.failures:
             self._ranker.failed(name, self._now_s())
         self._own[name] = health
 
     def sender_ended(self, name: str) -> None:
-        """Another process may send to the relay from now on: use the health in the store."""
+        """Drop the local health of relay `name` and use the one in Redis, since another process may take over."""
         self._own.pop(name, None)
 
     def has_answered(self, name: str) -> bool:
-        """Whether a relay has ever taken anything, as far as this process remembers."""
+        """Return whether the relay has ever accepted an envelope, as far as this process remembers."""
         return self._answered.get(name) is True
 
     def takes(self, name: str) -> bool:
-        """Whether a relay takes what it is sent."""
+        """Return whether the relay is healthy and has accepted an envelope before."""
         return self.has_answered(name) and self.works(name)
 
     def works(self, name: str) -> bool:
-        """Whether nothing is known against a relay."""
+        """Return whether the relay is not paused and its last attempt, if any, succeeded."""
         return not self._paused(name) and self._health(name).failures == 0
 
     def doubted_since(self, name: str) -> float | None:
-        """When the pause of a relay that failed was over; `None` while it lasts, and for a relay that works."""
+        """Return when a failing relay's backoff ended; `None` if it has not, or the relay is healthy or paused."""
         health = self._health(name)
         if health.failures == 0 or self._paused(name) or self._now_s() < health.retry_at_s:
             return None
         return health.retry_at_s
 
     def statuses(self) -> list[RelayStatus]:
-        """Every relay for which something waits, or waited, in alphabetical order."""
+        """Return the status of every relay that has an outbox, in alphabetical order."""
         now_s = self._now_s()
         return [
             RelayStatus(
@@ -166,6 +160,6 @@ class KnownRelays:
 
 
 def _add(counts: dict[str, int], name: str, count: int) -> None:
-    """A name that is counted keeps its place, since a counter never goes back."""
+    """Add to the counter of `name`, or of `OTHER` if the table is full. Counters are monotonic, so none is evicted."""
     key = name if name in counts or len(counts) < NAMES_COUNTED_MAX else OTHER
     counts[key] = counts.get(key, 0) + count

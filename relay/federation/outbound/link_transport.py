@@ -1,14 +1,14 @@
-"""Sends envelopes to another relay of this project over a lasting link: one outgoing WebSocket that speaks rmb.2.
+"""The link transport: sends envelopes to another rmb-peer relay over one persistent, one-way rmb.2 WebSocket.
 
-The connection is made when there is something to send, and closed after a while without traffic. Windows, endings and
-pings are those of a gateway (`rmb_peer/transport/rmb2`). No envelope comes back on it.
+The connection is opened on demand and closed when idle. Flow control, acknowledgements and pings are the same as a
+gateway's (`rmb_peer/transport/rmb2`).
 
-When a connection is lost, envelopes that have not ended are sent again, and so are later ones for the same twin. Some
-may have arrived already. Gateways of this project recognise such a repeat; others get the envelope twice, as after a
-post whose answer was lost (spec rmb 6.8).
+After a lost connection, unacknowledged envelopes are resent, together with later ones for the same twin. Some may have
+arrived already. rmb-peer gateways deduplicate them; other gateways get them twice, as after a post whose response was
+lost (spec rmb 6.8).
 
-When the other relay defers an envelope, it also defers later ones for the same twin on the same connection
-(`link_policy`), so that nothing overtakes. The next batch uses a new connection.
+When the remote relay defers an envelope, it also defers later ones for the same twin on that connection
+(`link_policy`), to preserve order. The next batch uses a new connection.
 """
 
 import asyncio
@@ -41,38 +41,38 @@ from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
 
 DIAL_S_MAX = 10.0
-"""Longest wait for a connection. The other relay may have to fetch our key first."""
+"""Connect timeout. It allows for the remote relay fetching this relay's key first."""
 
 IDLE_S = 300.0
-"""A link without traffic is closed after this time; a new one costs a few round trips."""
+"""Idle time after which a link is closed. Reconnecting costs a few round trips."""
 
 ENDING_S_MAX = 60.0
-"""How long a relay that answers pings may take until any envelope ends: three times what a store may take."""
+"""Timeout for acknowledgements from a relay that still responds to pings: three times the Redis timeout."""
 
 RHYTHM = Rhythm(idle_s=20.0, dead_s=10.0)
-"""Pings. A relay has a good line and reads all the time, so it is dead sooner than a gateway (spec rmb 5.7: 40 s)."""
+"""Keepalive timing. Relays are well connected, so they time out sooner than a gateway (spec rmb 5.7: 40 s)."""
 
 _MESSAGE_BYTES_MAX = 0
-"""Only endings come back."""
+"""Maximum size of incoming envelopes: zero, since a link receives only acknowledgements."""
 
 _BUSY = 503
 _REFUSED_FOR_NOW = frozenset({408, 425, 429})
-"""What among 4xx does not mean that this relay has no link for us (RFC 9110, 15.5.9; RFC 8470, 5.2; RFC 6585, 4)."""
+"""4xx statuses that are temporary and do not rule out a link (RFC 9110, 15.5.9; RFC 8470, 5.2; RFC 6585, 4)."""
 
 _NO_UPGRADES = frozenset({400, 426})
-"""How web servers say that they pass no WebSocket on."""
+"""HTTP statuses with which proxies report that they do not forward WebSockets."""
 
 TOO_MANY = 429
-"""Code of a refusal because of a rate, as of an answer to a post (RFC 6585, 4)."""
+"""The rejection code for an exceeded rate limit, the same as the HTTP status (RFC 6585, 4)."""
 
 _LOG = get_logger("relay.federation")
 
 
 class LinkRefused(Exception):
-    """The other relay takes no link from us; single posts may work. The text says how it showed that.
+    """The remote relay rejected the link; HTTP posts may still work.
 
     Attributes:
-        for_now: a web server said so in place of the relay, which may be restarting.
+        for_now: the rejection came from a proxy, so the relay may only be restarting.
     """
 
     def __init__(self, text: str, *, for_now: bool = False) -> None:
@@ -82,11 +82,11 @@ class LinkRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class LinkTarget:
-    """Where a link is dialled.
+    """The URL and resolved addresses to which a link connects.
 
     Attributes:
-        url: of the other relay, `ws://…` or `wss://…`.
-        addresses: the first that answers is used; the certificate must be for the URL's host.
+        url: the remote relay's `ws://…` or `wss://…` URL.
+        addresses: the first that responds is used; the certificate must match the URL's host.
     """
 
     url: str
@@ -94,11 +94,11 @@ class LinkTarget:
 
 
 FindWay = Callable[[], Awaitable[LinkTarget]]
-"""Raises `PlaceRefused`, or `OSError`."""
+"""A function that resolves a relay's `LinkTarget`; it raises `PlaceRefused` or `OSError`."""
 
 
 class LinkSpeaker(Speaker):
-    """Sends over a link, which is dialled when it is needed."""
+    """A transport that sends envelopes to one relay over a WebSocket link, connecting on demand."""
 
     def __init__(
         self,
@@ -110,15 +110,15 @@ class LinkSpeaker(Speaker):
         ending_s_max: float = ENDING_S_MAX,
         rhythm: Rhythm = RHYTHM,
     ) -> None:
-        """Nothing is dialled before there is something to say.
+        """Create the transport; it connects on the first delivery.
 
         Args:
-            name: of the other relay.
-            find_way: where it is, asked for each connection.
-            make_headers: headers that prove who we are, fresh for each connection.
-            idle_s: see `IDLE_S`.
-            ending_s_max: see `ENDING_S_MAX`.
-            rhythm: pings.
+            name: the remote relay's name.
+            find_way: resolves the relay's address, for each connection.
+            make_headers: returns fresh authentication headers, for each connection.
+            idle_s: the idle time after which the link is closed.
+            ending_s_max: the acknowledgement timeout.
+            rhythm: the keepalive timing.
         """
         self._name = name
         self._find_way = find_way
@@ -131,14 +131,14 @@ class LinkSpeaker(Speaker):
 
     @property
     def connected(self) -> bool:
-        """Whether there is a connection."""
+        """Whether the link is connected or connecting."""
         return self._connection is not None and self._connection.open
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
-        """Send some envelopes; see `Speaker.deliver`.
+        """Send a batch over the link and return one result per envelope; see `Speaker.deliver`.
 
         Raises:
-            LinkRefused: the other relay takes no link from us; it has accepted nothing of this.
+            LinkRefused: the relay rejected the link, and has accepted no envelope of this batch.
         """
         self._stop_idling()
         connection = self._connection
@@ -165,7 +165,11 @@ class LinkSpeaker(Speaker):
         await self._drop()
 
     async def _carry(self, run: "_Run", connection: "_Connection") -> TryAgain:
-        """Returns when everything has ended, or why nothing more will."""
+        """Send a batch and wait until it is acknowledged, times out or the connection closes.
+
+        Returns:
+            the failure that applies to any unacknowledged envelopes.
+        """
         connection.begin(run)
         while not run.ended and connection.open:
             run.changed.clear()
@@ -191,11 +195,11 @@ class LinkSpeaker(Speaker):
 
 
 class _Connection:
-    """One WebSocket, from dialling to its end, in a task of its own.
+    """One WebSocket connection of a link, run in its own task from connect to close.
 
     Attributes:
-        failure: why it has ended.
-        refused: the other relay did not want it.
+        failure: why the connection ended.
+        refused: set if the remote relay or the address policy rejected the connection.
     """
 
     def __init__(
@@ -216,28 +220,28 @@ class _Connection:
 
     @property
     def open(self) -> bool:
-        """Whether it lives, or is being made."""
+        """Whether the connection is established or connecting."""
         return not self._ending and not self._task.done()
 
     @property
     def draining(self) -> bool:
-        """Whether bytes wait to leave; pings decide for how long."""
+        """Whether the socket has unsent bytes. In that case the keepalive timeout applies."""
         return self._socket is not None and self._socket.transport.get_write_buffer_size() > 0
 
     def begin(self, run: "_Run") -> None:
-        """Carry these; the ones before have ended."""
+        """Start sending a batch. The previous batch must be complete."""
         self._run = run
         if self._rmb2 is not None:
             self._rmb2.wake()
 
     def end(self) -> None:
-        """Begin to close. A second cancellation would cut the closing handshake short."""
+        """Start closing the connection. Idempotent, since a second cancellation would abort the closing handshake."""
         if not self._ending:
             self._ending = True
             self._task.cancel()
 
     async def close(self) -> None:
-        """Close, and wait for it."""
+        """Close the connection and wait for its task to finish."""
         self.end()
         await asyncio.wait([self._task])
         if not self._task.cancelled():
@@ -304,17 +308,17 @@ def _refused(parcel: OutgoingEnvelope, why: LinkOutcome) -> None:
 
 
 class _OneWay(Inbox):
-    """Takes nothing: the other relay has a link of its own for what goes to us."""
+    """An inbox that treats any incoming envelope as a protocol error, because links are one-way."""
 
     def offer(self, frame: Received) -> bool:
         raise LinkBroken("an envelope on a link that only carries them the other way")
 
 
 class _Run:
-    """One batch on its way.
+    """The send and acknowledgement state of one batch on a link.
 
     Attributes:
-        changed: everything has ended, or the connection has.
+        changed: set when the batch is complete or the connection closes.
     """
 
     def __init__(self, batch: Sequence[QueuedEnvelope], name: str) -> None:
@@ -330,11 +334,11 @@ class _Run:
 
     @property
     def ended(self) -> bool:
-        """Whether everything has, or is not to be sent now."""
+        """Whether every envelope of the batch is acknowledged, rejected or deferred."""
         return self._on_link == 0 and (self._all_put_off or self._next == len(self._batch))
 
     def next_parcel(self, has_room: Callable[[int], bool]) -> OutgoingEnvelope | None:
-        """The next one, if there is room for it, and it does not have to wait behind another one."""
+        """Return the next envelope to send, skipping deferred twins; `None` if none is left or the window is full."""
         while self._next < len(self._batch) and not self._all_put_off:
             queued = self._batch[self._next]
             if self._twins[self._next] in self._put_off:
@@ -359,10 +363,12 @@ class _Run:
         )
 
     def outcomes(self, failure: TryAgain) -> list[PostResult]:
-        """What became of each, in order. What follows one that has to be sent again, to the same twin, has to, too.
+        """Return the result of each envelope, in order.
+
+        If an envelope must be retried, all later ones for the same twin must be retried too.
 
         Args:
-            failure: of those that have not ended.
+            failure: the result for unacknowledged envelopes.
         """
         again: dict[int, TryAgain] = {}
         told: list[PostResult] = []
@@ -394,7 +400,7 @@ def _concerns_all(outcome: PostResult | None) -> TypeGuard[TryAgain]:
 def _refusal(name: str, outcome: LinkOutcome) -> PostResult:
     text = one_line(outcome.reason.encode())
     if outcome.retry_after_ms:
-        # A rate concerns all that goes to the relay; else one mailbox is full, or one append failed.
+        # A rate limit applies to the whole relay. Otherwise one mailbox is full, or one append failed.
         reason = "busy" if outcome.code == TOO_MANY else "failing"
         return TryAgain(reason, f"relay {name} takes it later: {text}", outcome.retry_after_ms / 1000)
     reason = {OFFLINE.text: "offline", UNKNOWN_TWIN.text: "unknown"}.get(outcome.reason, "refused")
@@ -402,7 +408,7 @@ def _refusal(name: str, outcome: LinkOutcome) -> PostResult:
 
 
 def _is_refusal(error: Exception) -> bool:
-    """Whether an attempt that failed shows that there is no link for us, rather than no connection."""
+    """Return whether a connection error means that the relay rejects links, rather than that it is unreachable."""
     if isinstance(error, InvalidStatus):
         status = error.response.status_code
         return 300 <= status < 500 and status not in _REFUSED_FOR_NOW
@@ -439,5 +445,5 @@ def _text(error: Exception) -> str:
         answer = read_response(error.response)
         return f"it answered {answer.text if answer.by_relay else answer.status}"  # see `posting`
     if isinstance(error, OSError) and error.errno:
-        return os.strerror(error.errno)  # what asyncio makes of it names numbers and addresses
+        return os.strerror(error.errno)  # asyncio's message would reveal addresses
     return str(error) or type(error).__name__

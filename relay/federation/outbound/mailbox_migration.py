@@ -1,11 +1,11 @@
-"""Mail that follows its twin: what waits in mailboxes here goes to the relays that the twin uses by now.
+"""Mailbox migration: forwards the local messages of a twin that has moved to other relays.
 
-A twin whose record does not name this relay any more will not come here for its mail. So its mailboxes are emptied into
-the outbox of one of its relays, oldest first, before anything newer is put there. Envelopes travel as they came, with
-their lifetimes. A mailbox whose session is connected here is left alone.
+A twin whose record no longer lists this relay will not fetch its messages here. Its mailboxes are therefore moved into
+the outbox of one of its relays, oldest first, before any newer envelope is queued. Envelopes keep their bytes and TTL.
+A mailbox whose session is connected here is not migrated.
 
-Each page of a mailbox takes two steps: into the outbox, then out of the mailbox. The outbox keeps the ids of the last
-page, so a process that continues where another one died moves nothing twice.
+Each page is first appended to the outbox and then removed from the mailbox. The outbox records the ids of the last
+page, so a process that takes over after a crash moves nothing twice.
 """
 
 import asyncio
@@ -36,23 +36,25 @@ from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
 
 MOVE_S_MAX = 8.0
-"""Longest wait of new envelopes for older ones; less than a look-up of the registry may take. A full mailbox takes one
-second."""
+"""Maximum time new envelopes wait for a migration; less than a registry lookup may take.
+
+Migrating a full mailbox takes one second.
+"""
 
 TWINS_MAX = 10_000
-"""Twins that are remembered, and that wait to be looked at; further ones are found by the next sweep."""
+"""Maximum number of twins cached or scheduled for a migration check. The next sweep finds any others."""
 
 CONNECTED_S = 5.0
-"""Pause before mail is looked at again whose session was still connected."""
+"""Delay before rechecking a mailbox whose session was still connected."""
 
 FAILED_S = 1.0
-"""Pause before mail is looked at again that could not leave."""
+"""Delay before retrying a failed migration."""
 
 LOOKS_MAX = 16
-"""Twins looked at at once: the registry may be slow for some."""
+"""Maximum number of twins checked concurrently, since some registry lookups may be slow."""
 
 ASK_AGAIN_S = 3600.0
-"""How often the registry is asked for a twin only because it has mail here: it reports changes by itself."""
+"""Minimum interval between registry lookups for a twin with a local mailbox. The registry also reports changes."""
 
 _PAUSE_S = 0.05
 _LOG = get_logger("federation")
@@ -60,13 +62,13 @@ _LOG = get_logger("federation")
 
 @dataclass(frozen=True, slots=True)
 class MailHere:
-    """The mailboxes of this relay, as far as moving needs them.
+    """The local mailbox components that a migration needs.
 
     Attributes:
-        mailboxes: read and emptied; they leave out what has expired.
-        upkeep: knows the mailboxes of a twin.
-        delivery: knows who is connected, and what is being appended.
-        lease: makes the right to do something that one process at a time may do.
+        mailboxes: reads and removes entries, skipping expired ones.
+        upkeep: lists a twin's mailboxes.
+        delivery: reports connected sessions and appends in progress.
+        lease: creates a named lease for mutual exclusion between processes.
     """
 
     mailboxes: Mailboxes
@@ -76,7 +78,10 @@ class MailHere:
 
 
 class MovedMail:
-    """Empties the mailboxes of twins that use other relays. Run `run` as a task, and `close` at the end."""
+    """A worker that migrates the mailboxes of twins that moved to other relays.
+
+    Start `run` as a task; `close` it last.
+    """
 
     def __init__(
         self,
@@ -89,16 +94,16 @@ class MovedMail:
         wake: Callable[[str], None],
         now_s: Callable[[], float],
     ) -> None:
-        """Set up.
+        """Create the worker.
 
         Args:
-            here: where mail waits.
-            outboxes: where mail goes.
-            candidates: which relay it goes to.
-            lookup: the records of twins.
-            domains: the names of this relay, normalised.
-            wake: told of each relay for which something was put.
-            now_s: Unix seconds.
+            here: the source mailboxes.
+            outboxes: the target outboxes.
+            candidates: selects the target relay.
+            lookup: looks up twin records.
+            domains: the normalised names of this relay.
+            wake: called with a relay's name after envelopes are queued for it.
+            now_s: returns Unix seconds.
         """
         self._mailboxes = here.mailboxes
         self._upkeep = here.upkeep
@@ -111,26 +116,26 @@ class MovedMail:
         self._wake = wake
         self._now_s = now_s
         self._settled: Lru[int, Twin] = Lru(TWINS_MAX)
-        """Records whose twins have no mail here."""
+        """Records of the twins whose migration is complete."""
         self._moves: dict[int, asyncio.Task[None]] = {}
         self._due: dict[int, float] = {}
-        """Twins to look at, and when, by the event loop's clock."""
+        """The event loop time of the next migration check, by twin id."""
         self._asked: Lru[int, float] = Lru(TWINS_MAX)
-        """When the registry was last asked for a twin whose mailbox was found."""
+        """The time of the last registry lookup, for each twin whose mailbox was found."""
         self._stirred = asyncio.Event()
 
     def settled(self, twin: Twin) -> bool:
-        """Whether nothing waits here that has to go before a new envelope for this twin, which uses other relays."""
+        """Return whether a remote twin's migration is complete, so that new envelopes can be queued directly."""
         known = self._settled.get(twin.id)
         return known is twin or known == twin
 
     def changed(self, twin: Twin) -> None:
-        """The registry reports a record."""
+        """Handle a changed registry record: schedule a migration if the twin uses only other relays."""
         if is_foreign(twin, self._domains) and not self.settled(twin):
             self._look_soon(twin.id)
 
     def found(self, twin_id: int) -> None:
-        """A twin has a mailbox here. Its record may have changed while this relay was down."""
+        """Schedule a migration check for a twin with a local mailbox; it may have moved while this relay was down."""
         known, now = self._lookup.peek(twin_id), asyncio.get_running_loop().time()
         if isinstance(known, Twin):
             if is_foreign(known, self._domains):
@@ -145,7 +150,7 @@ class MovedMail:
             self._stirred.set()
 
     async def run(self) -> None:
-        """Look at the twins that `changed` and `found` name, until cancelled."""
+        """Run the migration checks that `changed` and `found` schedule, until cancelled."""
         clock = asyncio.get_running_loop().time
         while True:
             self._stirred.clear()
@@ -162,11 +167,11 @@ class MovedMail:
                 continue
 
     async def close(self) -> None:
-        """Break off what is under way. Idempotent."""
+        """Cancel the migrations in progress. Idempotent."""
         await end_tasks(list(self._moves.values()))
 
     async def _look(self, twin_id: int) -> None:
-        """Move the mail of a twin if that is needed."""
+        """Look up a twin, and migrate its mailboxes if it uses only other relays."""
         known = self._lookup.peek(twin_id)
         try:
             twin = await self._lookup.get(twin_id) if isinstance(known, NotCached) else known
@@ -183,11 +188,11 @@ class MovedMail:
         self._due.setdefault(twin_id, asyncio.get_running_loop().time() + pause_s)
 
     async def leave(self, twin: Twin) -> None:
-        """Wait until the mail of a twin has left. Several may wait at once.
+        """Migrate a twin's mailboxes and wait for completion. Concurrent callers share one migration.
 
         Raises:
-            OutboxFailed: it did not leave in time; the text is for the sender of a newer envelope.
-            PlaceRefused: this relay may speak to none of the twin's relays.
+            OutboxFailed: the migration failed or timed out; the message is meant for the sender of a newer envelope.
+            PlaceRefused: the address policy allows none of the twin's relays.
         """
         moving = self._moves.get(twin.id)
         if moving is None:
@@ -195,14 +200,14 @@ class MovedMail:
             moving.add_done_callback(partial(self._has_left, twin.id))
         try:
             async with asyncio.timeout(MOVE_S_MAX):
-                await asyncio.shield(moving)  # others wait for it, too
+                await asyncio.shield(moving)  # shared with other callers
         except TimeoutError:
             raise OutboxFailed(f"older messages for twin {twin.id} have not left yet") from None
 
     def _has_left(self, twin_id: int, moving: "asyncio.Task[None]") -> None:
         del self._moves[twin_id]
         if not moving.cancelled():
-            moving.exception()  # who still waits hears of it
+            moving.exception()  # mark as retrieved; remaining waiters still get it
 
     async def _leave(self, twin: Twin) -> None:
         lease = self._lease(f"mail:{twin.id}")
@@ -232,14 +237,14 @@ class MovedMail:
             self._look_again(twin.id, CONNECTED_S)
 
     async def _move_page(self, owner: Address, twin: Twin, lease: Lease) -> int:
-        """Move the oldest envelopes of a mailbox; how many were found there."""
+        """Move the oldest page of a mailbox to an outbox; return the number of entries handled, 0 if it is empty."""
         page = await self._mailboxes.read(owner, START)
         if not page.entries:
             return int(not page.complete)
-        if not await lease.take():  # another process moves them
+        if not await lease.take():  # another process is migrating this twin
             await asyncio.sleep(_PAUSE_S)
             return len(page.entries)
-        page = await self._mailboxes.read(owner, START)  # as it is now that nobody else moves them
+        page = await self._mailboxes.read(owner, START)  # read again under the lease
         done = await self._outboxes.moved(str(owner))
         gone = [entry for entry in page.entries if id_text(entry.id) in done]
         envelopes = self._envelopes(owner, [entry for entry in page.entries if id_text(entry.id) not in done])
@@ -256,7 +261,7 @@ class MovedMail:
         return count
 
     def _envelopes(self, owner: Address, entries: Sequence[StoredEnvelope]) -> list[MovedEnvelope]:
-        """Entries as they travel. What is no envelope is left out."""
+        """Convert mailbox entries to outbox envelopes, skipping those that cannot be parsed."""
         envelopes = []
         for entry in entries:
             try:
@@ -264,7 +269,7 @@ class MovedMail:
             except InvalidPayloadData:
                 continue
             data = entry.data
-            if not envelope.destination.twin:  # an error of this relay: it names nobody, and is not signed
+            if not envelope.destination.twin:  # an error from this relay: unsigned, with no destination
                 owner.write_to(envelope.destination)
                 data = envelope.SerializeToString()
             kept_until_s = entry.id[0] // 1000 + LIFETIME_S_MAX

@@ -1,6 +1,6 @@
-"""What `/metrics` shows of other relays: the two names of rmb-rs (spec rmb 6.11), and ours. Pure.
+"""Federation metrics for `/metrics`: the two that rmb-rs has (spec rmb 6.11), and this relay's own. No I/O.
 
-Strangers choose the names of relays, so the number of labels is bounded. The rest is summed up as `other`.
+Untrusted users choose relay names, so label cardinality is bounded. The remaining relays are summed as `other`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -10,18 +10,18 @@ from relay.federation.outbound.known_relays import OTHER, RelayStatus
 from rmb_peer.monitoring.prometheus import Family, Sample
 
 LABELS_MAX = 100
-"""Relays with a label of their own. The existing network has tens."""
+"""Maximum number of relays with their own label. The existing network has tens."""
 
 
 def federation_families(
     success: Mapping[str, int], error: Mapping[str, int], remotes: Iterable[RelayStatus], now_s: float
 ) -> Iterator[Family]:
-    """All families.
+    """Yield the Prometheus metric families for federation.
 
     Args:
-        success: envelopes that each relay has taken.
-        error: attempts that each relay itself failed, or refused; no other candidate is blamed (spec rmb 10.13).
-        remotes: every relay for which something waits.
+        success: accepted envelopes per relay.
+        error: failed or rejected attempts, counted only for the relay that was tried (spec rmb 10.13).
+        remotes: the status of every relay with an outbox.
         now_s: Unix seconds.
     """
     known = list(remotes)
@@ -58,5 +58,5 @@ def _samples(values: Iterable[tuple[str, int]]) -> list[Sample]:
 
 
 def _label(reason: str) -> str:
-    """A reason from the store, which others may write, without characters that a label must not hold."""
+    """Sanitise a failure reason read from Redis for use as a metric label."""
     return "".join(c for c in reason if c.isascii() and (c.isalnum() or c == "_"))[:30]

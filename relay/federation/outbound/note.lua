@@ -1,6 +1,6 @@
--- Changes the state of an outbox.
+-- Sets fields in the state hash of an outbox.
 -- KEYS: state
--- ARGV: seconds that the key lives; then fields and values, an empty value deletes the field
+-- ARGV: TTL of the key in seconds; then fields and values, where an empty value deletes the field
 for i = 2, #ARGV, 2 do
   if ARGV[i + 1] == '' then
     redis.call('HDEL', KEYS[1], ARGV[i])

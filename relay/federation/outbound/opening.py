@@ -1,4 +1,4 @@
-"""Puts the way out to other relays together from its settings."""
+"""The factory that builds the outbound side of federation from its settings."""
 
 import asyncio
 import random
@@ -43,22 +43,22 @@ async def open_federation(
     now_s: Callable[[], float] = time.time,
     payers: Callable[[bytes], str] = lambda data: "",
 ) -> AsyncIterator[Federation]:
-    """The way out to other relays; it runs inside the context.
+    """Start outbound federation, yield its `Federation`, and stop it on exit.
 
     Args:
-        outboxes: where envelopes wait; running, and closed by the caller.
-        settings: the operator's.
-        places: where other relays are, and which may be spoken to.
-        domains: the names of this relay, normalised.
-        lookup: who is twin N.
+        outboxes: the queues per relay; the caller runs and closes them.
+        settings: the outbound federation settings.
+        places: the address policy.
+        domains: the normalised names of this relay.
+        lookup: looks up twin records.
         tell: sends an error to a requester.
-        deliver_here: puts an envelope into a mailbox of this relay.
-        here: mail that may have to follow its twin.
-        identity: the key of this relay.
-        own_name: the name that it goes by towards other relays.
-        awaited: told of the requests that are posted.
-        now_s: Unix seconds.
-        payers: who is charged for an envelope that has to wait.
+        deliver_here: stores an envelope in a local mailbox.
+        here: the local mailboxes, for migration.
+        identity: this relay's key.
+        own_name: the name under which this relay signs.
+        awaited: records the posted requests.
+        now_s: returns Unix seconds.
+        payers: returns the quota accounts to charge for an envelope.
     """
     ranker = Ranker(settings.ranker_period_s, random.random)
     relays = KnownRelays(ranker, settings, now_s)

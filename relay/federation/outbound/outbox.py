@@ -1,12 +1,11 @@
-"""Outboxes: envelopes that wait for other relays, oldest first, in one Redis stream per relay.
+"""Outboxes: FIFO queues of envelopes for other relays, one Redis stream per relay.
 
-Fields of an entry: `_` the envelope, `x` when it expires, `t` which relays had it. Outboxes outlive the process, and
-several processes may share them: the one that holds the lease of an outbox empties it. A full outbox refuses new
-envelopes, and their senders hear so.
+Entry fields: `_` the envelope, `x` its expiry, `t` the relays already tried. Outboxes outlive the process and may be
+shared by several processes; the holder of an outbox's lease consumes it. A full outbox rejects new envelopes.
 
-Everything that is put in one turn of the event loop travels in one call per outbox. A call whose answer was lost is
-repeated; a marker in the store tells that it was carried out already. An envelope that is alone in its outbox is kept
-in memory, too, so that the sender need not read it from the store.
+Puts from one event loop iteration are batched into one call per outbox. A call whose response was lost is retried; a
+marker key in Redis makes it idempotent. An envelope that is alone in its outbox is also cached in memory, which saves
+the sender a read.
 """
 
 import asyncio
@@ -47,50 +46,53 @@ from rmb_peer.store.script import KeyedScript
 keep_former_names(__name__)
 
 START, NEWEST = "0-0", "+"
-"""Before every entry, and behind them."""
+"""Stream ids that sort before and after every entry."""
 
 PAGE_ENTRIES_MAX = 64
-"""Entries read at once."""
+"""Maximum number of entries per read."""
 
 PAGE_BYTES_MAX = 1024 * 1024
-"""A page ends with the entry that reaches this size, so that a page of large ones stays small."""
+"""A page ends with the entry that reaches this size, which bounds pages of large envelopes."""
 
 LIFETIME_S_MAX = 7 * 24 * 3600
-"""No envelope waits for longer, whatever its sender wrote; as in mailboxes."""
+"""Maximum time an envelope stays in an outbox, regardless of its TTL; the same as in mailboxes."""
 
 BATCH_ITEMS_MAX = 500
 BATCH_BYTES_MAX = 4 * 1024 * 1024
-"""Put at once; as in mailboxes."""
+"""Maximum size of one batch of puts; the same as in mailboxes."""
 
 HELD_ITEMS_MAX = 2 * BATCH_ITEMS_MAX
-"""Envelopes held in memory until they are stored. With more, sessions are not read."""
+"""Maximum number of envelopes buffered before they are written to Redis. Beyond it, sessions are not read."""
 
 HELD_BYTES_MAX = 32 * 1024 * 1024
-"""Their bytes: two of the largest, beside what mailboxes hold."""
+"""Maximum bytes buffered before they are written to Redis: two envelopes of maximum size.
+
+Mailboxes buffer separately.
+"""
 
 KEYS_S_MAX = LIFETIME_S_MAX + 24 * 3600
-"""The keys of an outbox that no process empties expire a day after its last envelope."""
+"""TTL of an outbox's Redis keys: an abandoned outbox expires a day after its last envelope."""
 
 RETRY_S = 0.25
-"""Pause before a batch is sent again to a store that does not answer."""
+"""Delay before retrying a batch while Redis is unavailable."""
 
 CALLS_RETRY_S = 1.0
-"""Pause before the channel is listened to again."""
+"""Delay before resubscribing to the outbox notification channel."""
 
 CLOSE_S_MAX = 3.0
-"""How long closing waits for what is being put."""
+"""How long `close` waits for pending puts."""
 
 LONE_BYTES_MAX = 16 * 1024
-"""Largest envelope that is kept in memory beside its outbox: 16 MB for a thousand relays."""
+"""Maximum size of an envelope that is also cached in memory: 16 MB for a thousand relays."""
 
 _MARKER_S = 300
-"""Outlives every repetition of a batch."""
+"""TTL of a batch's idempotency marker; longer than all retries of the batch."""
 
 _MOVED_MARKER_S = 24 * 3600
-"""Outlives a relay that dies between the two steps of a move, and is started again within a day."""
+"""TTL of a migration's idempotency marker. It covers a relay that crashes mid-move and restarts within a day."""
 
 _ENTRY_BYTES = 100
-"""What an entry costs beside its envelope, so that a million empty ones have a size."""
+"""Overhead charged per entry, so that empty envelopes also count against the byte limit."""
 
 _PUT, _REMOVE, _LOOK, _NOTE = (
     KeyedScript(read_lua("relay.federation.outbound", *names))
@@ -103,21 +105,21 @@ _LOG = get_logger("federation")
 
 
 class OutboxFailed(LocalError):
-    """The store did not do it. The text is fit for a remote requester: it names no address of ours."""
+    """An outbox operation failed. The message contains no internal address, so it is safe to send to a requester."""
 
 
 class OutboxFull(OutboxFailed):
-    """The limit is reached; the text names it."""
+    """An outbox limit is reached; the message names the limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class OperatorFlags:
-    """What the operator wants of one relay.
+    """The operator's commands for one relay's outbox.
 
     Attributes:
-        paused: nothing is sent.
-        retry: it shall be tried at once.
-        drain: everything that waits for it shall leave by another relay, or be given up.
+        paused: send nothing.
+        retry: skip the backoff and retry now.
+        drain: reroute every queued envelope to another relay, or fail it.
     """
 
     paused: bool = False
@@ -127,15 +129,15 @@ class OperatorFlags:
 
 @dataclass(frozen=True, slots=True)
 class OutboxView:
-    """What is known about one outbox.
+    """A snapshot of one outbox: backlog, lease, relay health and operator commands.
 
     Attributes:
-        count, size_bytes: what waits.
-        oldest_at_s: Unix seconds at which the oldest entry was put; 0 when nothing waits.
+        count, size_bytes: the backlog.
+        oldest_at_s: when the oldest entry was queued, in Unix seconds; 0 if the outbox is empty.
         mine: whether this process holds the lease.
         owner: the process that holds the lease; empty for none.
-        health: what `save` wrote last.
-        orders: the operator's.
+        health: the value last written by `save`.
+        orders: the operator's commands.
     """
 
     count: int = 0
@@ -149,13 +151,13 @@ class OutboxView:
 
 @dataclass(frozen=True, slots=True)
 class OutboxPage:
-    """Some entries, oldest first.
+    """One page of outbox entries, oldest first.
 
     Attributes:
         entries: the envelopes.
-        last: where to continue.
+        last: the cursor for the next read.
         damaged: ids of entries that hold no envelope.
-        complete: whether there was nothing behind them.
+        complete: whether this is the last page.
     """
 
     entries: list[QueuedEnvelope]
@@ -175,11 +177,11 @@ class _Put:
 
 @dataclass(frozen=True, slots=True)
 class MovedEnvelope:
-    """One envelope that leaves a mailbox for an outbox.
+    """An envelope that is migrated from a mailbox to an outbox.
 
     Attributes:
-        id: of its entry in the mailbox.
-        data: the envelope.
+        id: its entry id in the mailbox.
+        data: the serialised envelope.
         expires_at_s: Unix seconds.
     """
 
@@ -195,7 +197,7 @@ class _Stored(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class OutboxShare:
-    """What one sender may have waiting while relays take nothing: in one outbox, and in all of a single server."""
+    """The per-sender quota for envelopes queued for failing relays: per outbox, and in total (single Redis only)."""
 
     entries: int = 2**53
     bytes: int = 2**53
@@ -204,14 +206,15 @@ class OutboxShare:
 
     @classmethod
     def of(cls, settings: FederationSettings, percent: int) -> "OutboxShare":
-        """So much of each limit."""
+        """Return the quota that is `percent` of each outbox limit in `settings`."""
         limits = settings.entries_max, settings.bytes_max, settings.all_entries_max, settings.all_bytes_max
         return cls(*(max(1, limit * percent // 100) for limit in limits))
 
 
 class Outboxes:
-    """All outboxes of one store. Names of relays are normalised. Each coroutine raises `OutboxFailed` when the store
-    does not answer. Run `run` as a task, and `close` at the end.
+    """The outboxes of all remote relays in one Redis, addressed by normalised relay name.
+
+    Each coroutine raises `OutboxFailed` if Redis is unavailable. Start `run` as a task, and call `close` at the end.
     """
 
     def __init__(
@@ -226,20 +229,19 @@ class Outboxes:
         held_bytes_max: int = HELD_BYTES_MAX,
         news: Callable[[], Redis] | None = None,
     ) -> None:
-        """Set up; nothing is sent before `run`.
+        """Create the outboxes; nothing is written before `run`.
 
         Args:
-            client: it must not repeat commands by itself: puts are repeated here, with care. Not closed here.
-            process: a name that no other process on this store uses, now or before.
-            entries_max: envelopes in one outbox.
-            bytes_max: their bytes, with about a hundred for each.
-            share: what one sender may have.
-            put_s_max: how long a put is tried while the store does not answer.
-            held_bytes_max: see `HELD_BYTES_MAX`.
-            news: makes the connection that listens to other processes; by default `client` is used, which has to be
-                a single server's.
+            client: a Redis client without automatic retries, since puts are retried idempotently here. Not closed here.
+            process: a name that no other process on this Redis has ever used.
+            entries_max: the maximum number of envelopes per outbox.
+            bytes_max: the maximum bytes per outbox, including about 100 of overhead per entry.
+            share: the per-sender quota.
+            put_s_max: how long a put is retried while Redis is unavailable.
+            held_bytes_max: the size of the write buffer.
+            news: creates the pub/sub connection; by default `client` is used, which must then not be a cluster client.
         """
-        self._client: Any = client  # the types of both clients' commands differ without need
+        self._client: Any = client  # the standalone and cluster clients have incompatible type hints
         self._calls = script_calls(client)
         self._cluster = is_cluster(client)
         self._news = news
@@ -250,7 +252,7 @@ class Outboxes:
         self._put_s_max = put_s_max
         self._batch_number = 0
         self._lone: dict[str, QueuedEnvelope] = {}
-        """By relay: an envelope that was alone in the outbox when it was put, and was not read yet."""
+        """A cache, by relay, of an unread envelope that was alone in its outbox when it was queued."""
         self._closing = asyncio.Event()
         self._puts: Batcher[_Put, int] = Batcher(
             self._put_batch,
@@ -263,7 +265,7 @@ class Outboxes:
         )
 
     async def run(self) -> None:
-        """Carry out puts until `close`."""
+        """Write batches of puts to Redis until `close` is called."""
         puts = asyncio.create_task(self._puts.run())
         try:
             await self._closing.wait()
@@ -271,7 +273,7 @@ class Outboxes:
             await end_tasks([puts])
 
     async def close(self, patience_s: float = CLOSE_S_MAX) -> None:
-        """Finish what is being put, as far as the store answers. Idempotent."""
+        """Wait up to `patience_s` seconds for pending puts, then stop. Idempotent."""
         try:
             async with asyncio.timeout(patience_s):
                 await self._puts.idle()
@@ -280,31 +282,31 @@ class Outboxes:
         self._closing.set()
         await self._calls.close()
 
-    # --- putting ------------------------------------------------------------------------------------------------------
+    # --- appending ----------------------------------------------------------------------------------------------------
 
     def put(
         self, name: str, data: bytes, expires_at_s: int, tried: str = "", payers: str = ""
     ) -> "asyncio.Future[int]":
-        """Append an envelope. Envelopes that are put in one turn of the event loop travel together, in order.
+        """Append an envelope to a relay's outbox. Puts from one event loop iteration are batched, in order.
 
         Args:
-            name: of the relay.
-            data: the envelope as it came.
+            name: the relay's name.
+            data: the envelope as received.
             expires_at_s: Unix seconds.
-            tried: see `QueuedEnvelope`.
-            payers: who counts as its sender, see `Mailboxes.append`.
+            tried: the relays already tried, see `QueuedEnvelope`.
+            payers: the quota accounts to charge, see `Mailboxes.append`.
 
         Returns:
-            a future: how many wait there now. It fails with `OutboxFull` or `OutboxFailed`.
+            a future with the new length of the outbox. It fails with `OutboxFull` or `OutboxFailed`.
         """
         return self._puts.submit(_Put(name, data, expires_at_s, tried, payers))
 
     def has_room(self) -> bool:
-        """Whether `room` would not wait."""
+        """Return whether the write buffer has free capacity, so that `room` would return at once."""
         return self._puts.has_room
 
     async def room(self) -> None:
-        """Wait while more is being put than may be held in memory."""
+        """Wait until the write buffer has free capacity."""
         await self._puts.room()
 
     async def _put_batch(self, batch: Sequence[_Put]) -> list[int | Exception]:
@@ -356,9 +358,9 @@ class Outboxes:
         large = any(len(item.data) >= LARGE_BYTES for item in items)
         if not self._cluster:
             return bytes(await self._calls.run(_PUT, [*keys, OUTBOXES, OUTBOX_SHARES], arguments, large=large))
-        await self._client.sadd(OUTBOXES, name)  # its slot is another one
+        await self._client.sadd(OUTBOXES, name)  # this key is in a different cluster slot
         answer = await self._calls.run(_PUT, keys, arguments, large=large)
-        await self._client.sadd(OUTBOXES, name)  # again: `forget` may have come in between
+        await self._client.sadd(OUTBOXES, name)  # again, in case `forget` ran in between
         return bytes(answer)
 
     def _result(self, name: str, text: bytes) -> _Stored | Exception:
@@ -373,18 +375,18 @@ class Outboxes:
         count, _, entry_id = text.partition(b":")
         return _Stored(int(count), entry_id.decode())
 
-    # --- from a mailbox -----------------------------------------------------------------------------------------------
+    # --- mailbox migration --------------------------------------------------------------------------------------------
 
     async def move_in(self, name: str, mailbox: str, envelopes: Sequence[MovedEnvelope]) -> int:
-        """Append the oldest envelopes of a mailbox, in their order. They are to be removed there afterwards.
+        """Append a mailbox's oldest envelopes to an outbox, in order. The caller then removes them from the mailbox.
 
         Args:
-            name: of the relay.
-            mailbox: where they are from.
-            envelopes: at least one.
+            name: the relay's name.
+            mailbox: the source mailbox.
+            envelopes: at least one envelope.
 
         Returns:
-            how many of them, from the first one on, are in the outbox; the others do not fit.
+            the number of leading envelopes that were appended; the rest do not fit.
         """
         self._lone.pop(name, None)
         self._batch_number += 1
@@ -400,18 +402,22 @@ class Outboxes:
         return len(_ids_moved(answer))
 
     async def moved(self, mailbox: str) -> frozenset[str]:
-        """The entries of a mailbox that its last move put into an outbox: a process that died may not have removed them
-        from the mailbox."""
+        """Return the ids of the mailbox entries that the last `move_in` appended to an outbox.
+
+        After a crash they may still be in the mailbox.
+        """
         name: bytes | None = await _told(self._client.get(moved_key(mailbox)))
         if name is None:
             return frozenset()
         return frozenset(_ids_moved(await _told(self._client.get(_moved_marker(name.decode(), mailbox))) or b""))
 
-    # --- emptying -----------------------------------------------------------------------------------------------------
+    # --- consuming ----------------------------------------------------------------------------------------------------
 
     async def read(self, name: str, after: str, until: str = NEWEST) -> OutboxPage:
-        """The oldest entries after `after` and up to `until`: at most `PAGE_ENTRIES_MAX`, and none behind the one that
-        reaches `PAGE_BYTES_MAX`."""
+        """Return the oldest entries of a relay's outbox with ids after `after`, up to and including `until`.
+
+        The page is limited by `PAGE_ENTRIES_MAX` and `PAGE_BYTES_MAX`.
+        """
         lone = self._lone.pop(name, None)
         if lone is not None and until == NEWEST and _position(lone.id) > _position(after):
             return OutboxPage([lone], lone.id, [], complete=True)
@@ -431,33 +437,33 @@ class Outboxes:
         return OutboxPage(entries, raw[-1][0].decode() if raw else after, damaged, bool(complete))
 
     async def newest(self, name: str) -> str:
-        """The id of the newest entry; `START` when nothing waits."""
+        """Return the id of the newest entry in a relay's outbox, or `START` if it is empty."""
         found: Any = await _told(self._client.xrevrange(outbox_key(name), count=1))
         return found[0][0].decode() if found else START
 
     async def remove(self, name: str, ids: Sequence[str]) -> None:
-        """Take entries out. Those that are gone already do not matter."""
+        """Remove entries from a relay's outbox, ignoring unknown ids."""
         if ids:
             self._lone.pop(name, None)
             keys = _keys(name) if self._cluster else [*_keys(name), OUTBOX_SHARES]
             await _told(self._calls.run(_REMOVE, keys, [_ENTRY_BYTES, *ids]))
 
     async def forget_shares(self) -> None:
-        """Nothing waits for any relay: begin to count anew, so that no mistake lasts."""
+        """Reset the global per-sender quota counters. Called when all outboxes are empty, to clear any drift."""
         await _told(self._client.delete(OUTBOX_SHARES))
 
     async def names(self) -> list[str]:
-        """The relays for which something waits, or waited, in order."""
+        """Return the sorted names of the relays that have an outbox, which may be empty."""
         members: Any = await _told(self._client.smembers(OUTBOXES))
         return sorted(member.decode() for member in members)
 
     async def look(self, names: Sequence[str], *, lease_ms: int = 0) -> list[OutboxView]:
-        """What is known about these.
+        """Return the state of the given relays' outboxes, and optionally renew their leases.
 
         Args:
-            names: of relays.
-            lease_ms: when above 0, this process renews its leases for this long, and takes those that are free where
-                something waits.
+            names: the relays' names.
+            lease_ms: if above 0, renew this process's leases for this long, and acquire free leases of non-empty
+                outboxes.
         """
         return await _told(by_group(names, lambda name: name, partial(self._look_at, lease_ms))) if names else []
 
@@ -477,40 +483,40 @@ class Outboxes:
         return [view] * len(names)
 
     async def release(self, name: str) -> None:
-        """Give a lease back; harmless if another process holds it."""
+        """Release the lease of a relay's outbox, if this process holds it."""
         await _told(self._calls.run(_RELEASE, [outbox_lease_key(name)], [self._process]))
 
     async def forget(self, name: str) -> None:
-        """Drop a relay from `names`, unless something waits for it."""
+        """Remove a relay from `names` if its outbox is empty."""
         if await _told(self._client.xlen(outbox_key(name))) == 0:
             await _told(self._client.srem(OUTBOXES, name))
             if await _told(self._client.xlen(outbox_key(name))) > 0:
                 await _told(self._client.sadd(OUTBOXES, name))
 
-    # --- what is known, and ordered -----------------------------------------------------------------------------------
+    # --- health and operator commands ---------------------------------------------------------------------------------
 
     async def save(self, name: str, health: bytes) -> None:
-        """Remember how the relay is doing."""
+        """Store a relay's serialised health in Redis."""
         await self._note(name, health=health)
 
     async def order(self, name: str, *, paused: bool | None = None, retry: bool = False, drain: bool = False) -> None:
-        """Leave an order for the process that empties this outbox."""
+        """Store an operator command for a relay's outbox, and notify the process that consumes it."""
         orders = {"paused": paused, "retry": retry or None, "drain": drain or None}
         await self._note(name, **{field: b"%d" % value for field, value in orders.items() if value is not None})
         await _told(self._client.sadd(OUTBOXES, name))
         await _told(self._client.publish(OUTBOX_CALLS, name))
 
     async def obeyed(self, name: str) -> None:
-        """`retry` and `drain` have been done."""
+        """Clear the `retry` and `drain` commands of a relay's outbox after they have been executed."""
         await self._note(name, retry=b"", drain=b"")
 
     async def _note(self, name: str, **values: bytes) -> None:
-        """Change the state of an outbox; an empty value deletes the field."""
+        """Set fields in an outbox's state hash; an empty value deletes the field."""
         words = [word for field in values.items() for word in field]
         await _told(self._calls.run(_NOTE, [outbox_state_key(name)], [KEYS_S_MAX, *words]))
 
     async def calls(self) -> AsyncIterator[str]:
-        """Names of relays for which another process has just put something; endless. Some may be missed."""
+        """Yield, forever, the names of relays whose outboxes another process has changed. Notifications may be lost."""
         while True:
             client = self._client if self._news is None else self._news()
             listener = client.pubsub()
@@ -520,7 +526,7 @@ class Outboxes:
                     message = await listener.get_message(ignore_subscribe_messages=True, timeout=None)
                     if message is not None:
                         name = message["data"].decode(errors="replace")
-                        self._lone.pop(name, None)  # it is not alone any more
+                        self._lone.pop(name, None)  # the cached envelope may no longer be the only one
                         yield name
             except STORE_ERRORS as error:
                 event(_LOG, logging.DEBUG, "the store's channel is lost", reason=type(error).__name__)
@@ -532,7 +538,7 @@ class Outboxes:
 
 
 def _position(entry_id: str) -> tuple[int, int]:
-    """Ids are milliseconds and a number within them."""
+    """Parse a Redis stream id into (milliseconds, sequence number)."""
     milliseconds, _, number = entry_id.partition("-")
     return int(milliseconds), int(number)
 
@@ -546,7 +552,7 @@ def _moved_marker(name: str, mailbox: str) -> str:
 
 
 def _ids_moved(answer: bytes) -> list[str]:
-    """The entries of a mailbox that a batch put into an outbox, from the answer of `put.lua`."""
+    """Return the ids of the mailbox entries that were appended, parsed from the reply of `put.lua`."""
     batch, _, results = answer.partition(b" ")
     ids = batch.partition(b";")[0]
     moved = takewhile(lambda result: result[:1].isdigit(), results.split(b" "))
@@ -561,7 +567,7 @@ async def _told(answer: Any) -> Any:
 
 
 def _failed(error: Exception) -> OutboxFailed:
-    """The server's own words, but nothing about where it is."""
+    """Convert a Redis error into `OutboxFailed`, keeping the server's message but not its address."""
     if says_no(error):
         return OutboxFailed(f"redis error: {error}")
     return OutboxFailed(f"the store does not answer ({type(error).__name__})")

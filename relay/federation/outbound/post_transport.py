@@ -1,7 +1,7 @@
-"""Sends envelopes to one other relay by single posts, `POST /` for each (spec rmb 6.8).
+"""The HTTP transport: sends envelopes to one remote relay, one `POST /` each (spec rmb 6.8).
 
-Envelopes for one destination are sent one after another, several destinations side by side. When the relay itself
-fails, nothing more is started.
+Envelopes for one destination are sent sequentially, different destinations concurrently. When the relay fails as a
+whole, no further posts are started.
 """
 
 import asyncio
@@ -22,28 +22,28 @@ from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, Answer
 
 BYTES_PER_S = 256 * 1024
-"""A large envelope gets additional time, as on a slow line."""
+"""Assumed minimum upload rate, from which a large envelope's extra timeout is computed."""
 
 BODY_BYTES_MAX = 4 * TEXT_CHARS_MAX
-"""Bytes of an answer that are read; a line of text is shorter."""
+"""Maximum number of bytes read from a response body; enough for one line of text."""
 
 IDLE_S = 75.0
-"""How long an idle connection is kept, as on the accepting side."""
+"""Keep-alive timeout of an idle HTTP connection; the same as on the receiving side."""
 
 FAILURES_MAX = 3
-"""After so many failures without a success in between, the whole relay counts as failing."""
+"""Number of consecutive failed posts after which the whole relay counts as failing."""
 
 Sign = Callable[[str, bytes], Mapping[str, str]]
-"""Makes the headers that prove who posts, from the name of the other relay and the body."""
+"""A function that returns the authentication headers of a post, given the remote relay's name and the body."""
 
 
 def open_session(places: Places, connect_s_max: float) -> aiohttp.ClientSession:
-    """The HTTP client for posts. It shares connections, and refuses addresses that are not public."""
+    """Create the pooled HTTP client for requests to other relays. Its resolver enforces the address policy."""
     connector = aiohttp.TCPConnector(
         resolver=CheckedResolver(places),
-        use_dns_cache=False,  # or the address could differ from the one that was checked
+        use_dns_cache=False,  # so that every connection uses a checked address
         keepalive_timeout=IDLE_S,
-        limit=0,  # each relay has its own bound
+        limit=0,  # concurrency is limited per relay
     )
     return aiohttp.ClientSession(
         connector=connector,
@@ -56,7 +56,7 @@ def open_session(places: Places, connect_s_max: float) -> aiohttp.ClientSession:
 
 
 class PostSpeaker(Speaker):
-    """Sends single posts."""
+    """A transport that sends each envelope to one remote relay as an HTTP POST."""
 
     def __init__(
         self,
@@ -70,17 +70,17 @@ class PostSpeaker(Speaker):
         requests: AwaitedAnswers | None = None,
         now_s: Callable[[], float] = time.time,
     ) -> None:
-        """Set up; nothing is sent yet.
+        """Create the transport.
 
         Args:
-            name: of the other relay.
-            session: from `open_session`; it is not closed here.
-            places: where the relay is.
-            parallel: posts at once.
-            answer_s_max: time for one post.
-            sign: makes headers; `None` for none.
-            requests: told of each envelope before it is posted, so that its answer may come without a signature.
-            now_s: Unix seconds.
+            name: the remote relay's name.
+            session: from `open_session`; the caller closes it.
+            places: the address policy.
+            parallel: the maximum number of concurrent posts.
+            answer_s_max: the timeout of one post.
+            sign: returns the authentication headers; `None` sends unsigned posts.
+            requests: records each request before it is posted, so that its response may arrive unsigned.
+            now_s: returns Unix seconds.
         """
         self._name = name
         self._session = session
@@ -108,7 +108,7 @@ class PostSpeaker(Speaker):
         return [outcomes.get(queued.id, later) for queued in batch]
 
     async def close(self) -> None:
-        """Nothing to close: the session belongs to all speakers."""
+        """Do nothing: the HTTP session is shared by all transports."""
 
     async def _work(self, url: str, lanes: Any, outcomes: dict[str, PostResult]) -> None:
         for lane in lanes:
@@ -125,7 +125,10 @@ class PostSpeaker(Speaker):
                 self._failures = 0
 
     def _blame(self, outcome: TryAgain) -> None:
-        """An error may concern one destination only; silence and a request to wait concern the whole relay."""
+        """Count a failed post, and stop the batch if the whole relay is failing.
+
+        An error response may affect one destination only. A timeout, a connection error or "busy" affects the relay.
+        """
         self._failures += 1
         if outcome.reason not in ("failing", "garbage") or self._failures >= FAILURES_MAX:
             self._trouble = outcome
@@ -139,7 +142,7 @@ class PostSpeaker(Speaker):
                 self._session.post(url, data=data, headers=headers, allow_redirects=False) as answer,
             ):
                 return outcome_of(self._name, await read_answer(answer, BODY_BYTES_MAX), self._now_s())
-        except PlaceRefused as error:  # by the resolver
+        except PlaceRefused as error:  # raised by the resolver
             return Rejected("forbidden", REJECTED + str(error))
         except (aiohttp.ClientError, OSError, ValueError) as error:  # TimeoutError is an OSError
             return self._failed(error)
@@ -164,7 +167,7 @@ class PostSpeaker(Speaker):
 
 
 def _lanes(batch: Sequence[QueuedEnvelope]) -> list[list[QueuedEnvelope]]:
-    """Entries by destination twin, in their order."""
+    """Group a batch by destination twin, preserving order."""
     lanes: dict[int, list[QueuedEnvelope]] = {}
     for queued in batch:
         lanes.setdefault(twin_of(queued.data), []).append(queued)
@@ -172,7 +175,7 @@ def _lanes(batch: Sequence[QueuedEnvelope]) -> list[list[QueuedEnvelope]]:
 
 
 def twin_of(data: bytes) -> int:
-    """The destination of an envelope; 0 for bytes that are no envelope."""
+    """Return the destination twin id of a serialised envelope, or 0 if it cannot be parsed."""
     try:
         return destination_of(parse_envelope(data)).twin
     except InvalidPayloadData:
@@ -180,7 +183,7 @@ def twin_of(data: bytes) -> int:
 
 
 async def read_answer(response: aiohttp.ClientResponse, bytes_max: int) -> Answer:
-    """An answer with the first bytes of its body. The connection is closed when there are more: nobody reads them."""
+    """Read an HTTP response with at most `bytes_max` bytes of its body; close the connection if the body is longer."""
     body = bytearray()
     async for chunk in response.content.iter_any():
         body += chunk

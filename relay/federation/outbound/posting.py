@@ -1,10 +1,10 @@
-"""What the answer to a post means (spec rmb 6.8). Pure.
+"""Classification of a remote relay's HTTP response to a post (spec rmb 6.8). No I/O.
 
-Other relays report every 4xx as `destination offline`. Programs compare that text, so here it is used only where it is
-true (spec rmb 10.9). A refusal is final when the relay itself gives it: a web server in front says 404 or 403 while its
-relay restarts.
+Other implementations report every 4xx as `destination offline`. Programs compare that string, so this relay uses it
+only when it is true (spec rmb 10.9). A rejection is permanent only if it comes from the relay itself: a reverse proxy
+may return 404 or 403 while its relay restarts.
 
-Only the words of a relay are passed on. The record of a twin, which anybody can write, may lead to any server.
+Only response bodies from relays are passed on, because an untrusted twin record may point to any server.
 """
 
 from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain
@@ -12,11 +12,11 @@ from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
 from rmb_peer.runtime.http_response import Answer, one_line, read_date
 
 REJECTED = "remote relay rejected permanently: "
-"""How a refusal of the other relay begins (spec rmb 6.8)."""
+"""The prefix of the error message for a permanent rejection by a remote relay (spec rmb 6.8)."""
 
 _ACCEPTED = 202
 _AGAIN = {408: "timeout", 425: "busy", 429: "busy"}
-"""Refusals that mean "not now": RFC 9110, 15.5.9; RFC 8470, 5.2; RFC 6585, 4."""
+"""Retryable 4xx statuses and their failure reasons (RFC 9110, 15.5.9; RFC 8470, 5.2; RFC 6585, 4)."""
 
 _TOO_LARGE = 413
 _NOT_FOUND = 404
@@ -24,12 +24,9 @@ _UNAVAILABLE = 503
 
 
 def outcome_of(name: str, answer: Answer, now_s: float) -> PostResult:
-    """Decide.
+    """Classify the response of relay `name` to a post as `Accepted`, `Rejected` or `TryAgain`.
 
-    Args:
-        name: of the relay that was to answer.
-        answer: what came.
-        now_s: Unix seconds.
+    `now_s` (Unix seconds) is used to interpret a date in `Retry-After`.
     """
     status = answer.status
     if status == _ACCEPTED:
@@ -40,7 +37,7 @@ def outcome_of(name: str, answer: Answer, now_s: float) -> PostResult:
     if status in _AGAIN:
         return TryAgain(_AGAIN[status], f"relay {name} {told}", after_s)
     if 400 <= status < 500:
-        if answer.by_relay or status == _TOO_LARGE:  # a limit of the web server holds for the next attempt, too
+        if answer.by_relay or status == _TOO_LARGE:  # a proxy's size limit also applies to a retry
             return _refused(status, said, f"{name} {told}")
         return TryAgain("failing", f"a web server in place of relay {name} {told}", after_s)
     reason = "busy" if status == _UNAVAILABLE else "failing" if status >= 500 else "garbage"
@@ -56,7 +53,7 @@ def _refused(status: int, said: str, told: str) -> Rejected:
 
 
 def wait_s(header: str | None, now_s: float) -> float:
-    """Seconds that `Retry-After` asks for (RFC 9110, 10.2.3): a number or a date; 0 for anything else."""
+    """Parse `Retry-After` (seconds or a date; RFC 9110, 10.2.3) into seconds; return 0 if it is invalid."""
     text = (header or "").strip()
     if text.isascii() and text.isdigit():
         return float(text[:9])

@@ -1,9 +1,9 @@
--- Appends envelopes to an outbox, unless this batch was put before.
--- KEYS: stream, state, marker, lease; on a single server also the set of all outboxes, and the shares of them together
--- ARGV: batch, process, relay, channel, entries and bytes at most, seconds that the keys live, and the marker, bytes
---       that each entry costs, 1 if nothing may follow an entry that does not fit, entries and bytes that one sender
---       may have in this outbox, and in all; then envelope, expiry, relays tried and payers of each entry
--- Returns: the batch, and for each entry how many wait now and its id, or `count`, `bytes`, `share` or `!<error>`
+-- Appends a batch of envelopes to an outbox. Idempotent: a retried batch returns its first result.
+-- KEYS: stream, state, marker, lease; without a cluster also the set of all outboxes and the global quota hash
+-- ARGV: batch id, process, relay, channel, maximum entries, maximum bytes, TTL of the keys, TTL of the marker (seconds),
+--       overhead per entry in bytes, 1 to reject everything after the first entry that does not fit, the per-sender
+--       quota (entries and bytes in this outbox, then in all); then envelope, expiry, tried relays and payers per entry
+-- Returns: the batch id, and per entry the new length and its id, or `count`, `bytes`, `share` or `!<error>`
 local last = redis.call('GET', KEYS[3])
 if last and string.find(last, ARGV[1] .. ' ', 1, true) == 1 then return last end
 local count = redis.call('XLEN', KEYS[1])

@@ -1,6 +1,6 @@
-"""Ranks relays: the one with the fewest recent failures comes first (spec rmb 6.8). Pure.
+"""Ranking of relays by their number of recent failures (spec rmb 6.8). No I/O.
 
-Failures are forgotten after a period. Relays with equally many come in random order, so that they share the load.
+Failures expire after a period. Ties are broken at random to spread the load.
 """
 
 from collections import deque
@@ -9,28 +9,23 @@ from collections.abc import Callable, Iterable
 from rmb_peer.runtime.lru import Lru
 
 FAILURES_MAX = 100
-"""Failures remembered of one relay; more make no difference."""
+"""Maximum number of failures recorded per relay."""
 
 RELAYS_MAX = 1000
-"""Relays whose failures are remembered; strangers choose their names."""
+"""Maximum number of relays whose failures are recorded, since untrusted users choose the names."""
 
 
 class Ranker:
-    """Counts failures."""
+    """A ranking of relays by their failures in a sliding time window."""
 
     def __init__(self, period_s: float, random: Callable[[], float]) -> None:
-        """Start without failures.
-
-        Args:
-            period_s: how long one counts.
-            random: returns numbers in [0, 1).
-        """
+        """Count each failure for `period_s` seconds. `random` returns numbers in [0, 1) to break ties."""
         self._period_s = period_s
         self._random = random
         self._failures: Lru[str, deque[float]] = Lru(RELAYS_MAX)
 
     def failed(self, name: str, now_s: float) -> None:
-        """An attempt at this relay failed."""
+        """Record a failed attempt for relay `name`."""
         failures = self._failures.get(name)
         if failures is None:
             failures = deque(maxlen=FAILURES_MAX)
@@ -38,7 +33,7 @@ class Ranker:
         failures.append(now_s)
 
     def failures(self, name: str, now_s: float) -> int:
-        """How often it failed within the period."""
+        """Return the number of failures of relay `name` within the ranking period."""
         failures = self._failures.get(name)
         if failures is None:
             return 0
@@ -47,5 +42,5 @@ class Ranker:
         return len(failures)
 
     def order(self, names: Iterable[str], now_s: float) -> list[str]:
-        """The same names, best first."""
+        """Return the relay names sorted by recent failures, fewest first, with ties in random order."""
         return sorted(sorted(names), key=lambda name: (self.failures(name, now_s), self._random()))

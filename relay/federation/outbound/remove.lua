@@ -1,6 +1,6 @@
 -- Removes entries from an outbox.
--- KEYS: stream, state; on a single server also the shares of all outboxes
--- ARGV: bytes that each entry costs; then ids
+-- KEYS: stream, state; without a cluster also the global quota hash
+-- ARGV: overhead per entry in bytes; then the entry ids
 local bytes = 0
 for i = 2, #ARGV do
   local found = redis.call('XRANGE', KEYS[1], ARGV[i], ARGV[i])

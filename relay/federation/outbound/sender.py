@@ -1,9 +1,9 @@
-"""Empties the outbox of one relay, oldest envelope first.
+"""The sender: consumes the outbox of one remote relay, oldest envelope first.
 
-Each relay has a sender of its own, so a relay that fails delays no other. When a relay fails as a whole, envelopes that
-have another working relay leave by that one (`fallbacks`), the rest waits, and a few probes are sent after pauses that
-grow (`health`). When only one destination fails, only that destination waits. An envelope that expires while it waits
-is dropped, and its requester is told.
+Each relay has its own sender, so a failing relay delays no other. When a relay fails as a whole, envelopes fail over to
+another healthy relay if they have one (`fallbacks`); the rest stay queued, and a few probes are sent with exponential
+backoff (`health`). When only one destination fails, only that destination backs off. An envelope that expires in the
+outbox is dropped, and its requester gets an error.
 """
 
 import asyncio
@@ -22,29 +22,29 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 
 PROBES = 3
-"""Destinations whose envelopes probe a relay that failed. More than one, since one of them may be the only cause."""
+"""Number of destinations whose envelopes probe a failed relay. Several, since one alone may cause the failure."""
 
 HELD_MAX = 1000
-"""Destinations of one relay that wait by themselves. With more, the whole relay counts as failing."""
+"""Maximum number of destinations with their own backoff per relay. Beyond it, the whole relay counts as failing."""
 
 STORE_RETRY_S = 1.0
-"""Pause when the store does not answer."""
+"""Delay before retrying after a Redis error."""
 
 SLEEP_S_MAX = 60.0
-"""Longest sleep, since the clock may be changed meanwhile."""
+"""Maximum duration of one sleep, since the wall clock may change meanwhile."""
 
 ONE_DESTINATION = frozenset({"failing", "garbage"})
-"""Reasons that may concern one destination only, such as its full mailbox; all others concern the whole relay."""
+"""Failure reasons that may affect only one destination (a full mailbox, say). All others affect the whole relay."""
 
 _LOG = get_logger("federation")
 
 
 class RelaySender:
-    """Sends to one relay. Run `run` as a task while this process holds the lease of the outbox.
+    """The consumer of one relay's outbox. Start `run` as a task while this process holds the outbox's lease.
 
     Attributes:
-        name: of the relay.
-        health: how it is doing.
+        name: the remote relay's name.
+        health: its backoff and circuit breaker state.
     """
 
     def __init__(
@@ -61,19 +61,19 @@ class RelaySender:
         random: Callable[[], float],
         now_s: Callable[[], float],
     ) -> None:
-        """Set up.
+        """Create the sender.
 
         Args:
-            name: of the relay, normalised.
-            outboxes: where envelopes wait.
-            speaker: speaks to the relay; closed here at the end.
-            fallbacks: decides on envelopes that the relay does not take.
-            relays: learns what the relay takes, and how it is doing.
-            settings: pauses between attempts, and when there are only probes.
-            health: how the relay was doing.
-            leased: whether the lease of the outbox certainly holds.
+            name: the remote relay's normalised name.
+            outboxes: the queues per relay.
+            speaker: the transport to the relay; closed when `run` ends.
+            fallbacks: handles envelopes that the relay does not accept.
+            relays: receives delivery counts and health updates.
+            settings: the backoff range and circuit breaker threshold.
+            health: the relay's last stored health.
+            leased: returns whether the outbox's lease is certainly still held.
             random: returns numbers in [0, 1).
-            now_s: Unix seconds.
+            now_s: returns Unix seconds.
         """
         self.name = name
         self.health = health
@@ -96,22 +96,22 @@ class RelaySender:
         if health.failures:
             self._trouble = TryAgain(health.reason, health.error)
         self._held: dict[int, float] = {}
-        """Destinations that wait, and until when."""
+        """The end of the backoff of each failing destination, by twin id."""
         self._strikes: Lru[int, int] = Lru(HELD_MAX)
-        """How often in a row each of them failed."""
+        """The number of consecutive failures of each destination, by twin id."""
         self._wake = asyncio.Event()
         self._stopping = False
 
     def wake(self) -> None:
-        """Something was put into the outbox."""
+        """Notify the sender that its outbox has new envelopes."""
         self._wake.set()
 
     def order(self, orders: OperatorFlags, asked_s: float) -> None:
-        """What the operator wants.
+        """Apply the operator's commands (pause, retry, drain) to this sender.
 
         Args:
-            orders: as the store has them.
-            asked_s: when the store was asked, by the event loop's clock. An order may have been obeyed since.
+            orders: the commands as read from Redis.
+            asked_s: the event loop time of that read; `retry` and `drain` are ignored if executed since then.
         """
         if asked_s < self._obeyed_s:
             orders = OperatorFlags(paused=orders.paused)
@@ -120,12 +120,12 @@ class RelaySender:
             self._wake.set()
 
     def finish(self) -> None:
-        """Stop when the batch under way has ended."""
+        """Make `run` return after the batch in flight."""
         self._stopping = True
         self._wake.set()
 
     async def run(self) -> None:
-        """Send until `finish`."""
+        """Send the outbox's envelopes until `finish` is called."""
         try:
             while not self._stopping:
                 if self._wake.is_set():
@@ -135,13 +135,13 @@ class RelaySender:
                     await self._step()
                 except OutboxFailed as error:
                     event(_LOG, logging.WARNING, "cannot work on an outbox", relay=self.name, reason=str(error))
-                    self._from_start()  # what was read may not have been dealt with
+                    self._from_start()  # entries already read may be unprocessed
                     await asyncio.sleep(STORE_RETRY_S)
         finally:
             await self._speaker.close()
 
     async def _step(self) -> None:
-        """Do what there is to do now, or sleep."""
+        """Run one iteration: execute operator commands, then send a batch or sleep."""
         await self._obey()
         now_s = self._now_s()
         await self._set_health(self.health.corrected(now_s))
@@ -203,8 +203,8 @@ class RelaySender:
             self._from_start()
 
     def _end_holds(self, now_s: float) -> None:
-        """Destinations that have waited long enough are tried again, from the oldest envelope on."""
-        latest_s = now_s + max(self._pause.most_s, RETRY_AFTER_S_MAX)  # unless the clock was set back
+        """Release the destinations whose backoff has ended, and rewind the outbox to retry them."""
+        latest_s = now_s + max(self._pause.most_s, RETRY_AFTER_S_MAX)  # a later time means the clock was set back
         over = [twin for twin, until_s in self._held.items() if not now_s < until_s <= latest_s]
         for twin in over:
             del self._held[twin]
@@ -212,8 +212,10 @@ class RelaySender:
             self._from_start()
 
     def _probes(self, batch: list[QueuedEnvelope]) -> list[QueuedEnvelope]:
-        """The oldest envelope of each of a few destinations, chosen at random, since the oldest of all may be the only
-        cause of the failure."""
+        """Select probes from a batch: the oldest envelope of up to `PROBES` random destinations.
+
+        The choice is random because the oldest envelope overall may itself cause the failure.
+        """
         first = {twin_of(queued.data): queued for queued in reversed(batch)}
         chosen = sorted(first.values(), key=lambda queued: self._random())[:PROBES]
         ids = {queued.id for queued in chosen}
@@ -253,7 +255,7 @@ class RelaySender:
             await self._hold(queued, trouble)
 
     async def _fail(self, trouble: TryAgain) -> None:
-        """The whole relay fails."""
+        """Record a failure of the whole relay, start its backoff, and rewind the outbox."""
         self._trouble = trouble
         now_s = self._now_s()
         before = self.health
@@ -264,7 +266,7 @@ class RelaySender:
         self._from_start()
 
     async def _hold(self, queued: QueuedEnvelope, trouble: TryAgain) -> None:
-        """One destination fails. Its envelope leaves by another relay, or the destination waits."""
+        """Handle one destination's failure: fail its envelope over to another relay, or back off that destination."""
         if await self._fallbacks.failing(self.name, queued, trouble, whole=False):
             await self._remove([queued.id])
             return
@@ -284,7 +286,7 @@ class RelaySender:
     # --- waiting ------------------------------------------------------------------------------------------------------
 
     async def _wait(self, until_s: float, trouble: TryAgain | None) -> None:
-        """Nothing is sent now. Drop expired envelopes, and move new ones to other relays that work."""
+        """Drop expired envelopes and fail the others over if possible, then sleep until `until_s` at the latest."""
         if self._now_s() >= self._expires_at_s:
             self._from_start()
         while True:
@@ -307,7 +309,7 @@ class RelaySender:
         return trouble is not None and await self._fallbacks.failing(self.name, queued, trouble, whole=True)
 
     async def _drain(self) -> None:
-        """The operator gives up this relay: what waits now leaves by another relay, or its requester is told."""
+        """Execute `drain`: reroute each queued envelope to another relay, or send its requester an error."""
         text = f"relay {self.name} was given up by the operator of the sender's relay"
         after, newest = START, await self._outboxes.newest(self.name)
         while True:
@@ -319,10 +321,10 @@ class RelaySender:
             await self._remove([*page.damaged, *(queued.id for queued in page.entries)])
             after = page.last
 
-    # --- small things -------------------------------------------------------------------------------------------------
+    # --- helpers ------------------------------------------------------------------------------------------------------
 
     def _from_start(self) -> None:
-        """Read the outbox from its beginning again."""
+        """Rewind the cursors, so that the outbox is read from its beginning again."""
         self._cursor = self._swept = START
         self._all_read = False
         self._expires_at_s = math.inf
@@ -338,7 +340,7 @@ class RelaySender:
         await self._outboxes.save(self.name, health.text())
 
     async def _remove(self, ids: list[str]) -> None:
-        """Remove envelopes that have ended. Nothing else is done before, or they would be sent again."""
+        """Remove finished envelopes from the outbox, retrying until Redis succeeds so that they are not sent again."""
         while ids:
             try:
                 await self._outboxes.remove(self.name, ids)
@@ -348,7 +350,7 @@ class RelaySender:
                 await asyncio.sleep(STORE_RETRY_S)
 
     async def _sleep(self, until_s: float) -> None:
-        """Sleep until then, or until `wake`."""
+        """Sleep until `until_s` (Unix seconds) or a call of `wake`, for at most `SLEEP_S_MAX`."""
         pause_s = min(until_s - self._now_s(), SLEEP_S_MAX)
         if pause_s <= 0 or self._stopping:
             return

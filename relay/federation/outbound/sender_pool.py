@@ -1,4 +1,4 @@
-"""Sees that one process empties each outbox: takes free leases, and runs a sender for each outbox that it holds."""
+"""Assignment of outboxes to processes: acquires free leases, and runs a sender for each outbox that it holds."""
 
 import asyncio
 import logging
@@ -14,10 +14,10 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 IDLE_S = 60.0
-"""A relay for which nothing has waited for so long has no sender any more, and is not looked at."""
+"""How long an outbox may stay empty before its sender is stopped and it is no longer polled."""
 
 FINISH_S_MAX = 3.0
-"""How long closing waits for envelopes that are on their way. What has no answer by then is sent again later."""
+"""How long `close` waits for envelopes in flight. Unacknowledged ones are resent later."""
 
 _LEASE_PART = 0.8
 """Stop using a lease after this part of its lifetime, to allow for clock drift and slow replies."""
@@ -26,7 +26,7 @@ _LOG = get_logger("federation")
 
 
 class SenderPool:
-    """All senders of this process. Run `run` as a task; `close` before that is cancelled."""
+    """The senders of this process, one per leased outbox. Start `run` as a task; call `close` before cancelling it."""
 
     def __init__(
         self,
@@ -39,16 +39,16 @@ class SenderPool:
         random: Callable[[], float],
         now_s: Callable[[], float],
     ) -> None:
-        """Set up.
+        """Create the pool.
 
         Args:
-            outboxes: where envelopes wait.
-            relays: learns what waits, and which relays work.
-            fallbacks: decides on envelopes that a relay does not take.
-            speaker_for: makes the speaker for a relay.
-            settings: the operator's.
+            outboxes: the queues per relay.
+            relays: receives the backlog and health of each relay.
+            fallbacks: handles envelopes that a relay does not accept.
+            speaker_for: creates the transport for a relay.
+            settings: the outbound federation settings.
             random: returns numbers in [0, 1).
-            now_s: Unix seconds.
+            now_s: returns Unix seconds.
         """
         self._outboxes = outboxes
         self._relays = relays
@@ -64,7 +64,7 @@ class SenderPool:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def run(self) -> None:
-        """Look at all outboxes again and again."""
+        """Poll all outboxes, renew leases, and start and stop senders, until cancelled."""
         self._tasks = [asyncio.create_task(self._keep_looking()), asyncio.create_task(self._listen())]
         try:
             await asyncio.gather(*self._tasks)
@@ -72,7 +72,7 @@ class SenderPool:
             await end_tasks(self._tasks)
 
     async def close(self) -> None:
-        """Wait for answers to what is on its way, then give the leases back. Idempotent."""
+        """Wait for envelopes in flight, then stop the senders and release their leases. Idempotent."""
         await end_tasks(self._tasks)
         senders, self._senders = self._senders, {}
         for sender, _ in senders.values():
@@ -88,7 +88,7 @@ class SenderPool:
                 event(_LOG, logging.DEBUG, "a lease is left to expire", relay=name, reason=str(error))
 
     def wake(self, name: str) -> None:
-        """Something was put into the outbox of this relay."""
+        """Notify the sender of relay `name` of new envelopes, or poll the outboxes at once if it has no sender here."""
         running = self._senders.get(name)
         if running is not None:
             running[0].wake()
@@ -165,7 +165,7 @@ class SenderPool:
         await end_tasks([task])
 
     async def _forget_idle(self, name: str, view: OutboxView, now: float) -> None:
-        """End the sender of a relay for which nothing has waited for a while. Its health stays in the store."""
+        """Stop the sender of an outbox that has been empty for `IDLE_S`. The relay's health stays in Redis."""
         if view.count or view.orders.paused or (view.owner and not view.mine):
             self._idle_since.pop(name, None)
         elif now - self._idle_since.setdefault(name, now) > IDLE_S:

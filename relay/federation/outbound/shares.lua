@@ -1,5 +1,5 @@
--- Counts what each sender has in an outbox, and in all of them: fields `$<payer>` with entries and bytes, in the state of
--- the outbox and in a hash of a single server. `names` are payers with blanks between them.
+-- Per-sender quota accounting. Fields `$<payer>` hold entries and bytes, in the outbox's state hash and, without a
+-- cluster, in a global hash. `names` is a space-separated list of payers.
 local function counted(key, name)
   local count, bytes = string.match(redis.call('HGET', key, '$' .. name) or '', '^(%d+) (%d+)$')
   return tonumber(count or 0), tonumber(bytes or 0)
@@ -18,7 +18,7 @@ local function charge(state, all, names, count, size)
   end
 end
 
--- limits: entries and bytes of one outbox and of all, as the arguments 11 to 14
+-- limits: indexes 11 to 14 hold the entry and byte quotas for one outbox and for all
 local function over_share(state, all, names, size, limits)
   for name in string.gmatch(names, '%S+') do
     local count, bytes = counted(state, name)

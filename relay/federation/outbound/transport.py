@@ -1,7 +1,7 @@
-"""The contract of a speaker, which sends envelopes to one other relay and says what became of each.
+"""The transport interface (`Speaker`): sends envelopes to one remote relay and reports a result for each.
 
-There are two: `PostSpeaker` sends single posts, which every relay understands (spec rmb 6.8); `LinkSpeaker` uses the
-acknowledged link between relays of this project. `choosing.py` chooses between them.
+`PostSpeaker` uses HTTP posts, which every relay supports (spec rmb 6.8); `LinkSpeaker` uses the acknowledged link
+between rmb-peer relays. `choosing.py` selects one of them.
 """
 
 from collections.abc import Sequence
@@ -11,14 +11,14 @@ from typing import Protocol
 
 @dataclass(frozen=True, slots=True)
 class QueuedEnvelope:
-    """One envelope that waits for another relay.
+    """An envelope queued in the outbox of a remote relay.
 
     Attributes:
-        id: of its entry in the outbox.
-        data: the envelope as it came, byte for byte (spec rmb 2.2).
+        id: its stream entry id.
+        data: the envelope as received, byte for byte (spec rmb 2.2).
         expires_at_s: Unix seconds.
-        tried: relays that had it already, see `candidates.Tried`; speakers ignore it.
-        payers: in whose share it is, see `Outboxes.put`; speakers ignore that, too.
+        tried: the relays already tried, see `candidates.Tried`; transports ignore it.
+        payers: the quota accounts charged for it, see `Outboxes.put`; transports ignore it.
     """
 
     id: str
@@ -30,16 +30,16 @@ class QueuedEnvelope:
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """The other relay has it."""
+    """The delivery result for an envelope that the remote relay accepted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """The other relay refuses it for good.
+    """The delivery result for an envelope that the remote relay rejected permanently.
 
     Attributes:
-        reason: short and fixed, for counting: "offline", "refused", "unknown", "too_large".
-        text: for the requester.
+        reason: a fixed label, such as "offline", "refused", "unknown" or "too_large".
+        text: the error message for the requester.
     """
 
     reason: str
@@ -48,12 +48,12 @@ class Rejected:
 
 @dataclass(frozen=True, slots=True)
 class TryAgain:
-    """No answer, or an answer that may be another one later.
+    """The delivery result for a temporary failure: no response, or a retryable error.
 
     Attributes:
-        reason: short and fixed, for counting: "unreachable", "timeout", "failing", "busy", "garbage".
-        text: for the operator, and for the requester when there is no more time.
-        after_s: how long the other relay asked us to wait; 0 when it said nothing.
+        reason: a fixed label, such as "unreachable", "timeout", "failing", "busy" or "garbage".
+        text: the message for the operator, and for the requester if the envelope cannot wait.
+        after_s: the retry delay that the remote relay requested; 0 for none.
     """
 
     reason: str
@@ -65,21 +65,19 @@ PostResult = Accepted | Rejected | TryAgain
 
 
 class Speaker(Protocol):
-    """Speaks to one other relay, for one sender at a time."""
+    """The interface of a transport to one remote relay, used by one sender at a time."""
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
-        """Send some envelopes, oldest first.
-
-        Args:
-            batch: at least one.
+        """Send a non-empty batch of envelopes, oldest first.
 
         Returns:
-            a result for each of them, in their order. After the first `TryAgain` for one destination twin, all later
-            results for that twin are `TryAgain`, too, so that nothing overtakes. Other twins may still be served. When
-            the whole relay fails, every result after the first `TryAgain` is one.
+            one result per envelope, in order. After a `TryAgain` for a destination twin, all later results for that
+            twin
+            are `TryAgain` too, to preserve order; other twins may still succeed. If the whole relay fails, all results
+            after the first `TryAgain` are `TryAgain`.
         """
         ...
 
     async def close(self) -> None:
-        """Close connections. Idempotent."""
+        """Close the transport's connections. Idempotent."""
         ...

@@ -1,6 +1,6 @@
-"""Fetches what a relay publishes in its `/.well-known/rmb`, such as its key, with bounds on time and size.
+"""A client for a remote relay's `/.well-known/rmb` (its key and capabilities), with time and size limits.
 
-`address_policy.py` decides which URL a relay has, and whether we may connect to it, as for posts.
+As for posts, `address_policy.py` determines the URL and whether the connection is allowed.
 """
 
 import asyncio
@@ -20,38 +20,35 @@ PATH = ".well-known/rmb"
 FIELD = "relay_key"
 
 ANSWER_S_MAX = 5.0
-"""How long a relay may take, the connection included: half of what a post may take."""
+"""Timeout for fetching `/.well-known/rmb`, including connecting: half the timeout of a post."""
 
 ANSWER_BYTES_MAX = 64 * 1024
-"""Largest file that is read; that of this relay has less than two thousand bytes."""
+"""Maximum size of a `/.well-known/rmb` document. This relay's own is under 2,000 bytes."""
 
 _KEY = re.compile(r"[0-9a-f]{64}")
 _NOT_FOUND = 404
 
 
 class WellKnown:
-    """Fetches keys, and the cards that they are on."""
+    """A client that fetches the `/.well-known/rmb` documents and public keys of other relays."""
 
     def __init__(self, session: aiohttp.ClientSession, places: Places, answer_s_max: float = ANSWER_S_MAX) -> None:
-        """Set up.
+        """Create the client.
 
         Args:
-            session: from `post_speaker.open_session`, so that addresses are checked; it is not closed here.
-            places: where relays are.
-            answer_s_max: see `ANSWER_S_MAX`.
+            session: from `post_transport.open_session`, which checks addresses; the caller closes it.
+            places: the address policy.
+            answer_s_max: the timeout of one request.
         """
         self._session = session
         self._places = places
         self._answer_s_max = answer_s_max
 
     async def key(self, name: str) -> bytes:
-        """The key that a relay publishes.
-
-        Args:
-            name: of the relay, normalised.
+        """Fetch the public key of the relay with the normalised name `name`.
 
         Raises:
-            KeyUnknown: it publishes none, must not be asked, or does not answer.
+            KeyUnknown: the relay publishes no key, is forbidden by the address policy, or does not respond.
         """
         key = (await self.card(name)).get(FIELD)
         if not (isinstance(key, str) and _KEY.fullmatch(key)):
@@ -59,13 +56,10 @@ class WellKnown:
         return bytes.fromhex(key)
 
     async def card(self, name: str) -> Mapping[str, Any]:
-        """Everything that a relay publishes about itself; empty when that makes no sense.
-
-        Args:
-            name: of the relay, normalised.
+        """Fetch a relay's `/.well-known/rmb` by its normalised name; return `{}` if it is not a JSON object.
 
         Raises:
-            KeyUnknown: it publishes nothing, must not be asked, or does not answer.
+            KeyUnknown: the relay publishes no document, is forbidden by the address policy, or does not respond.
         """
         try:
             url = f"{self._places.url(name).rstrip('/')}/{PATH}"
@@ -74,7 +68,7 @@ class WellKnown:
             raise KeyUnknown(str(error), final=True) from None
         except TimeoutError:
             raise _later(f"{name} did not answer within {self._answer_s_max:g} s") from None
-        except (aiohttp.ClientError, OSError, ValueError) as error:  # ValueError: a host name that DNS cannot hold
+        except (aiohttp.ClientError, OSError, ValueError) as error:  # ValueError: an invalid host name
             raise _later(f"{name} cannot be asked for its key: {_short(error)}") from None
         return _read(name, answer)
 
@@ -83,12 +77,12 @@ class WellKnown:
             asyncio.timeout(self._answer_s_max),
             self._session.get(url, headers={"Accept-Encoding": "identity"}, allow_redirects=False) as answer,
         ):
-            return await read_answer(answer, ANSWER_BYTES_MAX + 1)  # one more: it is too long
+            return await read_answer(answer, ANSWER_BYTES_MAX + 1)  # one extra byte detects an oversized body
 
 
 def _read(name: str, answer: Answer) -> Mapping[str, Any]:
     status, body = answer.status, answer.body
-    if status == _NOT_FOUND and answer.by_relay:  # that of a web server is not final: its relay may restart
+    if status == _NOT_FOUND and answer.by_relay:  # a proxy's 404 is temporary: its relay may be restarting
         raise KeyUnknown(f"{name} publishes no /{PATH}", final=True)
     if status != 200:
         raise _later(f"{name} answered {status} when it was asked for its /{PATH}")
@@ -106,7 +100,7 @@ def _later(text: str) -> KeyUnknown:
 
 
 def _short(error: Exception) -> str:
-    """The kind of a failure. The text must not show what a stranger's server said, or which address a name has."""
+    """Describe a connection error without revealing the server's response or its resolved address."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
         return "its certificate is not valid for it"
     if isinstance(error, aiohttp.ClientConnectorDNSError):
