@@ -1,4 +1,4 @@
-"""Who is twin N: which key, which relays. One contract (`base`), one file for each backend; see DESIGN.md.
+"""The twin registry: maps a twin id to its keys and relays. One interface (`base`), one module per backend.
 
-`open_registry` chooses the backend by URL.
+`open_registry` selects the backend by URL. See DESIGN.md.
 """

@@ -1,4 +1,4 @@
-"""The contract of a registry of twins, and its two errors."""
+"""The `Registry` interface and its errors."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
@@ -9,92 +9,92 @@ from rmb_peer.protocol.twin import Twin
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
-    from rmb_peer.registry.known_twins import KnownTwins  # with a client of Redis
+    from rmb_peer.registry.known_twins import KnownTwins  # imports redis
 
 
 class RegistryUnavailable(OtherError):
-    """The registry did not answer, or not with anything usable. Trying again later may help."""
+    """The registry did not respond, or its response was unusable. A later retry may succeed."""
 
 
 class TwinChanged(RegistryUnavailable):
-    """What the registry says of a twin contradicts what was known. The text says what to do if it is right."""
+    """A twin's record contradicts its pinned account or version. The message explains how to accept the change."""
 
 
 class NotAdmitted(RegistryUnavailable):
-    """The registry takes us for a stranger. A ticket may still come, or the operator may list us."""
+    """The registry does not admit this client (HTTP 401). A ticket or an allowlist entry may fix that later."""
 
 
 class RegistryRefused(OtherError):
-    """The registry answered no. Trying the same again will not help; the text says what would."""
+    """The registry rejected the request permanently. The message explains what to do."""
 
 
 class EntryToEdit(RegistryRefused):
-    """People write this registry.
+    """The registry is a hand-edited file, so the operator must make the change.
 
     Attributes:
-        entry: what they have to put in.
+        entry: the text to put into the file.
     """
 
     def __init__(self, detail: str, entry: str) -> None:
-        """`detail` says where."""
+        """Create the error; `detail` explains where `entry` belongs."""
         super().__init__(detail)
         self.entry = entry
 
 
 class Registry(Protocol):
-    """Where twins are looked up and announced.
+    """The interface for looking up and publishing twin records.
 
-    Implementations are safe to call from many tasks at once, and a slow look-up of one twin does not delay another.
+    Implementations support concurrent calls, and a slow lookup of one twin does not delay another.
     """
 
     async def get(self, twin_id: int) -> Twin | None:
-        """The twin with this id; `None` when there is none.
+        """Return the twin with this id, or `None` if there is none.
 
         Raises:
-            RegistryUnavailable: no answer, or one that cannot be used.
+            RegistryUnavailable: no usable response.
         """
         ...
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        """The twin of a 32-byte account id, or of a working key; `None` when there is none.
+        """Return the twin of a 32-byte account id or working key, or `None` if there is none.
 
         Raises:
-            RegistryUnavailable: no answer, or one that cannot be used.
+            RegistryUnavailable: no usable response.
         """
         ...
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
-        """Make the record of the signer's account say this, creating it when needed; an equal record is left alone.
+        """Create or update the record of the signer's account. An identical record is not rewritten.
 
         Args:
-            signer: key of the twin.
-            relays: names as `names.normalize_relay` writes them.
-            public_key: 33 bytes, or `None` to receive plain payloads.
+            signer: the twin's key.
+            relays: relay names, normalised by `names.normalize_relay`.
+            public_key: the 33-byte encryption key, or `None` to receive plaintext payloads.
 
         Returns:
-            the record as it now stands.
+            the current record.
 
         Raises:
-            RegistryUnavailable: no answer.
-            RegistryRefused: the registry does not accept it; the text says what would help.
+            RegistryUnavailable: no response.
+            RegistryRefused: the registry rejected the record.
         """
         ...
 
     async def put_prekey(self, twin_id: int, prekey: bytes) -> Twin | None:
-        """Show a signed prekey in a record; the record then, or `None` where records cannot hold one.
+        """Publish a signed prekey in a twin's record; return the record, or `None` if prekeys are unsupported.
 
         Raises:
-            RegistryUnavailable: no answer.
-            RegistryRefused: the registry does not accept it.
+            RegistryUnavailable: no response.
+            RegistryRefused: the registry rejected the prekey.
         """
         return None
 
     async def put_keys(self, record: "SignedTwin") -> None:
-        """Store a record with other working keys, or another root.
+        """Store a signed record that changes a twin's working keys or root key.
 
         Raises:
-            RegistryUnavailable: no answer.
-            RegistryRefused: the registry does not accept it, or its records cannot hold them.
+            RegistryUnavailable: no response.
+            RegistryRefused: the registry rejected the record, or does not support key changes.
         """
         raise RegistryRefused(
             "keys can change only in a registry that relays host, or in a file: with tfchain, relays let in nothing "
@@ -102,34 +102,34 @@ class Registry(Protocol):
         )
 
     def watch(self) -> AsyncIterator[Twin]:
-        """Records that changed, as far as the backend hears of changes; never ends by itself."""
+        """Yield changed twin records forever, as far as the backend can detect changes."""
         ...
 
     async def listed(self, after: int, limit: int) -> list[int]:
-        """Ids of twins above `after`, in their order; none where the registry cannot list them.
+        """Return up to `limit` twin ids above `after`, ascending; empty if the backend cannot list twins.
 
         Raises:
-            RegistryUnavailable: no answer, or one that cannot be used.
+            RegistryUnavailable: no usable response.
         """
         return []
 
     def recall(self, twin: Twin) -> None:
-        """Our own record from an earlier run. A registry that lost it may give us the same id again."""
+        """Provide this client's own record from an earlier run, so that a registry that lost it can restore its id."""
         return
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
-        """Compare records with what is known from earlier runs, as far as others than the operator write them.
+        """Enable key pinning: check records against the pins of earlier runs. Trusted backends ignore this.
 
         Args:
-            known: the store.
-            names: of this registry there; by default its host.
+            known: the persistent pin store.
+            names: this registry's names in the pin store; by default its host.
         """
         return
 
     def on_return(self, call: Callable[[], None]) -> None:
-        """Call this when the registry answers again or began anew, as far as `watch` notices: it may have lost data."""
+        """Register a callback for when `watch` sees the registry recover or reset, and so possibly lose data."""
         return
 
     async def close(self) -> None:
-        """Release connections. Closing twice is harmless."""
+        """Close the registry's connections. Idempotent."""
         ...

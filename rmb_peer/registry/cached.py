@@ -1,8 +1,8 @@
-"""Caches the answers of another registry.
+"""A read-through cache in front of any registry.
 
-The hot path asks `peek`, which never waits. A miss costs one query, however many messages wait for it, and a slow query
-delays only messages for the same twin (spec rmb 7.4, 10.10). During an outage of the registry, records are still used
-for a bounded time.
+The hot path calls `peek`, which never blocks. Concurrent misses for one twin share one query, and a slow query delays
+only messages for that twin (spec rmb 7.4, 10.10). During a registry outage, stale records are served for a limited
+time.
 """
 
 import asyncio
@@ -24,61 +24,68 @@ if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.known_twins import KnownTwins
     from rmb_peer.registry.persistent_cache import (
-        KeptTwins,  # with a client of Redis: a program without a gateway needs none
+        KeptTwins,  # imports redis, which only gateways need
     )
 
 FRESH_S = 300.0
-"""How long a record is believed without asking again; 5 minutes, as in the Rust gateway (spec rmb 7.4)."""
+"""TTL of a cached record: 5 minutes, as in the Rust gateway (spec rmb 7.4)."""
 
 ABSENT_S = 10.0
-"""How long "no such twin" is believed. Short, because a twin may be about to register."""
+"""TTL of a cached "no such twin" result. Short, because the twin may be about to register."""
 
 FAILURE_S = 1.0
-"""Pause after a query that failed, per twin, so that a dead registry is not asked once per message."""
+"""Backoff per twin after a failed query, so that a dead registry is not queried once per message."""
 
 REFRESH_S = 10.0
-"""Shortest time between two forced queries for one twin, so that bad signatures cannot drive queries."""
+"""Minimum interval between forced refreshes of one twin, so that bad signatures cannot flood the registry."""
 
 HURRY_S = 2.0
-"""How long the query for an expired record may take before the old record is used meanwhile. Several times a normal
-answer, and far less than messages may wait for a look-up (`lookup_queue.LOOKUP_S_MAX`)."""
+"""How long to wait for the refresh of an expired record before serving the stale one.
+
+Several times a normal response time, and far less than `lookup_queue.LOOKUP_S_MAX`.
+"""
 
 STALE_S = 24 * 3600.0
-"""How long a record is served after the registry last confirmed it, while the registry does not answer. An
-operator notices an outage within a day; a key that changed meanwhile shows as a failed signature."""
+"""Maximum age of a record that is served during a registry outage.
+
+An operator notices an outage within a day; a key that changed meanwhile shows up as a failed signature.
+"""
 
 ENTRIES_MAX = 10_000
-"""Records remembered; also "no such twin" answers, failures and refresh times, each in a table of their own so that a
-flood of unknown ids cannot push out the known ones. About 5 MB."""
+"""Maximum number of cached records (about 5 MB).
+
+Negative results, failures and refresh times have separate tables of this size, so that a flood of unknown ids cannot
+evict known twins.
+"""
 
 LOOKUPS_MAX = 1_000
-"""Queries under way at once, for as many different twins. More are refused as "unavailable"."""
+"""Maximum number of concurrent queries, one per twin. Further ones fail with `RegistryUnavailable`."""
 
 WARNING_PAUSE_S = 60.0
-"""Shortest time between two warnings: a registry may answer for some twins and fail for others."""
+"""Minimum interval between outage warnings, since a registry may fail for only some twins."""
 
 _LOG = get_logger("registry")
 
 
 class NotCached(Enum):
-    """The type of `NOT_CACHED`, so that a type checker can tell it from `None`."""
+    """The type of the `NOT_CACHED` sentinel, so that type checkers can distinguish it from `None`."""
 
     NOT_CACHED = "not cached"
 
 
 NOT_CACHED: Final = NotCached.NOT_CACHED
-"""What `peek` answers when only a query can tell."""
+"""The sentinel that `peek` returns on a cache miss."""
 
 
 class _TooManyLookups(RegistryUnavailable):
-    """No further query can start."""
+    """The limit of concurrent registry queries is reached."""
 
 
 @dataclass(slots=True)
 class _Known:
     twin: Twin
     heard_at: float
-    """When the registry last confirmed it."""
+    """When the registry last returned this record, by the monotonic clock."""
     fresh_until: float
 
 
@@ -89,11 +96,11 @@ class _Failed:
 
 
 class CachedRegistry(Registry):
-    """Any registry, with a cache in front. It owns that registry: closing this closes it.
+    """A read-through cache that wraps another registry, and closes it on `close`.
 
     Attributes:
-        on_change: told of each record that the registry reports as changed, also of twins that are not cached.
-        listeners: are told the same.
+        on_change: called with each record that the registry reports as changed, cached or not.
+        listeners: further callbacks like `on_change`.
     """
 
     def __init__(
@@ -111,9 +118,9 @@ class CachedRegistry(Registry):
         lookups_max: int = LOOKUPS_MAX,
         kept: "KeptTwins | None" = None,
     ) -> None:
-        """Put a cache in front of `inner`. The constants above explain the times and limits.
+        """Wrap `inner` in a cache. The module's constants of the same names describe the times and limits.
 
-        `kept` has the records of earlier runs, for twins that this process has not seen while the registry is away.
+        `kept` is the persistent cache, used during an outage for twins that this process has not seen.
         """
         self.on_change: Callable[[Twin], None] = lambda twin: None
         self.listeners: list[Callable[[Twin], None]] = []
@@ -139,11 +146,11 @@ class CachedRegistry(Registry):
         self._closed = False
 
     def __len__(self) -> int:
-        """How many records are remembered."""
+        """Return the number of cached records."""
         return len(self._known)
 
     def peek(self, twin_id: int) -> Twin | NotCached | None:
-        """What is known without asking: the twin, `None` when there is none, or `NOT_CACHED`. Never waits."""
+        """Return the cached twin, `None` if it is known not to exist, or `NOT_CACHED`. Never blocks."""
         known = self._known.get(twin_id)
         if known is not None:
             return known.twin if self._clock() < known.fresh_until else NOT_CACHED
@@ -153,10 +160,10 @@ class CachedRegistry(Registry):
         return NOT_CACHED
 
     async def get(self, twin_id: int) -> Twin | None:
-        """The twin with this id, from memory when possible; `None` when there is none.
+        """Return the twin with this id, from the cache if possible, or `None` if there is none.
 
         Raises:
-            RegistryUnavailable: no answer, now or within the last second, and none from before that may still be used.
+            RegistryUnavailable: the query failed, now or within the last second, and no stale record is usable.
         """
         found = self.peek(twin_id)
         if found is not NOT_CACHED:
@@ -169,9 +176,9 @@ class CachedRegistry(Registry):
         return await self._look_up_unless_failed(twin_id)
 
     async def refresh(self, twin_id: int) -> Twin | None:
-        """Ask the registry even if an answer is in memory: for a signature or a cipher that fits no known key.
+        """Query the registry for a twin even if it is cached, for example after a signature or decryption failure.
 
-        At most one query per twin in `refresh_s`; sooner, and when the registry does not answer, this is `get`.
+        Sends at most one query per twin in `refresh_s`; within that time, or during an outage, it behaves like `get`.
 
         Raises:
             RegistryUnavailable: as for `get`.
@@ -189,9 +196,9 @@ class CachedRegistry(Registry):
             return old.twin
 
     def invalidate(self, twin: Twin) -> None:
-        """A record changed: replace the cached one, and the result of a query that is under way.
+        """Apply a changed record: replace the cached one, override a query in flight, and notify the listeners.
 
-        A twin that was never asked for is not cached.
+        A twin that was never looked up is not added to the cache.
         """
         if twin.id in self._lookups:
             self._overtaken[twin.id] = twin
@@ -201,9 +208,10 @@ class CachedRegistry(Registry):
             tell(twin)
 
     def expire(self, twin_ids: Iterable[int]) -> None:
-        """These records may have changed: query them again before they are used, unless the registry does not answer.
+        """Mark cached records as expired, so that they are queried again before use; in an outage they are still
+        served.
 
-        The result of a query that is under way counts as expired, too.
+        The results of queries in flight also count as expired.
         """
         now = self._clock()
         self._doubts += 1
@@ -214,17 +222,17 @@ class CachedRegistry(Registry):
                 known.fresh_until = min(known.fresh_until, now)
 
     def expire_all(self) -> None:
-        """Any record may have changed, as for `expire`."""
+        """Mark all cached records as expired; see `expire`."""
         self._absent_until.clear()
         self.expire(list(self._known))
 
     async def follow(self) -> None:
-        """Apply the changes that the registry reports. Run it as a task; it never ends by itself."""
+        """Apply the registry's change feed to the cache until cancelled. Run it as a task."""
         async for twin in self._inner.watch():
             self.invalidate(twin)
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        """The twin of an account. Not cached: only start-up and commands ask for it."""
+        """Query the twin of an account, bypassing the cache, since only startup and commands need this."""
         twin = await self._inner.get_by_account(account)
         if twin is not None:
             self._remember(twin)
@@ -261,7 +269,7 @@ class CachedRegistry(Registry):
         self._inner.on_return(call)
 
     async def close(self) -> None:
-        """Cancel queries under way, then close the registry behind."""
+        """Cancel the queries in flight, then close the wrapped registry."""
         self._closed = True
         lookups = list(self._lookups.values())
         for lookup in lookups:
@@ -272,11 +280,11 @@ class CachedRegistry(Registry):
         await self._inner.close()
 
     async def _look_up_in_a_hurry(self, old: _Known) -> Twin | None:
-        """Query, and use the old record when the answer is late: a registry that hangs must not delay known twins."""
+        """Refresh an expired record, but return the stale one if the registry takes longer than `hurry_s`."""
         try:
             async with asyncio.timeout(self._hurry_s):
                 return await self._look_up(old.twin.id)
-        except _TooManyLookups:  # others ask for made-up twins: this one is known
+        except _TooManyLookups:  # a flood of unknown ids must not affect a known twin
             return old.twin
         except TimeoutError:
             old.fresh_until = max(old.fresh_until, self._clock() + self._refresh_s)
@@ -284,7 +292,7 @@ class CachedRegistry(Registry):
             return old.twin
 
     async def _look_up_or_recall(self, twin_id: int, kept: "KeptTwins") -> Twin | None:
-        """Query for a twin that this process has not seen; without an answer, use what an earlier run has kept."""
+        """Query an uncached twin; if the registry is slow or unavailable, fall back to the persistent cache."""
         try:
             async with asyncio.timeout(self._hurry_s):
                 return await self._look_up_unless_failed(twin_id)
@@ -293,7 +301,7 @@ class CachedRegistry(Registry):
         except RegistryUnavailable as error:
             reason = error.detail
         found = await kept.read(twin_id)
-        if found is None or self._known.get(twin_id) is not None:  # the registry may have answered meanwhile
+        if found is None or self._known.get(twin_id) is not None:  # the registry may have responded meanwhile
             return await self._look_up_unless_failed(twin_id)
         twin, age_s = found
         now = self._clock()
@@ -303,7 +311,7 @@ class CachedRegistry(Registry):
         return twin
 
     async def _look_up_unless_failed(self, twin_id: int) -> Twin | None:
-        """Query, unless that has failed a moment ago."""
+        """Return a twin from the cache or the registry; fail at once if its last query failed within `failure_s`."""
         found = self.peek(twin_id)
         if found is not NOT_CACHED:
             return found
@@ -313,7 +321,7 @@ class CachedRegistry(Registry):
         return await self._look_up(twin_id)
 
     def _usable(self, twin_id: int) -> _Known | None:
-        """What the registry said, unless that is too long ago."""
+        """Return a twin's cache entry, even if expired, unless it is older than `stale_s`."""
         known = self._known.get(twin_id)
         return known if known is not None and self._clock() < known.heard_at + self._stale_s else None
 
@@ -323,7 +331,9 @@ class CachedRegistry(Registry):
             outcome = await asyncio.shield(lookup)  # cancelling one caller must not cancel the shared query
         except asyncio.CancelledError:
             task = asyncio.current_task()
-            if lookup.cancelled() and task is not None and not task.cancelling():  # by `close`: not the caller's end
+            if (
+                lookup.cancelled() and task is not None and not task.cancelling()
+            ):  # cancelled by `close`, not by the caller
                 raise RegistryUnavailable("the registry was closed") from None
             raise
         if isinstance(outcome, _Failed):
@@ -351,7 +361,7 @@ class CachedRegistry(Registry):
         if self._outage:
             self._outage = False
             event(_LOG, logging.INFO, "the registry answers again")
-        doubtful = newer is None and doubts != self._doubts  # it may say what was so before
+        doubtful = newer is None and doubts != self._doubts  # the result may predate an `expire`
         twin = newer or twin
         if twin is not None:
             self._remember(twin, 0.0 if doubtful else self._fresh_s)

@@ -1,4 +1,4 @@
-"""Sees whether a registry can be used, as far as that shows on this machine."""
+"""Offline validation of a registry URL or file."""
 
 from collections.abc import Sequence
 
@@ -8,10 +8,10 @@ from rmb_peer.registry.opening import open_registry
 
 
 async def check_registry(url: str, relays: Sequence[str] = ()) -> None:
-    """Open a registry as `open_registry` does, and read it if it is a file. No other machine is asked.
+    """Validate a registry URL, and for `file:` also the file's content. Makes no network request.
 
     Raises:
-        BadRequest: the URL names no registry, or the file cannot be used; the text says why.
+        BadRequest: the URL or the file is invalid.
     """
     registry = open_registry(url, relays=relays)
     try:

@@ -1,5 +1,4 @@
-"""The request for a twin id at a relay-hosted registry: proof that we hold an account's key, made out to one
-registry."""
+"""Claims: signed requests for a twin id, each bound to one relay-hosted registry."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -12,11 +11,11 @@ from rmb_peer.protocol.twin_record import sign_claim, verify_claim
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """The request of an account for an id.
+    """An account's signed request for a twin id.
 
     Attributes:
         account: 32 bytes.
-        audience: name of the registry it is meant for, `host` or `host:port`.
+        audience: the name of the target registry, `host` or `host:port`.
         signature: 65 bytes, see `twin_record.sign_claim`.
     """
 
@@ -26,27 +25,27 @@ class Claim:
 
     @classmethod
     def make(cls, signer: Signer, audience: str) -> "Claim":
-        """Sign a claim."""
+        """Create and sign a claim for the registry named `audience`."""
         return cls(signer.account, audience, sign_claim(signer, audience))
 
     def verify(self) -> None:
-        """Check that the account itself made this claim for this audience.
+        """Verify that the account signed this claim for its audience.
 
         Raises:
-            InvalidSignature: it did not.
+            InvalidSignature: the signature is invalid.
         """
         verify_claim(self.signature, self.account, self.audience)
 
     def to_json(self) -> dict[str, str]:
-        """The object that is posted."""
+        """Return the claim as the JSON object that is posted to the registry."""
         return {"account": self.account.hex(), "audience": self.audience, "signature": self.signature.hex()}
 
     @classmethod
     def from_json(cls, value: Any) -> "Claim":
-        """Read that object. The signature is not checked here.
+        """Parse a claim from its JSON object, without verifying the signature.
 
         Raises:
-            BadRequest: a field is missing or has the wrong form; the text names it.
+            BadRequest: a field is missing or malformed.
         """
         if not isinstance(value, dict):
             raise BadRequest("a claim must be a JSON object with `account`, `audience` and `signature`")

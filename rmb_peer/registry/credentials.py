@@ -1,6 +1,7 @@
-"""What a client shows a registry that is closed to strangers: the ticket of its relay, and proof of its account.
+"""Client authentication for a private registry: the relay's ticket, and a signed proof of the client's account.
 
-The proof is no token: relays of other makes ignore the audience of a token, so the host could sign in there with one.
+The proof is deliberately not a token: other relay implementations ignore a token's audience, so the host could use one
+to authenticate to them.
 """
 
 import re
@@ -14,22 +15,22 @@ from rmb_peer.registry.urls import RegistryUrl, http_of_relay
 from rmb_peer.runtime.http_response import TICKET_HEADER
 
 SCHEME = "RMB-Account"
-"""Of the header `Authorization`."""
+"""The `Authorization` scheme of an account proof."""
 
 PROOF_AGE_S_MAX = 300
-"""How far the time of a proof may be from the host's."""
+"""Maximum difference between a proof's timestamp and the host's clock."""
 
 _PROOF = re.compile(rf"{SCHEME} +([0-9a-f]{{64}}) (\S+) ([0-9]{{1,12}}) ([0-9a-f]{{130}})", re.IGNORECASE | re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """Those of one client.
+    """The credentials with which a client authenticates to a private registry.
 
     Attributes:
-        signer: key of its twin, if it has one.
-        relays: URLs of its relays.
-        ticket_of: the ticket for one of these.
+        signer: the key of its twin, if it has one.
+        relays: the URLs of its relays.
+        ticket_of: returns the ticket for a relay URL.
     """
 
     signer: Signer | None = field(default=None, repr=False)
@@ -37,7 +38,10 @@ class Credentials:
     ticket_of: Callable[[str], str | None] = lambda url: None
 
     def headers(self, registry: RegistryUrl, now_s: int) -> dict[str, str]:
-        """For one request. A ticket goes to the relay that it is for alone, and with TLS if that relay has it."""
+        """Return the authentication headers for one registry request.
+
+        A ticket is sent only to the relay that it is for, and only over TLS if that relay uses TLS.
+        """
         headers = {}
         for relay in self.relays:
             if registry.base.startswith(f"{http_of_relay(relay)}/") and (ticket := self.ticket_of(relay)):
@@ -49,16 +53,16 @@ class Credentials:
 
 
 def proven_account(authorization: str, names: Collection[str], now_s: float) -> bytes | None:
-    """The account whose key has made a header; `None` for a header of another scheme.
+    """Verify an account proof and return its account, or `None` if the header has another scheme.
 
     Args:
-        authorization: the header.
-        names: of this registry.
+        authorization: the `Authorization` header.
+        names: the names of this registry.
         now_s: Unix seconds.
 
     Raises:
-        BadRequest: it has another form, is for another registry, or is of another time.
-        InvalidSignature: the account did not make it.
+        BadRequest: the proof is malformed, is for another registry, or has a skewed timestamp.
+        InvalidSignature: the signature is invalid.
     """
     if authorization.partition(" ")[0].lower() != SCHEME.lower():
         return None
@@ -75,5 +79,8 @@ def proven_account(authorization: str, names: Collection[str], now_s: float) -> 
 
 
 def _signed(audience: str, at_s: int) -> str:
-    """In the place of a claim's audience. No registry has blanks in its name, so neither passes for the other."""
+    """Return the string that a proof signs instead of a claim's audience.
+
+    Registry names contain no spaces, so a proof cannot be used as a claim or vice versa.
+    """
     return f"read {audience} {at_s}"

@@ -1,4 +1,4 @@
-"""The registry that our relay offers. It is looked for at first use, so a gateway can start before its relay."""
+"""Discovery of the registry that a relay advertises. It runs on first use, so a gateway can start before its relay."""
 
 import asyncio
 import time
@@ -22,27 +22,27 @@ if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins
 
 WELL_KNOWN_PATH = "/.well-known/rmb"
-"""Where a relay says what it offers."""
+"""The path at which a relay advertises its capabilities and registry."""
 
 PAUSE_S = 1.0
-"""Shortest time between two rounds of asking the relays."""
+"""Minimum interval between two rounds of discovery."""
 
 
 async def registry_of_relay(relay_url: str) -> str:
-    """Ask a relay for the registry that it offers.
+    """Fetch the URL of the registry that a relay advertises.
 
-    A web server may offer the relay below a path. The relay takes links on any path, so the root is asked as well.
+    A reverse proxy may serve the relay under a path. The relay accepts links on any path, so the root is tried too.
 
     Args:
-        relay_url: `ws://host[:port]` or `wss://host[:port]`, perhaps with a path.
+        relay_url: `ws://host[:port]` or `wss://host[:port]`, optionally with a path.
 
     Returns:
-        a URL for `open_registry`, always `http` or `https`.
+        an `http` or `https` URL for `open_registry`.
 
     Raises:
-        BadRequest: `relay_url` is no relay's URL.
-        RegistryUnavailable: the relay did not answer.
-        RegistryRefused: it offers none, or one that must not be used.
+        BadRequest: `relay_url` is invalid.
+        RegistryUnavailable: the relay did not respond.
+        RegistryRefused: the relay advertises no registry, or one that is not allowed.
     """
     root, path = http_of_relay(relay_url), urlsplit(relay_url).path.rstrip("/")
     try:
@@ -67,13 +67,13 @@ async def _offered_by(base: str) -> str:
 
 
 def _check_offer(offered: Any, base: str) -> str:
-    """A relay may point to its own path or to another host, but not to a file of ours, nor away from TLS."""
+    """Validate and resolve an advertised registry URL. It must be HTTP(S), and must not downgrade from TLS."""
     if not isinstance(offered, str):
         raise RegistryRefused(f"the relay {base} offers a registry that is no URL: {HOW_TO_CHOOSE}")
     if offered.startswith("/") and not offered.startswith("//"):
         offered = base + offered
     if scheme_of(offered) in ("ws", "wss"):
-        # Writing to a chain costs money, so the operator names the chain, not a relay.
+        # Writing to a chain costs money, so only the operator may choose one.
         raise RegistryRefused(f"the relay {base} uses tfchain: join it with --substrate {offered[:200]}")
     try:
         url = parse_registry_url(offered).base
@@ -85,7 +85,7 @@ def _check_offer(offered: Any, base: str) -> str:
 
 
 class DiscoveredRegistry(Registry):
-    """Asks the relays in their order until one offers a registry, and then stays with that."""
+    """A registry that queries the relays in order until one advertises a registry, and then delegates to that one."""
 
     def __init__(
         self,
@@ -94,15 +94,15 @@ class DiscoveredRegistry(Registry):
         clock: Callable[[], float] = time.monotonic,
         opener: Callable[[str], Registry] = RelayHostedRegistry,
     ) -> None:
-        """Nothing is asked before the first use.
+        """Create the registry; discovery runs on first use.
 
         Args:
             relays: `ws://` or `wss://` URLs.
-            clock: monotonic seconds.
-            opener: makes a registry of the URL that a relay offers.
+            clock: returns monotonic seconds.
+            opener: opens the registry at an advertised URL.
 
         Raises:
-            BadRequest: there are no relays, or one of them is no relay's URL.
+            BadRequest: `relays` is empty or contains an invalid URL.
         """
         if not relays:
             raise BadRequest("no relay to ask for a registry: give --relay or --registry")
@@ -150,7 +150,7 @@ class DiscoveredRegistry(Registry):
         self._once_found(lambda inner: inner.recall(twin))
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
-        """Under the names of the relays: a relay may offer another registry than before, and is not to begin anew."""
+        """Enable key pinning under the relays' names, so that advertising another registry cannot reset the pins."""
         ours = names or [relay_of_url(relay) for relay in self._relays]
         self._once_found(lambda inner: inner.remember(known, ours))
 
@@ -204,6 +204,6 @@ class DiscoveredRegistry(Registry):
                 refused = refused or error
             except RegistryUnavailable as error:
                 silent = silent or error
-        # A relay that is silent now may offer one later; "refused" is final only when all have answered.
+        # An unreachable relay may advertise a registry later; a rejection is final only if all have responded.
         self._failure = silent or refused
         self._ask_again_at = self._clock() + PAUSE_S

@@ -1,4 +1,4 @@
-"""Twins from a file, for fixed or air-gapped sites. People edit it; the program never writes it.
+"""A read-only registry in a hand-edited file, for fixed or air-gapped sites.
 
 TOML:
 
@@ -6,12 +6,12 @@ TOML:
     id = 1
     account = "5EWp…"                  # SS58, or 64 hex digits
     relays = ["relay.example:8080"]
-    pk = "02…"                         # 66 hex digits; leave out for plain payloads
+    pk = "02…"                         # 66 hex digits; omit for plaintext payloads
 
-`keys` and `roots` are as `rmb-peer keys` prints them. The file is believed: their signatures are not checked.
+`keys` and `roots` have the form that `rmb-peer keys` prints. The file is trusted: their signatures are not verified.
 
-JSON: `{"twins": [{"id": 1, …}]}`. The file is read again when it changes; an edit that cannot be read leaves the last
-good content in place and is logged.
+JSON: `{"twins": [{"id": 1, …}]}`. The file is reloaded when it changes. After an invalid edit, the error is logged and
+the last valid content stays in use.
 """
 
 import asyncio
@@ -41,10 +41,10 @@ from rmb_peer.runtime.setting_values import plain, several, whole_number
 from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 FILE_BYTES_MAX = 64 * 1024 * 1024
-"""About 300,000 twins."""
+"""Maximum size of a registry file: about 300,000 twins."""
 
 CHECK_S = 1.0
-"""How often, at most, the file is looked at."""
+"""Minimum interval between checks of the file for changes."""
 
 _NOT_THERE = (0, 0, 0)
 _FIELDS = ("id", "account", "relays", "pk", "keys", "roots")
@@ -58,7 +58,7 @@ class _Content:
 
 
 class FileRegistry(Registry):
-    """The twins of a TOML file, or of a JSON file when its name ends in `.json`."""
+    """A read-only registry backed by a TOML file, or by a JSON file if the name ends in `.json`."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class FileRegistry(Registry):
         check_s: float = CHECK_S,
         bytes_max: int = FILE_BYTES_MAX,
     ) -> None:
-        """Nothing is read before the first use."""
+        """Create the registry; the file is read on first use."""
         self._path = path
         self._clock = clock
         self._check_s = check_s
@@ -86,18 +86,18 @@ class FileRegistry(Registry):
         return (await self._current()).by_account.get(account)
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
-        """The twin of the signer's account, if the file already says this.
+        """Return the signer's twin if the file already has this record. The file is never written.
 
         Raises:
-            RegistryUnavailable: the file could not be read since the start.
-            RegistryRefused: it says something else; the text holds the entry to write.
+            RegistryUnavailable: the file has not been read successfully yet.
+            RegistryRefused: the record is missing or differs; the message contains the entry to write.
         """
         content = await self._current()
         twin = content.by_account.get(signer.account)
         if twin is not None and twin.account != signer.account:
             if why := why_not_valid(twin, signer.account, int(time.time())):
                 raise RegistryRefused(why)
-            public_key = twin.public_key  # it belongs to the root
+            public_key = twin.public_key  # a working key cannot change the root's encryption key
         if twin is not None and (twin.relays, twin.public_key) == (relays, public_key):
             return twin
         new = Twin(max(content.by_id, default=0) + 1, signer.account, relays, public_key)
@@ -127,11 +127,11 @@ class FileRegistry(Registry):
         return sorted(twin_id for twin_id in (await self._current()).by_id if twin_id > after)[:limit]
 
     async def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing: the file is not kept open."""
 
     async def _current(self) -> _Content:
         if self._content is not None and self._lock.locked():
-            return self._content  # while one task reads the new file, the others do not wait
+            return self._content  # do not wait while another task reloads the file
         async with self._lock:
             if self._clock() >= self._check_at or self._seen is None:
                 self._check_at = self._clock() + self._check_s
@@ -159,7 +159,7 @@ class FileRegistry(Registry):
         self._seen, self._problem = seen, problem
 
     def _entry(self, twin: Twin) -> str:
-        """The entry in the file's own language."""
+        """Format a twin as an entry in the file's format, TOML or JSON."""
         fields: dict[str, Any] = {"id": twin.id, "account": encode_account(twin.account), "relays": sorted(twin.relays)}
         if twin.public_key is not None:
             fields["pk"] = twin.public_key.hex()

@@ -1,4 +1,4 @@
-"""The hosts of one registry: mostly one; where several relays keep it together, the next is asked when one fails."""
+"""Failover between the hosts of one registry. Usually there is one; a replicated registry has several."""
 
 import asyncio
 import logging
@@ -17,7 +17,7 @@ from rmb_peer.runtime.tasks import end_tasks
 STRANGER = 401
 
 SEARCH_PAUSE_S = 1.0
-"""After a search for another host that found none."""
+"""Backoff after a failover search that found no other host."""
 
 _LOG = get_logger("registry")
 
@@ -30,7 +30,7 @@ class _Host:
         self._is_closed_to_strangers = False
 
     async def request(self, method: str, path: str, **options: Any) -> Reply:
-        """Readers say who they are only to a host that has asked for it."""
+        """Send a request to this host. Reads carry credentials only once the host has demanded them."""
         if self._credentials is None or (method == "GET" and not self._is_closed_to_strangers):
             reply = await self.http.request(method, path, **options)
             for_owner = reply.status == 404 and reply.provisional
@@ -42,18 +42,18 @@ class _Host:
 
 
 class Hosts:
-    """Stays with a host for as long as it answers.
+    """An HTTP client for a registry that uses one host until it fails, and then fails over to another replica.
 
     Attributes:
-        feed: the name of the registry's changes, as last heard. Only a host with the same one can stand in.
-        offers: each finds the URL of a registry that may be the same.
+        feed: the last seen name of the registry's change feed. A failover host must have the same one.
+        offers: functions that each return the URL of a failover candidate.
     """
 
     def __init__(self, url: str, credentials: Credentials | None, connect_s: float, total_s: float) -> None:
-        """Nothing is opened before the first request.
+        """Create the client; it connects on the first request.
 
         Raises:
-            BadRequest: `url` is not that of a registry.
+            BadRequest: `url` is not a registry URL.
         """
         self.feed = ""
         self.offers: Sequence[Callable[[], Awaitable[str]]] = ()
@@ -65,16 +65,19 @@ class Hosts:
 
     @property
     def base(self) -> str:
-        """The URL of the host that is asked now."""
+        """The base URL of the current host."""
         return self._host.url.base
 
     @property
     def audience(self) -> str:
-        """Its name in claims."""
+        """The current host's name, as used in claims."""
         return self._host.url.audience
 
     async def request(self, method: str, path: str, **options: Any) -> Reply:
-        """As `JsonClient.request`. Only reads are repeated at another host: a write may be made out to this one."""
+        """Send a request like `JsonClient.request`, and fail over if the host is unreachable or returns 5xx.
+
+        Only reads are retried at the new host, because a write may be signed for the old one.
+        """
         host = self._host
         try:
             reply = await host.request(method, path, **options)
@@ -87,13 +90,13 @@ class Hosts:
         return await self._host.request(method, path, **options)
 
     async def close(self) -> None:
-        """Close the connections. Closing twice is harmless."""
+        """Close the connections to all hosts. Idempotent."""
         self.offers = ()
         for host in (self._first, *self._others.values()):
             await host.http.close()
 
     async def _leave(self, failed: _Host) -> bool:
-        """Whether another host is asked from now on."""
+        """Try to fail over from `failed` to another replica; return whether the current host is a different one."""
         if not self.feed.startswith(SHARED_FEED_PREFIX):
             return False
         async with self._searching:
@@ -106,7 +109,7 @@ class Hosts:
         return self._host is not failed
 
     async def _search(self) -> _Host | None:
-        """The first other host that shows this registry, and reaches a majority."""
+        """Return the first other host that serves the same registry and reaches a quorum, or `None`."""
         asking = [asyncio.create_task(self._stands_in(*offer)) for offer in enumerate(self.offers)]
         try:
             for answer in asyncio.as_completed(asking):

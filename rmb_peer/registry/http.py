@@ -1,4 +1,4 @@
-"""JSON over HTTP with limits on time and size."""
+"""A JSON-over-HTTP client with time and size limits."""
 
 import logging
 from dataclasses import dataclass, field
@@ -15,13 +15,13 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.proxies import ProxyFailed
 
 CONNECT_S_MAX = 5.0
-"""Longest wait for a connection; several times a round trip around the world."""
+"""Connect timeout: several round trips around the world."""
 
 TOTAL_S_MAX = 10.0
-"""Longest wait for a whole answer."""
+"""Timeout for a complete response."""
 
 ANSWER_BYTES_MAX = 64 * 1024
-"""A single record takes about 1.5 KiB at most."""
+"""Default maximum size of a response. A single record needs at most about 1.5 KiB."""
 
 _TEXT_CHARS_MAX = 300
 _LOG = get_logger("registry")
@@ -29,12 +29,12 @@ _LOG = get_logger("registry")
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """An answer.
+    """An HTTP response with its parsed JSON body.
 
     Attributes:
-        status: HTTP status.
-        body: the JSON it carried; `None` when it carried none.
-        heard: the whole answer.
+        status: the HTTP status.
+        body: the parsed JSON, or `None` if the body is not JSON.
+        heard: the raw response.
     """
 
     status: int
@@ -48,7 +48,7 @@ class Reply:
 
     @property
     def error(self) -> str | None:
-        """The server's own words about what went wrong, cleaned for logs and terminals; `None` without any."""
+        """The server's error message, sanitised for logs and terminals; `None` if there is none."""
         text = self.body.get("error") if isinstance(self.body, dict) else None
         if not isinstance(text, str):
             return None
@@ -56,7 +56,7 @@ class Reply:
 
 
 class JsonClient:
-    """Requests to URLs below `base`, over connections that are kept and shared."""
+    """An HTTP client for JSON requests to URLs under `base`, with a connection pool."""
 
     def __init__(self, base: str, *, connect_s: float = CONNECT_S_MAX, total_s: float = TOTAL_S_MAX) -> None:
         self.base = base
@@ -76,16 +76,16 @@ class JsonClient:
         held_back_s: float = 0.0,
         headers: dict[str, str] | None = None,
     ) -> Reply:
-        """One request and its answer. Redirects are not followed.
+        """Send one request and return its response. Redirects are not followed.
 
-        The server may hold its answer back for `held_back_s`, beside the usual time.
+        `held_back_s` is added to the timeout, for long polling.
 
         Raises:
-            RegistryUnavailable: no answer in time, one that is too long, or one of a web server in place of the relay.
+            RegistryUnavailable: no response in time, an oversized one, or one from a proxy instead of the relay.
         """
         if self._closed:
             raise RegistryUnavailable("the registry was closed")
-        if self._session is None:  # on first use, because a session belongs to a running loop
+        if self._session is None:  # lazily, because a session needs a running loop
             try:
                 self._session = open_session(self.base)
             except ProxyFailed as error:
@@ -123,7 +123,7 @@ class JsonClient:
         return reply
 
     async def close(self) -> None:
-        """Close the connections. Closing twice is harmless."""
+        """Close the connection pool. Idempotent."""
         self._closed = True
         session, self._session = self._session, None
         if session is not None:

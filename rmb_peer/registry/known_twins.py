@@ -1,12 +1,12 @@
-"""Who each twin was, beyond the life of this process: what `known_hosts` is for ssh.
+"""Persistent key pinning (trust on first use), like `known_hosts` in ssh.
 
-A table (`pin_tables.py`) has the account and the latest version of each twin that was looked up. A second one has
-those whose record contradicts it, until the operator has accepted them (`rmb-peer twin accept`). A third
-has signed records, for a registry that is restored from a backup (`newer_records.py`).
+One table (`pin_tables.py`) holds the account and latest version of each twin that was looked up. A second holds records
+that contradict their pin, until the operator accepts them (`rmb-peer twin accept`). A third holds signed records, for a
+registry that is restored from a backup (`newer_records.py`).
 
-Ids mean something within one registry only. So each entry names the registry by what the operator has chosen: its
-host, or the relays that are asked for it. What a relay offers does not count, or it could begin anew by offering
-another one.
+Twin ids are meaningful only within one registry, so each entry is scoped by a name that the operator chose: the
+registry's host, or the relays used for discovery. An advertised URL is not used, or a relay could reset the pins by
+advertising another registry.
 """
 
 import asyncio
@@ -31,20 +31,22 @@ from rmb_peer.registry.pins import Pin, another_account
 from rmb_peer.runtime.logs import event, get_logger
 
 KNOWN_TWINS = "rmb:known-twins"
-"""The hash in a gateway's Redis; the other two end in `:changed` and `:records`."""
+"""The key of the pin hash in a gateway's Redis. The other two hashes append `:changed` and `:records`."""
 
 FILE = "known-twins.db"
-"""In the data folder of a program without Redis."""
+"""The name of the SQLite pin file in the data directory of a program without Redis."""
 
 KNOWN_MAX = 100_000
-"""Twins that are remembered, about 15 MB. Anybody can make twins, so later ones must not push out earlier ones: they
-are believed anew after each start."""
+"""Maximum number of pinned twins (about 15 MB).
+
+Anyone can create twins, so new ones never evict old ones. Twins beyond the limit are pinned only until a restart.
+"""
 
 RECORDS_MAX = 10_000
-"""Signed records that are stored: typically under 1 kB each, at most 8 kB."""
+"""Maximum number of stored signed records: typically under 1 kB each, at most 8 kB."""
 
 STORE_S_MAX = 5.0
-"""Longest wait for the store. What it does not say is no reason to believe a registry."""
+"""Timeout for the pin store. A lookup that cannot read its pin fails, rather than trusting the registry."""
 
 _FAILURES = (RedisError, OSError, TimeoutError)
 _LOG = get_logger("registry")
@@ -52,11 +54,11 @@ _LOG = get_logger("registry")
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A twin whose record contradicts what was known.
+    """A change of a twin's pin that the operator has accepted.
 
     Attributes:
-        before: what was known.
-        now: what the registry says.
+        before: the old pin, if any.
+        now: the new pin, from the registry's record.
     """
 
     before: Pin | None
@@ -64,7 +66,7 @@ class Change:
 
 
 class KnownTwins:
-    """What is known of the twins of one registry. Nothing is read before it is needed."""
+    """The persistent pin store for the twins of one registry. Entries are read on demand."""
 
     def __init__(
         self,
@@ -74,13 +76,13 @@ class KnownTwins:
         flags: str = "",
         records: PinTable | None = None,
     ) -> None:
-        """See `in_redis` and `in_folder`.
+        """Wrap the given tables; usually called through `in_redis` or `in_folder`.
 
         Args:
-            pins: who the twins are.
-            changed: what waits to be accepted.
-            names: of the registry; new entries get the first.
-            flags: what `twin accept` needs to find these tables.
+            pins: the pins.
+            changed: contradicting pins that await acceptance.
+            names: the registry's names; new entries use the first.
+            flags: the flags that `twin accept` needs to find these tables.
             records: the latest signed records; `None` to store none.
         """
         self._pins = pins
@@ -93,31 +95,31 @@ class KnownTwins:
 
     @classmethod
     def in_redis(cls, call: Call) -> "KnownTwins":
-        """Those of a gateway; `call` sends one command to its store."""
+        """Return a pin store in a gateway's Redis; `call` sends one Redis command."""
         pins, changed, records = (RedisPinTable(call, KNOWN_TWINS + end) for end in ("", ":changed", ":records"))
         return cls(pins, changed, records=records)
 
     @classmethod
     def in_folder(cls, folder: Path) -> "KnownTwins":
-        """Those of a program without Redis."""
+        """Return a pin store in an SQLite file in `folder`, for programs without Redis."""
         folder = folder.absolute()
         pins, changed, records = (FilePinTable(folder / FILE, kind) for kind in ("known", "changed", "records"))
         return cls(pins, changed, flags=f" --data {shlex.quote(str(folder))}", records=records)
 
     def under(self, names: Sequence[str]) -> "KnownTwins":
-        """The same store, for the registry of these names."""
+        """Return a view of the same pin store for the registry with these names."""
         return KnownTwins(self._pins, self._changed, names, self._flags, self._records)
 
     def advice(self, twin_id: int) -> str:
-        """What to do about a twin that has changed."""
+        """Return the hint for error messages that explains how to accept a changed twin."""
         return f"if that is right, accept it with `rmb-peer twin accept {twin_id}{self._flags}`"
 
     async def check_account(self, twin: Twin) -> None:
-        """Remember the account of a twin whose record has neither signature nor version, or compare it.
+        """Check a twin's account against its pin, or pin it on first use. For unsigned, unversioned records.
 
         Raises:
-            TwinChanged: it was another one.
-            RegistryUnavailable: the store does not say.
+            TwinChanged: the account differs from the pinned one.
+            RegistryUnavailable: the pin store cannot be read.
         """
         before = (await self.read([twin.id])).get(twin.id)
         if before is not None and before.account != twin.account:
@@ -128,10 +130,10 @@ class KnownTwins:
         await self.note(twin, before)
 
     async def read(self, twin_ids: Sequence[int]) -> dict[int, Pin]:
-        """Those of these twins that are known.
+        """Return the stored pins of the given twins, by id. Twins without a pin are omitted.
 
         Raises:
-            RegistryUnavailable: the store does not say.
+            RegistryUnavailable: the pin store cannot be read.
         """
         if not twin_ids:
             return {}
@@ -150,17 +152,17 @@ class KnownTwins:
         for twin_id, raw in zip(list(twin_ids) * len(self._names), found, strict=True):
             pin = _decode(raw)
             if pin is not None:
-                pins.setdefault(twin_id, pin)  # the name that comes first counts
+                pins.setdefault(twin_id, pin)  # the first name takes precedence
         return pins
 
     async def note(self, twin: Twin, before: Pin | None) -> None:
-        """Remember a record that was believed; `before` is what was known."""
+        """Store the pin of a trusted record; `before` is its previous pin. Storage errors are only logged."""
         pin = Pin.of(twin)
         if pin == before and twin.id not in self._contradicted:
             return
         try:
             async with asyncio.timeout(STORE_S_MAX):
-                if twin.id in self._contradicted:  # the registry says again what it said before
+                if twin.id in self._contradicted:  # the contradiction is gone
                     await self._changed.delete(_field(twin.id, self._names[0]))
                     self._contradicted.remove(twin.id)
                 if before is None and await self._pins.count() >= KNOWN_MAX:
@@ -168,7 +170,7 @@ class KnownTwins:
                     return
                 await self._pins.put(_field(twin.id, self._names[0]), _encode(pin))
         except NoPermissionError:
-            return  # that was told when it was read
+            return  # `read` has logged it
         except _FAILURES as error:
             event(_LOG, logging.WARNING, "a twin cannot be remembered", twin=twin.id, reason=str(error))
 
@@ -201,7 +203,7 @@ class KnownTwins:
             return None
 
     async def contradicted(self, twin: Twin) -> None:
-        """Keep a record that was not believed, so that the operator can accept it."""
+        """Store the pin of a record that contradicts the current pin, so that the operator can accept it."""
         self._contradicted.add(twin.id)
         try:
             async with asyncio.timeout(STORE_S_MAX):
@@ -210,10 +212,10 @@ class KnownTwins:
             event(_LOG, logging.WARNING, "a changed twin cannot be noted", twin=twin.id, reason=str(error))
 
     async def accept(self, twin_id: int) -> list[Change]:
-        """Believe what the registry last said of a twin; what has changed by that.
+        """Replace a twin's pins with the contradicting ones that await acceptance, and return the changes.
 
         Raises:
-            RedisError, OSError: the store does not do it.
+            RedisError, OSError: the pin store failed.
         """
         changes = []
         for field, raw in (await self._changed.matching(_field(twin_id, "*"))).items():
@@ -225,10 +227,10 @@ class KnownTwins:
         return changes
 
     async def forget(self) -> int:
-        """Forget all twins of all registries; how many there were.
+        """Delete the pins and stored records of all registries, and return the number of pins.
 
         Raises:
-            RedisError, OSError: the store does not do it.
+            RedisError, OSError: the pin store failed.
         """
         known = await self._pins.count()
         await self._pins.clear()
@@ -240,10 +242,10 @@ class KnownTwins:
 
 @asynccontextmanager
 async def open_known_twins(where: str | Path) -> AsyncIterator[KnownTwins]:
-    """Those in the Redis of a URL, or in a folder.
+    """Open the pin store at a Redis URL or in a directory, and close it on exit.
 
     Raises:
-        ValueError: the URL is none of a Redis.
+        ValueError: the URL is not a Redis URL.
     """
     if isinstance(where, Path):
         yield KnownTwins.in_folder(where)
@@ -266,7 +268,7 @@ def _encode(pin: Pin) -> str:
 
 
 def _decode(raw: bytes | None) -> Pin | None:
-    """What was written; nothing for what another version may have written."""
+    """Parse a stored pin; return `None` if it is missing or in an unknown format."""
     try:
         account, version = (raw or b"").decode().split(" ")
         pin = Pin(bytes.fromhex(account), int(version))

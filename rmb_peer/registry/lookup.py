@@ -1,4 +1,4 @@
-"""The read side of the registry cache, as routing, sign-in and sending need it."""
+"""The read-only interfaces of the registry cache that routing, authentication and sending use."""
 
 from typing import Protocol
 
@@ -7,28 +7,28 @@ from rmb_peer.registry.cached import NotCached
 
 
 class TwinLookup(Protocol):
-    """Looks up twins. `cached.CachedRegistry` is one; a relay without a registry has another."""
+    """The interface for cached twin lookups, implemented by `cached.CachedRegistry` and by a stub for no registry."""
 
     def peek(self, twin_id: int) -> Twin | NotCached | None:
-        """Answer without waiting: the twin, `None` if there is none, `NOT_CACHED` if only `get` can tell."""
+        """Return the cached twin, `None` if it is known not to exist, or `NOT_CACHED`. Never blocks."""
         ...
 
     async def get(self, twin_id: int) -> Twin | None:
-        """The twin, `None` if there is none.
+        """Return the twin with this id, or `None` if there is none.
 
         Raises:
-            RegistryUnavailable: no answer.
+            RegistryUnavailable: no response.
         """
         ...
 
 
 class RefreshingLookup(TwinLookup, Protocol):
-    """A look-up that can be told to ask the registry anew."""
+    """A `TwinLookup` that can also bypass its cache."""
 
     async def refresh(self, twin_id: int) -> Twin | None:
-        """The twin as the registry has it now, unless that was asked a moment ago; `None` if there is none.
+        """Query the registry for a twin, unless it was just refreshed; return `None` if there is none.
 
         Raises:
-            RegistryUnavailable: no answer.
+            RegistryUnavailable: no response.
         """
         ...

@@ -1,8 +1,7 @@
-"""Messages that wait for the look-up of their twin.
+"""A queue for messages that wait for a registry lookup of their twin.
 
-Each twin has a lane, first in, first out: a slow look-up neither reorders messages of one twin nor delays those of
-others. The number and bytes of waiting messages are bounded. Relays look up destinations here, gateways receivers and
-senders.
+Each twin has its own FIFO lane, so a slow lookup neither reorders one twin's messages nor delays other twins. The
+number and bytes of queued messages are bounded. Relays use it for destinations, gateways for receivers and senders.
 """
 
 import asyncio
@@ -15,23 +14,23 @@ from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import TwinLookup
 
 WAITING_ITEMS_MAX = 256
-"""Messages that may wait in one queue."""
+"""Maximum number of messages in one lookup queue."""
 
 WAITING_BYTES_MAX = 4 * 1024 * 1024
-"""Their bytes."""
+"""Maximum bytes of the messages in one lookup queue."""
 
 LOOKUP_S_MAX = 10.0
-"""Longest wait for one answer of the registry; shorter than the usual life of a request."""
+"""Timeout of one registry lookup; shorter than the usual TTL of a request."""
 
 RETRY_S = 1.0
-"""Pause before a look-up that failed is repeated, where `patience_s` allows it."""
+"""Delay before a failed lookup is retried, within the queue's retry period."""
 
 Item = TypeVar("Item")
 LookupResult = Twin | None | RegistryUnavailable
 
 
 class LookupQueue(Generic[Item]):
-    """One lane for each twin whose look-up is under way."""
+    """A bounded queue that holds messages, in order per twin, until their twin's registry lookup completes."""
 
     def __init__(
         self,
@@ -44,17 +43,17 @@ class LookupQueue(Generic[Item]):
         items_max: int = WAITING_ITEMS_MAX,
         bytes_max: int = WAITING_BYTES_MAX,
     ) -> None:
-        """Start without lanes.
+        """Create an empty queue.
 
         Args:
-            lookup: what is known, and who can be asked.
-            release: gets each message, in order for each twin, with the twin, `None` when there is no such twin, or the
-                error when the registry did not answer. Must not raise.
-            spawn: runs a look-up in the background.
-            lookup_s_max: see `LOOKUP_S_MAX`.
-            patience_s: for how long a look-up that fails is repeated before its messages are released with the error.
-            items_max: messages that may wait.
-            bytes_max: their bytes.
+            lookup: the registry cache.
+            release: called with each message, in order per twin, and the twin, `None` if there is no such twin, or the
+                error if the lookup failed. Must not raise.
+            spawn: runs a lookup in the background.
+            lookup_s_max: the timeout of one lookup.
+            patience_s: how long a failing lookup is retried before its messages are released with the error.
+            items_max: the maximum number of queued messages.
+            bytes_max: the maximum bytes of queued messages.
         """
         self._lookup = lookup
         self._release = release
@@ -67,26 +66,26 @@ class LookupQueue(Generic[Item]):
         self._items = 0
         self._bytes = 0
         self._roomy: asyncio.Event | None = None
-        """Made when there is no room for the first time: most lanes always have some, and there are many."""
+        """The event that signals free capacity. Created lazily, since there are many queues and few ever fill up."""
 
     @property
     def waiting(self) -> int:
-        """Messages in all lanes."""
+        """The number of queued messages, for all twins."""
         return self._items
 
     def busy(self, twin_id: int) -> bool:
-        """Whether messages for this twin wait already; then later ones must wait behind them."""
+        """Return whether messages for this twin are queued, so that later ones must queue behind them."""
         return twin_id in self._lanes
 
     def known(self, twin_id: int) -> Twin | None:
-        """The twin, if `submit` would release a message for it at once."""
+        """Return the twin if it is cached and no messages are queued for it, else `None`."""
         known = None if twin_id in self._lanes else self._lookup.peek(twin_id)
         return known if isinstance(known, Twin) else None
 
     def submit(self, twin_id: int, item: Item, size: int) -> None:
-        """Release a message at once if its twin is known, else let it wait.
+        """Release a message at once if its twin's lookup is cached, else queue it.
 
-        When as much waits as may, it is released with an error: for an owner that cannot make its senders wait.
+        If the queue is full, the message is released with an error. For callers that cannot apply backpressure.
         """
         if not self.busy(twin_id):
             known = self._lookup.peek(twin_id)
@@ -99,7 +98,7 @@ class LookupQueue(Generic[Item]):
             self._release(item, RegistryUnavailable("too many messages wait for the registry of twins"))
 
     def put(self, twin_id: int, item: Item, size: int) -> None:
-        """Let a message of `size` bytes wait for its twin."""
+        """Queue a message of `size` bytes, ignoring the limits, and start its twin's lookup if needed."""
         lane = self._lanes.get(twin_id)
         if lane is None:
             lane = self._lanes[twin_id] = []
@@ -109,11 +108,11 @@ class LookupQueue(Generic[Item]):
 
     @property
     def has_room(self) -> bool:
-        """Whether `room` would not wait."""
+        """Whether the queue is below its message and byte limits."""
         return self._items < self._items_max and self._bytes < self._bytes_max
 
     async def room(self) -> None:
-        """Wait while too much waits."""
+        """Wait until the queue is below its message and byte limits."""
         while not self.has_room:
             if self._roomy is None:
                 self._roomy = asyncio.Event()

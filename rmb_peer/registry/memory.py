@@ -1,4 +1,4 @@
-"""A registry in the memory of this process: for tests, and for trying things out in one process."""
+"""An in-memory registry, for tests and single-process experiments."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
@@ -11,7 +11,7 @@ from rmb_peer.registry.base import Registry, RegistryRefused
 
 
 class _Watcher:
-    """What one watcher has not received yet: each twin once, so it is bounded."""
+    """The changes not yet delivered to one `watch` iterator; at most one per twin, so the set is bounded."""
 
     def __init__(self) -> None:
         self.pending: dict[int, Twin] = {}
@@ -19,7 +19,7 @@ class _Watcher:
 
 
 class MemoryRegistry(Registry):
-    """Twins by id. Ids are allocated from 1, or above those given at the start."""
+    """An in-memory registry. Ids are allocated from 1, or above those of the initial twins."""
 
     def __init__(self, twins: Iterable[Twin] = (), *, twins_max: int = 1_000_000) -> None:
         self._twins = {twin.id: twin for twin in twins}
@@ -69,4 +69,4 @@ class MemoryRegistry(Registry):
         return sorted(twin_id for twin_id in self._twins if twin_id > after)[:limit]
 
     async def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing: there are no connections."""

@@ -28,7 +28,7 @@ _LOG = get_logger("registry")
 
 
 class NewerRecords:
-    """The latest signed records seen from one registry."""
+    """A cache of the latest signed records of one registry, used to repair a host that serves older ones."""
 
     def __init__(self, hosts: Hosts, clock: Callable[[], float] = time.monotonic) -> None:
         self._hosts = hosts
@@ -37,7 +37,7 @@ class NewerRecords:
         self._retry_at: Lru[int, float] = Lru(PINS_MAX)
 
     async def note(self, record: SignedTwin, store: "KnownTwins | None") -> None:
-        """Remember a record that passed all checks. Version 1 is never newer than another."""
+        """Cache and persist a record that passed all checks. Version 1 is skipped, since it supersedes nothing."""
         before = self._records.get(record.twin.id)
         if record.twin.version > 1 and (before is None or before.twin != record.twin):
             self._records.put(record.twin.id, record)
@@ -45,7 +45,7 @@ class NewerRecords:
                 await store.save_record(record)
 
     async def send_back(self, served: Twin, pin: Pin, store: "KnownTwins | None") -> SignedTwin | None:
-        """Send the pinned record if it supersedes the served one.
+        """Upload a twin's pinned record to the host if it supersedes the record that the host served.
 
         Returns:
             that record if the host now has it or a later one, otherwise `None`.

@@ -1,4 +1,4 @@
-"""Opens the registry that a URL names. Each backend is imported only when it is used."""
+"""The factory that opens a registry by URL. Each backend is imported only when it is used."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
 def open_registry(
     url: str, *more: str, relays: Sequence[str] = (), at_once: bool = False, credentials: "Credentials | None" = None
 ) -> Registry:
-    """The registry behind a URL. Nothing is read or connected before it is used.
+    """Return the registry for a URL. It reads or connects only on first use.
 
     Args:
-        url: `file:PATH` (TOML or JSON), `http(s)://host[:port][/registry/v1]`, `ws(s)://host[:port]` (a node of
-            tfchain), `memory:` (empty and private to this object), or `relay:` for the registry that the first
-            answering one of `relays` offers.
+        url: `file:PATH` (TOML or JSON), `http(s)://host[:port][/registry/v1]`, `ws(s)://host[:port]` (a tfchain node),
+            `memory:` (empty and private to this object), or `relay:` for the first registry that one of `relays`
+            advertises.
         more: further nodes of the same chain.
         relays: `ws://` or `wss://` URLs; only `relay:` uses them.
-        at_once: whether `watch` of a registry that a relay hosts hears of changes at once, as other relays need it.
-        credentials: for a registry of a relay that is closed to strangers.
+        at_once: make `watch` of a relay-hosted registry use long polling, as other relays need.
+        credentials: for a relay-hosted registry that requires authentication.
 
     Raises:
-        BadRequest: the URL names no registry that we can open; the text says what can be.
+        BadRequest: the URL is not a supported registry URL.
     """
     scheme = scheme_of(url)
     if scheme in ("ws", "wss"):
@@ -59,10 +59,10 @@ def open_registry(
 
 
 def open_tfchain(*urls: str) -> "TfchainRegistry":
-    """The chain behind some nodes, with what it can do besides the contract.
+    """Return a `TfchainRegistry` for these node URLs; beyond `Registry`, it can create and list twins.
 
     Raises:
-        BadRequest: one of the URLs is no node's.
+        BadRequest: a URL is invalid.
     """
     from rmb_peer.registry.tfchain.registry import TfchainRegistry
 
@@ -70,7 +70,7 @@ def open_tfchain(*urls: str) -> "TfchainRegistry":
 
 
 def _path(url: str) -> Path:
-    """The path of `file:PATH`, `file:///PATH` or `file://localhost/PATH`."""
+    """Return the path in a `file:PATH`, `file:///PATH` or `file://localhost/PATH` URL."""
     rest = url.partition(":")[2]
     if rest.startswith("//"):
         parts = urlsplit(url)

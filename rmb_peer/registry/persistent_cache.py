@@ -1,7 +1,6 @@
-"""Records of twins that outlive this process, for a start while the registry is away.
+"""A cache of twin records in Redis, so that a process can start during a registry outage.
 
-What is kept is a copy of what the registry said, never better than that. So losing it does no harm, and no message
-waits for it to be written.
+It holds only copies of the registry's records, so losing it is harmless, and it is written in the background.
 """
 
 import asyncio
@@ -22,23 +21,23 @@ from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
 
 WRITE_AGAIN_S = 3600.0
-"""A record that is still the same is written again after this time, so that it does not expire while it is in use."""
+"""Interval at which an unchanged record is rewritten, so that it does not expire while in use."""
 
 NOTED_MAX = 10_000
-"""Twins of which is remembered what was written; as many as a cache holds."""
+"""Maximum number of twins whose last write is tracked; the same as the size of the in-memory cache."""
 
 STORE_S_MAX = 1.0
-"""Longest wait for the store: who asks has waited for the registry already."""
+"""Timeout for Redis. Short, because the caller has already waited for the registry."""
 
 _LOG = get_logger("registry")
 
 
 Call = Callable[..., Awaitable[Any]]
-"""Sends one command to a store, such as `execute_command` of redis-py."""
+"""A function that sends one Redis command, such as `execute_command` of redis-py."""
 
 
 class KeptTwins:
-    """The records of one registry in a store: a string for each twin, which expires."""
+    """A persistent cache of one registry's records, with one expiring Redis string per twin."""
 
     def __init__(
         self,
@@ -50,15 +49,15 @@ class KeptTwins:
         failures: tuple[type[Exception], ...] = (RedisError, OSError),
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
-        """Nothing is read before it is needed.
+        """Create the cache; records are read on demand.
 
         Args:
-            call: sends one command to the store.
-            key: where the record of a twin is.
-            registry: names the registry; records of another one do not count.
-            keep_s: how long a record may be used after the registry has confirmed it.
-            failures: what `call` raises when the store does not do it.
-            wall_clock: Unix seconds.
+            call: sends one Redis command.
+            key: returns the Redis key for a twin id.
+            registry: the registry's name; records from another registry are ignored.
+            keep_s: how long a record may be used after the registry last returned it.
+            failures: the exceptions that `call` raises when Redis fails.
+            wall_clock: returns Unix seconds.
         """
         self._call = call
         self._key = key
@@ -71,7 +70,7 @@ class KeptTwins:
         self._writing: asyncio.Task[None] | None = None
 
     def note(self, twin: Twin) -> None:
-        """The registry has confirmed a record just now. Never waits."""
+        """Schedule a background write of a record that the registry has just returned. Never blocks."""
         now_s = self._wall_clock()
         written = self._written.get(twin.id)
         if written is not None and written[0] == twin and 0 <= now_s - written[1] < WRITE_AGAIN_S:
@@ -82,7 +81,7 @@ class KeptTwins:
             self._writing = asyncio.create_task(self._write(), name="keep twins")
 
     async def read(self, twin_id: int) -> tuple[Twin, float] | None:
-        """What an earlier run has kept of a twin, and how many seconds ago the registry had confirmed it."""
+        """Return a twin's persisted record and its age in seconds; `None` if missing, too old or unreadable."""
         try:
             async with asyncio.timeout(STORE_S_MAX):
                 raw = await self._call("GET", self._key(twin_id))
@@ -96,7 +95,7 @@ class KeptTwins:
         return (twin, age_s) if age_s < self._keep_s else None
 
     async def close(self) -> None:
-        """Finish writing, unless the store takes too long. Idempotent."""
+        """Wait up to `STORE_S_MAX` for pending writes, then cancel them. Idempotent."""
         if self._writing is not None:
             await asyncio.wait({self._writing}, timeout=STORE_S_MAX)
             if self._writing is not None:
@@ -110,18 +109,18 @@ class KeptTwins:
         except self._failures as error:
             event(_LOG, logging.DEBUG, "records of twins are not kept", reason=str(error))
             self._unwritten.clear()
-            self._written.clear()  # they are written when the registry confirms them again
+            self._written.clear()  # rewritten when the registry next returns them
         finally:
             self._writing = None
 
 
 def encode_twin(twin: Twin, registry: str, at_s: float | None = None) -> bytes:
-    """A record as it is kept for a start without registry.
+    """Serialise a twin record to JSON for the persistent cache.
 
     Args:
         twin: the record.
-        registry: names the registry that it is from.
-        at_s: when that registry had it, in Unix seconds.
+        registry: the name of the registry that it came from.
+        at_s: when the registry returned it, in Unix seconds.
     """
     public_key = twin.public_key and twin.public_key.hex()
     fields: dict[str, Any] = {
@@ -141,7 +140,7 @@ def encode_twin(twin: Twin, registry: str, at_s: float | None = None) -> bytes:
 
 
 def decode_twin(raw: bytes | None, registry: str) -> Twin | None:
-    """What was kept, if it is from this registry."""
+    """Parse the output of `encode_twin`; return `None` if it is missing, invalid or from another registry."""
     if raw is None:
         return None
     try:
@@ -159,4 +158,4 @@ def decode_twin(raw: bytes | None, registry: str) -> Twin | None:
         )
         return with_keys_of_json(twin, fields)
     except (ValueError, KeyError, TypeError, BadRequest):
-        return None  # written by another version: as if there were none
+        return None  # written by another version: treat as missing

@@ -1,4 +1,4 @@
-"""Where known twins are written down: in two hashes of a Redis, or in a file for programs that have no Redis."""
+"""Storage backends for pinned keys: Redis hashes, or an SQLite file for programs without Redis."""
 
 import asyncio
 import os
@@ -13,26 +13,26 @@ _SCAN_COUNT = 1000
 
 
 class PinTable(Protocol):
-    """Lines of text under names. Each method raises `RedisError` or `OSError` when its store does not do it."""
+    """A persistent string-to-string map for pins. Each method raises `RedisError` or `OSError` if storage fails."""
 
     async def get(self, fields: Sequence[str]) -> list[bytes | None]:
-        """The value of each field."""
+        """Return the value of each field, in order; `None` for a missing field."""
         ...
 
     async def put(self, field: str, value: str) -> None:
-        """Write a field."""
+        """Set a field to `value`."""
         ...
 
     async def delete(self, field: str) -> None:
-        """Remove a field, if it is there."""
+        """Remove a field if it exists."""
         ...
 
     async def matching(self, pattern: str) -> dict[str, bytes]:
-        """The fields that fit a pattern with `*`, and their values."""
+        """Return the fields that match a glob pattern, with their values."""
         ...
 
     async def count(self) -> int:
-        """How many fields there are."""
+        """Return the number of fields."""
         ...
 
     async def clear(self) -> None:
@@ -41,7 +41,7 @@ class PinTable(Protocol):
 
 
 class RedisPinTable(PinTable):
-    """A hash."""
+    """A `PinTable` stored in one Redis hash."""
 
     def __init__(self, call: Call, key: str) -> None:
         self._call = call
@@ -61,7 +61,7 @@ class RedisPinTable(PinTable):
         cursor: Any = None
         while cursor not in (0, b"0", "0"):
             cursor, found = await self._call("HSCAN", self._key, cursor or 0, "MATCH", pattern, "COUNT", _SCAN_COUNT)
-            # Some clients give a dictionary.
+            # Some Redis clients return a dict, others a flat list.
             fields.update(found if isinstance(found, dict) else zip(found[::2], found[1::2], strict=True))
         return {field.decode(errors="replace"): value for field, value in fields.items()}
 
@@ -73,13 +73,13 @@ class RedisPinTable(PinTable):
 
 
 class FilePinTable(PinTable):
-    """A table of SQLite, so that `twin accept` can write beside a program that runs.
+    """A `PinTable` stored in SQLite, so that `twin accept` can write while another program is running.
 
-    The file is open for one statement at a time: a twin is looked up once in minutes.
+    The file is opened for each statement, since a twin is looked up only every few minutes.
     """
 
     def __init__(self, path: Path, kind: str) -> None:
-        """The rows of this kind in a file, which is made when it is needed."""
+        """Use the rows of one `kind` in the SQLite file at `path`, which is created on first use."""
         self._path = path
         self._kind = kind
 

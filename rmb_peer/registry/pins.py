@@ -1,8 +1,8 @@
-"""Remembers the latest record of each twin, to detect a registry host that contradicts itself.
+"""In-memory key pinning: tracks each twin's latest record to detect a registry host that contradicts itself.
 
-The signature of a record proves only that its own account made it. A dishonest host could still serve an older record,
-or give the id to another account. So for each twin id the account must stay the same or have signed over to the next,
-the version must not go down, and one version must have one content.
+A record's signature proves only that its own account made it. A dishonest host could still serve an older record, or
+give the id to another account. So for each twin id, the account must stay the same or have signed over to its
+successor, the version must not decrease, and each version must have only one content.
 """
 
 from collections.abc import Callable
@@ -15,23 +15,23 @@ from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.runtime.lru import Lru
 
 PINS_MAX = 10_000
-"""Twins remembered; the cache holds as many."""
+"""Maximum number of twins pinned in memory; the same as the size of the registry cache."""
 
 
 def until_restart(twin_id: int) -> str:
-    """What to do when the memory of this process is the only one."""
+    """Return the hint for a changed twin when pins are kept only in memory: restart the program."""
     return "if the registry was set up anew, restart this program"
 
 
 class Dishonest(Exception):
-    """An honest host would not have served this record; the text says why."""
+    """A registry host served a forged or contradictory record."""
 
 
 class Contradiction(Dishonest):
-    """A valid record that does not go with what was known.
+    """A correctly signed record contradicts its twin's pinned account or version.
 
     Attributes:
-        twin: of the record.
+        twin: the contradicting record.
     """
 
     def __init__(self, text: str, twin: Twin) -> None:
@@ -41,11 +41,11 @@ class Contradiction(Dishonest):
 
 @dataclass(frozen=True, slots=True)
 class Pin:
-    """What must not change, or only grow.
+    """The pinned identity of a twin: its account, and a version that may only increase.
 
     Attributes:
         account: 32 bytes.
-        version: the latest one seen.
+        version: the highest version seen.
     """
 
     account: bytes
@@ -53,20 +53,20 @@ class Pin:
 
     @classmethod
     def of(cls, twin: Twin) -> "Pin":
-        """That of a record."""
+        """Return the pin for a twin's record."""
         return cls(twin.account, twin.version)
 
 
 def another_account(before: Pin, twin: Twin) -> str:
-    """Words for a changed account, to follow "twin 7"."""
+    """Return the error text for a changed account, with both fingerprints, to append to "twin N"."""
     return f"was another account before (fingerprint {fingerprint(before.account)}, now {fingerprint(twin.account)})"
 
 
 class Pins:
-    """The latest record seen of each twin.
+    """An in-memory table of each twin's latest record, against which new records are checked.
 
     Attributes:
-        advice: what to do about a contradiction, for the id of a twin.
+        advice: returns the hint to append to a contradiction error, given the twin id.
     """
 
     def __init__(self, pins_max: int = PINS_MAX) -> None:
@@ -74,17 +74,17 @@ class Pins:
         self._seen: Lru[int, Twin] = Lru(pins_max)
 
     def version(self, twin_id: int) -> int:
-        """The greatest version seen of a twin; 0 when none was."""
+        """Return the highest record version seen for a twin, or 0 if none was seen."""
         seen = self._seen.get(twin_id)
         return 0 if seen is None else seen.version
 
     def pin(self, twin_id: int) -> Pin | None:
-        """The pin of the latest record seen of a twin, if any."""
+        """Return the pin of the latest record seen for a twin, or `None`."""
         seen = self._seen.get(twin_id)
         return None if seen is None else Pin.of(seen)
 
     def accept(self, twin: Twin) -> None:
-        """Remember a record whatever was seen before: our own, which the host has just taken."""
+        """Pin a record without checks. For this client's own record, which the host has just stored."""
         self._seen.put(twin.id, twin)
 
     def check(
@@ -95,22 +95,21 @@ class Pins:
         remember: bool = True,
         known: Pin | None = None,
     ) -> Twin:
-        """Check a record's signature and that it does not contradict an earlier one.
+        """Verify a record's signature, check it against the twin's pin, and update the pin.
 
         Args:
-            record: as the host served it.
-            asked_knowing: `version` at the time of the question. An answer of that version or later is honest even if
-                a newer record came in by another way meanwhile.
-            remember: whether to remember a twin not seen before. Records that were not asked for must not push out
-            others.
-            known: what is known from elsewhere. It counts instead of what was seen here, if the two differ.
+            record: the record as served.
+            asked_knowing: the pinned version when the request was sent. That version or a later one is valid even if a
+                newer record has arrived meanwhile.
+            remember: whether to pin a twin not seen before. Unrequested records must not evict others.
+            known: the persistent pin; it overrides the in-memory one if they differ.
 
         Returns:
-            the latest record of this twin.
+            the twin's latest record.
 
         Raises:
-            Dishonest: the record is forged.
-            Contradiction: it is older than one seen before, or of another account.
+            Dishonest: the signature is invalid.
+            Contradiction: the record is older than the pin, has another account, or differs at the same version.
         """
         twin = record.twin
         try:

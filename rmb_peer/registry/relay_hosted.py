@@ -1,7 +1,7 @@
-"""The registry that a relay hosts, as its clients see it (schemas/registry.openapi.yaml).
+"""The client of a relay-hosted registry (schemas/registry.openapi.yaml).
 
-Every record must be signed by its own account, have the id that was asked for, and not be older than one seen before.
-DESIGN.md lists what a dishonest host can still do.
+Every record must be signed by its own account, have the requested id, and not be older than one seen before. DESIGN.md
+lists what a dishonest host can still do.
 """
 
 import asyncio
@@ -33,30 +33,30 @@ if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins
 
 POLL_S = 5.0
-"""How often `watch` asks for changes: one small request for the host."""
+"""Interval at which `watch` polls for changes; each poll is one small request."""
 
 RETRY_S_FIRST, POLL_S_MAX = 1.0, 60.0
-"""Shortest and longest pause while the host does not answer."""
+"""Range of the exponential backoff while the host is unavailable."""
 
 HELD_BACK_S = 50
-"""For how long a host may hold back its answer until something changes; it allows no more."""
+"""Duration of a long poll for changes; the maximum that hosts allow."""
 
 HELD_BACK_PAUSE_S = 0.2
-"""Pause after such an answer, so that many changes at once come in few answers."""
+"""Delay between long polls, so that a burst of changes arrives in few responses."""
 
 _BATCH = 500
-_RECORD_BYTES_MAX = 8192  # with the most working keys and former roots
+_RECORD_BYTES_MAX = 8192  # with the maximum of working keys and former roots
 _BATCH_BYTES_MAX = _BATCH * _RECORD_BYTES_MAX
 _NO_SUCH_ROUTE = (404, 405)
 _OK = (200, 201)
 _NOT_YOURS = 403
 _CONFLICT = 409
-_AGAIN_LATER = (STRANGER, 408, 425, 429)  # the statuses of 4xx that mean "not now": a ticket may still come
+_AGAIN_LATER = (STRANGER, 408, 425, 429)  # retryable 4xx; after 401, a ticket may still arrive
 _LOG = get_logger("registry")
 
 
 def _nothing() -> None:
-    """Nobody wants to hear of it."""
+    """Do nothing; the default `on_return` callback."""
 
 
 def _with_copy(record: SignedTwin) -> Twin:
@@ -64,7 +64,7 @@ def _with_copy(record: SignedTwin) -> Twin:
 
 
 class RelayHostedRegistry(Registry):
-    """A client of `/registry/v1`. `RegistryRefused` holds the host's own words."""
+    """A client of a relay's `/registry/v1` API. Its `RegistryRefused` errors contain the host's message."""
 
     def __init__(
         self,
@@ -76,15 +76,15 @@ class RelayHostedRegistry(Registry):
         held_back_s: int = 0,
         credentials: Credentials | None = None,
     ) -> None:
-        """Nothing is opened before the first request.
+        """Create the client; it connects on the first request.
 
         Args:
-            url: see below.
-            connect_s: longest wait for a connection.
-            total_s: longest wait for an answer.
-            poll_s: how often `watch` asks for changes.
-            held_back_s: `HELD_BACK_S` to hear of changes at once, which keeps a request open at the host.
-            credentials: shown when the host asks who we are.
+            url: the registry's URL.
+            connect_s: the connect timeout.
+            total_s: the response timeout.
+            poll_s: the interval at which `watch` polls for changes.
+            held_back_s: the duration of long polls (usually `HELD_BACK_S`); 0 disables long polling.
+            credentials: sent when the host requires authentication.
 
         Raises:
             BadRequest: `url` is not `http(s)://host[:port][/registry/v1]`.
@@ -96,7 +96,7 @@ class RelayHostedRegistry(Registry):
         self._newer = NewerRecords(self.hosts)
         self._known: KnownTwins | None = None
         self._ours: dict[bytes, Twin] = {}
-        """The latest records of accounts whose keys we hold."""
+        """This client's own latest records, by account or working key."""
         self._putting = asyncio.Lock()
         self._returned: Callable[[], None] = _nothing
 
@@ -119,7 +119,7 @@ class RelayHostedRegistry(Registry):
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
         async with self._putting:
             twin = await self._put_once(signer, relays, public_key)
-            if twin is None:  # another writer was faster: read again, once
+            if twin is None:  # write conflict: retry once
                 twin = await self._put_once(signer, relays, public_key)
         if twin is None:
             raise RegistryRefused(
@@ -163,7 +163,7 @@ class RelayHostedRegistry(Registry):
                 self._returned()
             answers = True
             pauses.reset()
-            if anew:  # the host's numbering: read everything
+            if anew:  # the feed was reset: read it from the start
                 feed, after = name, 0
                 continue
             first, feed, after = after is None, name, following
@@ -171,10 +171,10 @@ class RelayHostedRegistry(Registry):
                 try:
                     twin = await self._checked(self._parse(record), remember=False)
                 except RegistryUnavailable:
-                    continue  # logged; the others may be good
+                    continue  # already logged; the other records may be valid
                 yield twin
             if len(records) < _BATCH:
-                waits = first or bool(records) or clock() - asked_at >= self._poll_s  # older hosts do not
+                waits = first or bool(records) or clock() - asked_at >= self._poll_s  # older hosts lack long polls
                 await asyncio.sleep(HELD_BACK_PAUSE_S if self._held_back_s and waits else self._poll_s)
 
     async def listed(self, after: int, limit: int) -> list[int]:
@@ -200,10 +200,11 @@ class RelayHostedRegistry(Registry):
         await self.hosts.close()
 
     async def _put_once(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin | None:
-        """One attempt; `None` when another writer changed the record meanwhile.
+        """Make one attempt to create or update the signer's record; return `None` on a write conflict.
 
-        The host may have lost the record, or have an older one, when its data was lost or restored from a backup. Then
-        the record is written anew, under the same id if possible, since others know us by it.
+        After data loss or a restore, the host may have no record or an older one. The record is then written again,
+        under
+        the same id if possible, since peers know the twin by its id.
         """
         record, before = await self._at_host(signer.account), self._ours.get(signer.account)
         now = None if record is None else record.twin
@@ -217,7 +218,7 @@ class RelayHostedRegistry(Registry):
             return await self._is_ours(now)
         twin_id = await self._claim(signer) if known is None else known.id
         twin, reply = await self._write(twin_id, known, signer, relays, public_key)
-        if now is None and before is not None and reply.status == _NOT_YOURS:  # somebody else has our id by now
+        if now is None and before is not None and reply.status == _NOT_YOURS:  # the id was given to another account
             twin, reply = await self._write(await self._claim(signer), None, signer, relays, public_key)
         if reply.status == _CONFLICT:
             return None
@@ -228,7 +229,7 @@ class RelayHostedRegistry(Registry):
         return await self._is_ours(twin)
 
     async def _give_back(self, twin: Twin) -> SignedTwin:
-        """A working key cannot sign a record that the host has lost, but can bring the one that the root signed."""
+        """Upload the saved root-signed record to a host that lost it, since a working key cannot sign a new one."""
         if not twin.signed:
             raise RegistryRefused(f"the registry has lost the keys of twin {twin.id}: run `rmb-peer keys rotate` again")
         record = self._parse(json.loads(twin.signed))
@@ -244,7 +245,7 @@ class RelayHostedRegistry(Registry):
         return twin
 
     async def _at_host(self, account: bytes) -> SignedTwin | None:
-        """The record of an account or working key as the host has it now, also if we have seen a later one."""
+        """Fetch and verify the host's current record for an account or working key, without checking the pin."""
         body = await self._read(f"/accounts/{account.hex()}")
         if body is None:
             return None
@@ -262,7 +263,7 @@ class RelayHostedRegistry(Registry):
     async def _write(
         self, twin_id: int, known: Twin | None, signer: Signer, relays: frozenset[str], public_key: bytes | None
     ) -> tuple[Twin, Reply]:
-        """Sign a record above every version seen, and send it."""
+        """Sign and upload a record with a version above all seen so far; return it with the host's response."""
         version = 1 + max(known.version if known is not None else 0, self._pins.version(twin_id))
         if version > VERSION_MAX:
             raise RegistryRefused(f"the record of twin {twin_id} has the last version there is: use a new key")
@@ -304,10 +305,10 @@ class RelayHostedRegistry(Registry):
     async def _read(
         self, path: str, query: dict[str, str] | None = None, bytes_max: int = 64 * 1024, held_back_s: float = 0.0
     ) -> Any:
-        """The body of an answer to GET; `None` when the host says that there is no such thing."""
+        """Send a GET and return the JSON body, or `None` if the registry reports the resource as absent."""
         reply = await self.hosts.request("GET", path, query=query, answer_bytes_max=bytes_max, held_back_s=held_back_s)
         if reply.status == 404 and isinstance(reply.body, dict) and reply.body.get("absent") is True:
-            return None  # any other 404 comes from a server that is no registry
+            return None  # any other 404 comes from a server that is not a registry
         if reply.status != 200:
             raise self._unusable(reply)
         return reply.body
@@ -331,7 +332,7 @@ class RelayHostedRegistry(Registry):
             raise self._dishonest(f"a record cannot be read: {error}") from None
 
     async def _checked(self, record: SignedTwin, *, asked_knowing: int | None = None, remember: bool = True) -> Twin:
-        """The record, if it is valid and goes with what is known of its twin."""
+        """Verify a record against its signature and pins, update the pins, and return the twin's latest record."""
         twin_id, store = record.twin.id, self._known
         known = None if store is None else (await store.read([twin_id])).get(twin_id)
         try:
@@ -349,7 +350,7 @@ class RelayHostedRegistry(Registry):
             await store.note(twin, known)
         if self._pins.pin(twin_id) == Pin.of(record.twin):
             await self._newer.note(record, store)
-        for key, ours in self._ours.items():  # so that no revoked key is given back to a host that loses its data
+        for key, ours in self._ours.items():  # so that a revoked key is never restored after data loss
             if ours.id == twin_id and ours.version < record.twin.version and (ours.keys or record.twin.keys):
                 self._ours[key] = _with_copy(record)
                 self._returned()

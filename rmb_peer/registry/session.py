@@ -1,4 +1,4 @@
-"""Opens the HTTP connections to a registry, through the proxy that the environment names."""
+"""Creation of HTTP sessions to a registry, through the proxy configured in the environment."""
 
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -8,16 +8,16 @@ import aiohttp
 from rmb_peer.runtime.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed, proxy_for
 
 CONNECTIONS_MAX = 100
-"""Connections to one server at once; further requests wait for one of them."""
+"""Maximum number of concurrent connections to one server; further requests wait."""
 
 
 class Session(NamedTuple):
-    """Connections to one server.
+    """An HTTP connection pool to one server, with its proxy details.
 
     Attributes:
-        client: that makes requests.
-        failures: what it raises when there is no answer.
-        proxy_headers: to be given to it with each request.
+        client: the aiohttp session.
+        failures: the exceptions that it raises when there is no response.
+        proxy_headers: the value to pass as `proxy_headers` with each request.
     """
 
     client: aiohttp.ClientSession
@@ -26,7 +26,7 @@ class Session(NamedTuple):
 
 
 def open_session(url: str) -> Session:
-    """Connections to the server of a URL; call it in the event loop that uses them.
+    """Create an HTTP session for the server of `url`. Call it in the event loop that will use the session.
 
     Raises:
         ProxyFailed: the proxy cannot be used.
@@ -35,13 +35,13 @@ def open_session(url: str) -> Session:
     secure = parts.scheme == "https"
     proxy = proxy_for(parts.hostname or "", parts.port or (443 if secure else 80), secure=secure)
     failures: tuple[type[Exception], ...] = (aiohttp.ClientError, OSError, UnicodeError)
-    # The last one: a host name that DNS cannot hold.
+    # UnicodeError: an invalid host name.
     connector = None
     if proxy is not None and proxy.is_socks:
         connector, more = _socks(proxy)
         failures += more
         proxy = None
-    # Not in the proxy's URL, which aiohttp shows in its errors.
+    # Keep the login out of the proxy's URL, which aiohttp includes in its errors.
     login: dict[str, str] = {"Proxy-Authorization": proxy.login} if proxy and proxy.login else {}
     client = aiohttp.ClientSession(
         connector=connector or aiohttp.TCPConnector(limit=CONNECTIONS_MAX),

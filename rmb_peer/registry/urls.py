@@ -1,4 +1,4 @@
-"""Reads the URLs of registries."""
+"""Parsing of registry URLs."""
 
 from dataclasses import dataclass
 from urllib.parse import urlsplit
@@ -7,30 +7,30 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 
 SHARED_FEED_PREFIX = "px:"
-"""With the id of a px cluster, the name of the changes of a registry that its relays keep, and number alike."""
+"""Prefix of a replicated registry's change feed name, followed by the px cluster id. All replicas number it alike."""
 
 REGISTRY_PATH = "/registry/v1"
-"""Where a relay serves its registry."""
+"""The URL path under which a relay serves its registry."""
 
 HOW_TO_CHOOSE = "name a registry with --registry, as https://host or file:PATH, or nodes of tfchain with --substrate"
-"""Ends every error about a registry that cannot be used."""
+"""The hint appended to every error about an unusable registry."""
 
 _WS_SCHEMES = {"http": "ws", "https": "wss"}
 _HTTP_SCHEMES = {"ws": "http", "wss": "https"}
 
 
 def scheme_of(url: str) -> str:
-    """What stands in front of the first colon, in small letters."""
+    """Return the scheme of a URL, in lower case."""
     return url.partition(":")[0].lower()
 
 
 @dataclass(frozen=True, slots=True)
 class RegistryUrl:
-    """Where a relay-hosted registry is.
+    """The parsed URL of a relay-hosted registry.
 
     Attributes:
-        base: URL in front of `/twins`, without a slash at its end.
-        audience: `host` or `host:port`, the port only when it is not the scheme's own.
+        base: the URL up to `/twins`, without a trailing slash.
+        audience: `host`, or `host:port` if the port is not the scheme's default.
     """
 
     base: str
@@ -38,10 +38,10 @@ class RegistryUrl:
 
 
 def parse_registry_url(url: str) -> RegistryUrl:
-    """Read `http(s)://host[:port][/registry/v1]`; a reverse proxy may put a folder in front of `/registry/v1`.
+    """Parse `http(s)://host[:port][/registry/v1]`; a reverse proxy may add a path prefix before `/registry/v1`.
 
     Raises:
-        BadRequest: it has another form; the text says which is expected.
+        BadRequest: the URL has another form.
     """
     expected = BadRequest(f"{url[:200]!r} is not a registry URL: expected http(s)://host[:port], file:PATH or relay:")
     try:
@@ -59,10 +59,10 @@ def parse_registry_url(url: str) -> RegistryUrl:
 
 
 def http_of_relay(relay_url: str) -> str:
-    """The HTTP side of a relay's WebSocket URL: `http://host[:port]` for `ws://`, `https://` for `wss://`.
+    """Convert a relay's `ws://` or `wss://` URL to its `http://` or `https://` origin.
 
     Raises:
-        BadRequest: no `ws://` or `wss://` URL with a host.
+        BadRequest: it is not a `ws://` or `wss://` URL with a host.
     """
     name = relay_of_url(relay_url)
     return f"{_HTTP_SCHEMES[urlsplit(relay_url).scheme]}://{name}"

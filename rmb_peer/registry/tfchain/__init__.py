@@ -1,6 +1,6 @@
-"""Twins on tfchain, the registry of the existing network (spec tfchain).
+"""The registry backend for tfchain, the blockchain of the existing network (spec tfchain).
 
-Blocking work runs on one thread of its own (`connection`); what a storage value means is decided by pure functions
-(`storage`, `scale`, `records`); `registry` puts both together behind the contract of `registry/base.py`. Only `node`
-and what it hands out import `substrate-interface`, and only when a node is dialled.
+Blocking calls run on a dedicated thread (`connection`); pure functions decode storage values (`storage`, `scale`,
+`records`); `registry` combines both behind the interface of `registry/base.py`. Only `node` and the objects that it
+returns import `substrate-interface`, and only on connecting.
 """

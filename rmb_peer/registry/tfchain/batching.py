@@ -1,7 +1,6 @@
-"""Combines the look-ups of many tasks into one query of the chain.
+"""Batching of concurrent twin lookups into one chain query.
 
-While one query is under way, ids collect for the next, so a slow node delays a task by one answer, not by one for each
-twin.
+While a query is in flight, ids accumulate for the next, so a slow node costs a round trip per batch, not per twin.
 """
 
 import asyncio
@@ -15,14 +14,14 @@ Value = TypeVar("Value")
 
 
 class Batcher(Generic[Value]):
-    """Collects ids into queries of at most `batch_max`."""
+    """A batcher that combines concurrent lookups by id into queries of at most `batch_max` ids."""
 
     def __init__(self, ask: Callable[[Sequence[int]], Awaitable[Mapping[int, Value]]], batch_max: int) -> None:
-        """Start empty.
+        """Create the batcher.
 
         Args:
-            ask: gets ids, answers for each of them or raises `RegistryUnavailable`.
-            batch_max: most ids for one call.
+            ask: returns a value for each given id, or raises `RegistryUnavailable`.
+            batch_max: the maximum number of ids per call.
         """
         self._ask = ask
         self._batch_max = batch_max
@@ -30,20 +29,20 @@ class Batcher(Generic[Value]):
         self._task: asyncio.Task[None] | None = None
 
     async def get(self, number: int) -> Value:
-        """The answer for one id.
+        """Add the id `number` to the next batch, and return its value.
 
         Raises:
-            RegistryUnavailable: there was none.
+            RegistryUnavailable: the query failed.
         """
         future = self._waiting.get(number)
         if future is None:
             future = self._waiting[number] = asyncio.get_running_loop().create_future()
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="tfchain reads")
-        return await asyncio.shield(future)  # others may wait for the same
+        return await asyncio.shield(future)  # shared with other callers
 
     async def close(self) -> None:
-        """Stop; callers that still wait get `RegistryUnavailable`."""
+        """Stop batching; waiting callers get `RegistryUnavailable`."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -71,5 +70,5 @@ class Batcher(Generic[Value]):
 def _fail(futures: Iterable["asyncio.Future[Value]"], error: RegistryUnavailable) -> None:
     for future in futures:
         if not future.done():
-            future.set_exception(type(error)(error.detail))  # one each: raising an error changes it
-            future.exception()  # marks it as read: its callers may be gone
+            future.set_exception(type(error)(error.detail))  # a copy each, since raising mutates an exception
+            future.exception()  # mark as retrieved: its callers may be gone

@@ -1,8 +1,8 @@
-"""Reads the events `TwinStored` and `TwinUpdated` of a block (spec tfchain 3, 9).
+"""Decoding of a block's `TwinStored` and `TwinUpdated` events (spec tfchain 3, 9).
 
-To find one event, all of the block have to be decoded with the metadata of the runtime that wrote them. The library
-does that, and says where a twin begins and ends. The twin itself is decoded here, because the library shows bytes
-ambiguously (spec tfchain 11).
+Finding one event requires decoding all events of the block, with the metadata of the runtime that wrote them. The
+library does that and gives each twin's byte range. The twin itself is decoded here, because the library represents
+bytes ambiguously (spec tfchain 11).
 """
 
 from collections.abc import Iterator
@@ -23,23 +23,23 @@ _KINDS: dict[str, Kind] = {"TwinStored": "stored", "TwinUpdated": "updated"}
 
 
 class EventsMissing(Exception):
-    """The node does not have the events of this block: it keeps the state of the newest blocks only."""
+    """The node has pruned this block's events; it keeps only the state of recent blocks."""
 
 
 class EventsUnreadable(Exception):
-    """The events do not fit the metadata; the text says what happened."""
+    """A block's events cannot be decoded with the runtime's metadata."""
 
 
 @dataclass(frozen=True, slots=True)
 class TwinEvent:
-    """A twin was created or changed; `twin` is the whole record after that."""
+    """A chain event that created or updated a twin; `twin` is the complete new record."""
 
     kind: Kind
     twin: Twin
 
 
 class EventReader:
-    """Reads events from one node; loads the metadata again when the runtime's version changes."""
+    """A reader of twin events from one node. It reloads the metadata when the runtime version changes."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -47,12 +47,12 @@ class EventReader:
         self._decoder: _Decoder | None = None
 
     def read(self, block: Header) -> tuple[TwinEvent, ...]:
-        """The events about twins in a block, in their order.
+        """Return the twin events of a block, in order.
 
         Raises:
-            EventsMissing: the node has them no more.
+            EventsMissing: the node has pruned them.
             EventsUnreadable: they cannot be decoded.
-            NodeFailed: no usable answer.
+            NodeFailed: no usable response.
         """
         try:
             raw = self._node.request("state_getStorage", "0x" + EVENTS_KEY.hex(), block.hash)
@@ -67,7 +67,7 @@ class EventReader:
         return tuple(decoder.twins_in(data))
 
     def _decoder_for(self, block: Header) -> "_Decoder":
-        """A block is executed by the runtime in the state of its parent."""
+        """Return the event decoder for the runtime that executed `block`, which is the one in its parent's state."""
         answer = self._node.request("state_getRuntimeVersion", block.parent)
         version = answer.get("specVersion") if isinstance(answer, dict) else None
         if type(version) is not int:
@@ -79,7 +79,7 @@ class EventReader:
 
 
 class _Decoder:
-    """The events of one version of the runtime."""
+    """A decoder for the events of one runtime version."""
 
     def __init__(self, interface: Any) -> None:
         self._config = interface.runtime_config
@@ -94,11 +94,11 @@ class _Decoder:
             raise NodeFailed(f"its metadata has no events of {PALLET} ({type(error).__name__})") from error
 
     def may_hold_twins(self, data: bytes) -> bool:
-        """Whether the first two bytes of such an event occur at all; most blocks need no more decoding."""
+        """Return whether `data` contains the two-byte index of a twin event; a prefilter that skips most blocks."""
         return any(mark in data for mark in self._marks)
 
     def twins_in(self, data: bytes) -> Iterator[TwinEvent]:
-        """Decode all events, and select those about twins.
+        """Decode all events of a block, and yield the twin events.
 
         Raises:
             EventsUnreadable: they cannot be decoded.
@@ -115,7 +115,7 @@ class _Decoder:
                     twin = decode_twin(data[field.data_start_offset : field.data_end_offset])
                     yield TwinEvent(_KINDS[event.value_object[0]], twin)
         except Exception as error:
-            # The library raises exceptions of many kinds for bytes that do not fit.
+            # The library raises many different exception types for malformed bytes.
             raise EventsUnreadable(f"{type(error).__name__}: {error}"[:200]) from error
 
 

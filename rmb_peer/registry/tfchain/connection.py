@@ -1,8 +1,8 @@
-"""Work on a node of the chain, with failover over several URLs: blocking inside, asyncio outside.
+"""An asyncio interface to blocking calls on a chain node, with failover over several URLs.
 
-`substrate-interface` blocks and is not thread-safe (spec tfchain 11), so one thread owns the connection and does one
-job after the other (`worker`). A thread that exceeds its deadline is abandoned: its socket is cut, and a new thread
-goes on with the next URL.
+`substrate-interface` blocks and is not thread-safe (spec tfchain 11), so one thread owns the connection and runs jobs
+sequentially (`worker`). A thread that misses its deadline is abandoned: its socket is shut down, and a new thread
+continues with the next URL.
 """
 
 import asyncio
@@ -20,26 +20,28 @@ from rmb_peer.registry.tfchain.worker import Check, Dial, GivenUp, NodeJob, Node
 from rmb_peer.runtime.logs import event, get_logger
 
 CONNECT_S_MAX = 12.0
-"""One attempt to connect, as in the Rust programs (spec tfchain 7)."""
+"""Timeout of one connection attempt, as in the Rust programs (spec tfchain 7)."""
 
 ROUNDS = 2
-"""How often the list of URLs is gone through before giving up, as in the Rust programs."""
+"""Number of passes over the node URLs before a call fails, as in the Rust programs."""
 
 WORK_S_MAX = 10.0
-"""Longest time of one job on a connected node. Reading 256 twins takes milliseconds."""
+"""Timeout of one job on a connected node. Reading 256 twins takes milliseconds."""
 
 CHECK_S_MAX = 30.0
-"""Longest check of a new connection. Decoding the metadata takes a second, and many on a busy machine."""
+"""Timeout for validating a newly connected node. Decoding the metadata takes a second, or many on a busy machine."""
 
 GRACE_S = 15.0
-"""How much longer than its limit a thread may take before it is abandoned. It covers what no deadline reaches:
-resolving names, loading the library, and a busy machine."""
+"""How long a thread may overrun its timeout before it is abandoned.
+
+It covers what no deadline applies to: DNS resolution, importing the library, and a busy machine.
+"""
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
-"""After all nodes failed, calls fail at once for this long, doubling; as the Rust programs pause (spec rmb 7.5)."""
+"""Range of the backoff after all nodes failed, during which calls fail fast; as in the Rust programs (spec rmb 7.5)."""
 
 CLOSE_S_MAX = 2.0
-"""Longest wait for a thread when closing."""
+"""How long `close` waits for the worker thread."""
 
 _LOG = get_logger("chain")
 
@@ -47,19 +49,19 @@ Result = TypeVar("Result")
 
 
 def dial_node(url: str, open_s_max: float) -> Node:
-    """Connect to a node for real."""
+    """Connect to the node at `url` within `open_s_max` seconds; the default `Dial` function."""
     return Node(url, open_s_max=open_s_max)
 
 
 def accept_any(node: Node) -> None:
-    """The check that rejects no node."""
+    """Accept every node; the default `Check` function."""
 
 
 class ChainConnection:
-    """A connection to whichever node of a list answers.
+    """A connection to one of several chain nodes, with automatic failover.
 
-    Any number of tasks may use `call`; their work is done one after the other, in order. A subscription occupies the
-    thread, so who follows the chain needs a connection of its own.
+    Any number of tasks may use `call`; their jobs run sequentially, in order. A subscription occupies the thread, so a
+    chain follower needs its own connection.
     """
 
     def __init__(
@@ -75,18 +77,18 @@ class ChainConnection:
         grace_s: float = GRACE_S,
         pauses: Backoff | None = None,
     ) -> None:
-        """Nothing is connected before the first call.
+        """Create the connection; it connects on the first call.
 
         Args:
-            urls: nodes of one chain, `ws://` or `wss://`, preferred first.
-            check: looks at a node that has just been connected, on the thread; raises `NodeFailed` to reject it.
-            dial: connects to a URL within some seconds, or raises `NodeFailed`.
-            clock: monotonic seconds.
-            connect_s_max: see `CONNECT_S_MAX`.
-            check_s_max: see `CHECK_S_MAX`.
-            rounds: see `ROUNDS`.
-            grace_s: see `GRACE_S`.
-            pauses: how long calls fail at once after all nodes failed; by default see `PAUSE_S_FIRST`.
+            urls: `ws://` or `wss://` nodes of one chain, in order of preference.
+            check: validates a newly connected node, on the thread; raises `NodeFailed` to reject it.
+            dial: connects to a URL within a timeout, or raises `NodeFailed`.
+            clock: returns monotonic seconds.
+            connect_s_max: the timeout of one connection attempt.
+            check_s_max: the timeout of `check`.
+            rounds: the number of passes over `urls`.
+            grace_s: how long a thread may overrun a timeout before it is abandoned.
+            pauses: the backoff after all nodes failed, during which calls fail fast.
         """
         assert urls, "a chain needs a node"
         self._nodes = Nodes(urls)
@@ -104,26 +106,25 @@ class ChainConnection:
 
     @property
     def url(self) -> str:
-        """The node in use, or the one to be tried next."""
+        """The URL of the node in use, or of the next one to try."""
         return self._nodes.current
 
     async def call(
         self, work: Callable[[Node], Result], *, limit_s: float | None = WORK_S_MAX, repeat: bool = True
     ) -> Result:
-        """Do something with a connected node.
+        """Run a blocking function with a connected node on the worker thread, and return its result.
 
-        Cancelling this while the work is being done cuts the connection: blocking work ends in no other way.
+        Cancelling a running job aborts the connection, which is the only way to interrupt it.
 
         Args:
-            work: runs on the thread, alone. What it raises comes out here, `NodeFailed` excepted.
-            limit_s: longest time for the work on one node, connecting excluded; `None` for work that is cancelled when
-                it has done enough, such as a subscription.
-            repeat: whether it may be done again on the next node when one fails in the middle. Reading may, sending a
-                transaction may not.
+            work: the function. Its exceptions propagate, except `NodeFailed`.
+            limit_s: the timeout per node, excluding connecting; `None` for work that ends by cancellation, such as a
+                subscription.
+            repeat: whether to retry on the next node after a failure midway. True for reads, false for transactions.
 
         Raises:
-            ChainUnavailable: no node could be used, now or a moment ago.
-            NodeRefused: a node answered a question of the work with an error.
+            ChainUnavailable: no node was usable, now or within the current backoff.
+            NodeRefused: a node returned a JSON-RPC error.
         """
         self._refuse_during_pause()
         for _ in range(self._rounds * len(self._nodes.urls)):
@@ -149,12 +150,12 @@ class ChainConnection:
         )
 
     def leave_node(self) -> None:
-        """Go on with the next URL: for a node that answers, but has stalled."""
+        """Fail over to the next URL. For a node that responds but has stalled."""
         if self._worker is not None:
             self._give_up(self._worker)
 
     async def close(self) -> None:
-        """Cut the connection; work that is being done ends with `ChainUnavailable`. Closing twice is harmless."""
+        """Abort the connection; running jobs fail with `ChainUnavailable`. Idempotent."""
         self._closed = True
         worker, self._worker = self._worker, None
         if worker is not None:
@@ -180,7 +181,7 @@ class ChainConnection:
             while not waiting.done():
                 left_s = worker.deadline - self._clock()
                 if left_s <= 0:
-                    self._give_up(worker)  # every job of that thread fails with `GivenUp`, this one included
+                    self._give_up(worker)  # all jobs of that thread, including this one, fail with `GivenUp`
                 await asyncio.wait({waiting}, timeout=min(max(left_s, 0.0), self._grace_s))
             return waiting.result()
         except asyncio.CancelledError:

@@ -1,6 +1,6 @@
-"""Errors of the chain: no usable node (trying again may help), or a write that the chain refused (it does not).
+"""Errors of the tfchain backend: no usable node (retryable), or a write that the chain rejected (permanent).
 
-Each text says what to do.
+Each message explains what to do.
 """
 
 from collections.abc import Sequence
@@ -10,19 +10,19 @@ from rmb_peer.registry.tfchain.urls import shown_url
 
 
 class NodeFailed(Exception):
-    """One node cannot be used now: unreachable, too slow, disconnected, or with unusable answers. Try another."""
+    """One node is unusable for now: unreachable, too slow, disconnected, or sending invalid responses."""
 
 
 class NodeOfWrongChain(NodeFailed):
-    """The node serves a chain without twins of the known form, or another chain than the nodes before it."""
+    """The node serves a chain without twins in the known format, or a different chain than the previous nodes."""
 
 
 class NodeRefused(Exception):
-    """A node understood a request and answered with an error (JSON-RPC).
+    """A node returned a JSON-RPC error.
 
     Attributes:
-        code: the error's number; 0 when it had none.
-        text: the node's own words.
+        code: the error code; 0 if there was none.
+        text: the node's error message.
     """
 
     def __init__(self, code: int, text: str) -> None:
@@ -32,11 +32,11 @@ class NodeRefused(Exception):
 
 
 class ChainUnavailable(RegistryUnavailable):
-    """No node of the list could be used."""
+    """None of the configured chain nodes is usable."""
 
 
 class WrongChain(ChainUnavailable):
-    """All nodes answer, and none of them serves tfchain. Waiting does not help: the URLs have to be changed."""
+    """All nodes respond, but none serves tfchain. Retrying does not help; the URLs must be changed."""
 
 
 class OutcomeUnknown(ChainUnavailable):
@@ -44,35 +44,35 @@ class OutcomeUnknown(ChainUnavailable):
 
 
 class NoAccount(RegistryRefused):
-    """The account does not exist on the chain, because it never received anything."""
+    """The account does not exist on the chain, because it has never received funds."""
 
 
 class NotEnoughBalance(RegistryRefused):
-    """The account cannot pay the fee."""
+    """The account's balance does not cover the transaction fee."""
 
 
 class TermsNotAccepted(RegistryRefused):
-    """The account has not accepted any terms and conditions, so the chain gives it no twin."""
+    """The chain creates no twin for the account, because it has not accepted any terms and conditions."""
 
 
 class RelayTextRefused(RegistryRefused):
-    """The chain does not take this text as relays of a twin."""
+    """The chain does not accept this value for a twin's relay field."""
 
 
 class TwinOfAnotherAccount(RegistryRefused):
-    """The twin belongs to another account than the one that signs."""
+    """The twin belongs to a different account than the signer's."""
 
 
 class NoTwinToUpdate(RegistryRefused):
-    """The account has no twin yet."""
+    """An update failed because the account has no twin."""
 
 
 class TwinExists(RegistryRefused):
-    """The account has a twin already."""
+    """Creating a twin failed because the account already has one."""
 
 
 class TransactionRefused(RegistryRefused):
-    """The chain refused a transaction for another reason; the text holds its words."""
+    """The chain rejected a transaction for a reason without its own class; the message quotes the chain's error."""
 
 
 def unavailable(failures: Sequence[tuple[str, NodeFailed]]) -> ChainUnavailable:

@@ -1,7 +1,7 @@
-"""Follows the best blocks of the chain on a thread of its own, and reports changes of twins.
+"""A thread that follows the chain's best blocks and reports twin changes.
 
-A subscription occupies its connection (spec tfchain 11), so the follower has its own. `following` decides what to do
-about a head; here are the thread, the node, reconnecting, and the way back into the event loop.
+A subscription occupies its connection (spec tfchain 11), so the follower has its own. `following` decides how to handle
+each head; this module has the thread, the node I/O, reconnection, and the callbacks into the event loop.
 """
 
 import asyncio
@@ -25,13 +25,13 @@ from rmb_peer.registry.tfchain.worker import Check, Dial, Nodes
 from rmb_peer.runtime.logs import event, get_logger
 
 ANSWER_S_MAX = 10.0
-"""Limit for the queries about one block, as for look-ups."""
+"""Timeout for the queries about one block; the same as for lookups."""
 
 PAUSE_S_FIRST, PAUSE_S_MAX = 1.0, 6.0
-"""Between attempts to connect, doubling, as in the Rust relay (spec rmb 7.5)."""
+"""Range of the exponential reconnect backoff, as in the Rust relay (spec rmb 7.5)."""
 
 CLOSE_S_MAX = 2.0
-"""Longest wait for the thread when stopping."""
+"""How long `stop` waits for the follower thread."""
 
 _LOG = get_logger("chain")
 
@@ -39,35 +39,35 @@ Stage = Literal["decode", "cache_set"]
 
 
 class ChainListener(Protocol):
-    """Receives the changes. All methods are called in the event loop, in the order of the blocks."""
+    """The callbacks of a `ChainFollower`. They are called in the event loop, in block order."""
 
     def twin_changed(self, news: TwinEvent) -> None:
-        """A block of the best chain created or changed a twin."""
+        """Handle a twin that a block of the best chain created or updated."""
         ...
 
     def twins_doubtful(self, twins: frozenset[int]) -> None:
-        """Earlier reports about these twins came from blocks that left the best chain."""
+        """Invalidate these twins: a reorganisation removed the blocks that changed them."""
         ...
 
     def all_doubtful(self) -> None:
-        """Changes of any twin may have been missed."""
+        """Invalidate all cached twins, because changes may have been missed."""
         ...
 
     def block_done(self, number: int) -> None:
-        """Everything up to this block has been reported."""
+        """Record that all changes up to and including block `number` have been reported."""
         ...
 
     def failed(self, stage: Stage) -> None:
-        """The events of a block could not be used."""
+        """Record that a block's events could not be processed at the given stage."""
         ...
 
     def reconnecting(self, now: bool) -> None:
-        """The connection was lost (`True`; once per attempt to get a new one), or there is one again (`False`)."""
+        """Record the connection state: `now` is true for each reconnect attempt, and false once connected again."""
         ...
 
 
 class ChainFollower:
-    """The thread. `start`, then `stop`; once."""
+    """A thread that subscribes to new blocks and reports twin changes to a listener. It can be started only once."""
 
     def __init__(
         self,
@@ -81,17 +81,17 @@ class ChainFollower:
         pauses: Backoff | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Nothing happens before `start`.
+        """Create the follower; it connects after `start`.
 
         Args:
-            urls: nodes of one chain, preferred first.
+            urls: nodes of one chain, in order of preference.
             listener: receives the changes.
-            following: decides; it knows the limits.
-            check: looks at a node that has just been connected; raises `NodeFailed` to reject it.
-            dial: connects to a URL within some seconds.
-            connect_s_max: longest time for one attempt to connect.
-            pauses: between attempts to connect; by default see `PAUSE_S_FIRST`.
-            clock: monotonic seconds.
+            following: the state machine that handles each head.
+            check: validates a newly connected node; raises `NodeFailed` to reject it.
+            dial: connects to a URL within a timeout.
+            connect_s_max: the timeout of one connection attempt.
+            pauses: the reconnect backoff.
+            clock: returns monotonic seconds.
         """
         self._nodes = Nodes(urls)
         self._listener = listener
@@ -110,12 +110,12 @@ class ChainFollower:
         self._thread = threading.Thread(target=self._run, name="tfchain follower", daemon=True)
 
     def start(self) -> None:
-        """Begin; call it in the event loop in which the listener lives."""
+        """Start the follower thread. Call this in the listener's event loop."""
         self._loop = asyncio.get_running_loop()
         self._thread.start()
 
     async def stop(self) -> None:
-        """End; the listener hears nothing after this."""
+        """Stop the follower thread. The listener is not called afterwards."""
         with self._lock:
             self._stopping.set()
             node = self._node
@@ -254,7 +254,7 @@ class ChainFollower:
             event(_LOG, logging.INFO, "the chain is followed again", node=shown_url(node.url))
 
     def _tell(self, listener: Callable[..., None], *news: Any) -> None:
-        """Call the listener in the event loop, in order."""
+        """Schedule a listener callback in the event loop, preserving order."""
         assert self._loop is not None
         with self._lock:
             if not self._stopping.is_set():

@@ -1,9 +1,9 @@
-"""Decides what to do about each new head of the chain. Pure.
+"""The state machine that handles each new chain head: catch-up and reorganisations. No I/O.
 
-Cached twins must agree with the best chain (spec rmb 7.5, 10.10). So the events of every block between the last
-processed one and the new head are read, and parent hashes prove that none is missing. After a reorganisation, twins
-that the abandoned blocks changed are forgotten. If the blocks in between are too many or not available, every cached
-twin is doubtful.
+Cached twins must match the best chain (spec rmb 7.5, 10.10). So the events of every block between the last processed
+one and the new head are read, and parent hashes prove that none is missing. After a reorganisation, twins changed by
+the abandoned blocks are invalidated. If the missed blocks are too many or unavailable, all cached twins are
+invalidated.
 """
 
 from collections import deque
@@ -13,37 +13,37 @@ from dataclasses import dataclass, field
 from rmb_peer.registry.tfchain.header import Header
 
 CATCHUP_BLOCKS_MAX = 600
-"""Missed blocks that are read one by one: those of an hour, as in the Rust relay (spec rmb 8.2)."""
+"""Maximum number of missed blocks that are replayed: one hour, as in the Rust relay (spec rmb 8.2)."""
 
 BLOCK_TIME_S = 6.0
-"""Spec tfchain 1."""
+"""The chain's block interval (spec tfchain 1)."""
 
 STALL_S = 5 * BLOCK_TIME_S
-"""No new block for so long is a stall. The Rust relay waits 7 s, which a busy node can exceed (spec rmb 10.10)."""
+"""Time without a new block that counts as a stall. A busy node can exceed the Rust relay's 7 s (spec rmb 10.10)."""
 
 REMEMBERED_BLOCKS = 128
-"""Deepest reorganisation that is undone block by block. Finality trails by a few blocks."""
+"""Maximum depth of a reorganisation that is undone block by block. Finality trails by a few blocks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rest:
-    """Nothing to do: nothing new."""
+    """The decision to do nothing, because the head is already known."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Ask for the header of this block, and hand it to `on_header`."""
+    """The decision to fetch the header of block `hash` and pass it to `Following.on_header`."""
 
     hash: str
 
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """Take over the events of these blocks, in this order, and tell `on_replayed` about each.
+    """The decision to apply the events of these blocks in order, calling `Following.on_replayed` after each.
 
     Attributes:
         blocks: oldest first; each is the parent of the next.
-        forget: twins of which abandoned blocks said something; to be done first.
+        forget: the twins changed by abandoned blocks; invalidate them first.
     """
 
     blocks: tuple[Header, ...]
@@ -52,10 +52,10 @@ class Replay:
 
 @dataclass(frozen=True, slots=True)
 class Flush:
-    """Every cached twin is doubtful; the position is now `at`.
+    """The decision to invalidate all cached twins and continue from block `at`.
 
     Attributes:
-        reason: a short text for the log.
+        reason: a short explanation for the log.
     """
 
     at: Header
@@ -72,10 +72,10 @@ class _Done:
 
 
 class Following:
-    """One follower's position on the chain. It outlives connections.
+    """A state machine that tracks a follower's position on the chain, across reconnects.
 
     Attributes:
-        last: the newest block whose events were taken over; `None` before the first head.
+        last: the newest processed block; `None` before the first head.
     """
 
     def __init__(
@@ -86,13 +86,13 @@ class Following:
         remembered_blocks: int = REMEMBERED_BLOCKS,
         clock: Callable[[], float],
     ) -> None:
-        """Nothing is known yet.
+        """Start without a position.
 
         Args:
-            catchup_blocks_max: more missed blocks than this are not asked for.
-            stall_s: see `STALL_S`.
-            remembered_blocks: see `REMEMBERED_BLOCKS`.
-            clock: monotonic seconds.
+            catchup_blocks_max: the maximum number of missed blocks to replay.
+            stall_s: the time without a new block that counts as a stall.
+            remembered_blocks: the maximum depth of a reorganisation that can be undone.
+            clock: returns monotonic seconds.
         """
         self._catchup_blocks_max = catchup_blocks_max
         self._stall_s = stall_s
@@ -103,32 +103,32 @@ class Following:
 
     @property
     def last(self) -> Header | None:
-        """The newest block whose events were taken over."""
+        """The newest block whose events were applied, or `None`."""
         return self._done[-1].header if self._done else None
 
     def connected(self) -> None:
-        """A node was connected: begin to wait for its head, and drop headers that were collected so far."""
+        """Handle a new connection: restart the stall timer and drop the headers collected so far."""
         self._way = []
         self._news_at = self._clock()
 
     def patience_s(self) -> float:
-        """How long to wait for the next head; 0 or less means a stall: leave this node."""
+        """Return the seconds left to wait for the next head; 0 or less means that the node has stalled."""
         return self._news_at + self._stall_s - self._clock()
 
     def on_head(self, head: Header) -> Decision:
-        """A node says that this is its best block."""
+        """Handle a node's new best block, and return the next action."""
         last = self.last
         if last is None:
-            return self._flush(head, "start")  # records that were read earlier may have changed since
+            return self._flush(head, "start")  # records read earlier may have changed since
         if self._position_of(head.hash) is not None:
-            return Rest()  # repeated, or from a node that is behind
+            return Rest()  # a duplicate, or from a lagging node
         if head.number - last.number > self._catchup_blocks_max:
             return self._flush(head, "too many blocks were missed")
         self._way = [head]
         return self._go_back()
 
     def on_header(self, header: Header) -> Decision:
-        """The answer to `Ask`."""
+        """Handle the header that an `Ask` decision requested, and return the next action."""
         assert self._way, "no header was asked for"
         child = self._way[-1]
         if header.hash != child.parent or header.number != child.number - 1:
@@ -137,15 +137,15 @@ class Following:
         return self._go_back()
 
     def on_missing(self) -> Decision:
-        """The node does not have what was asked for: a header, or the events of a block of `Replay`."""
+        """Return a `Flush`, because the node lacks a requested header or the events of a block to replay."""
         return self._no_way("the node does not keep what was missed")
 
     def on_unreadable(self) -> Decision:
-        """The events of a block of `Replay` cannot be read."""
+        """Return a `Flush`, because the events of a block to replay cannot be decoded."""
         return self._no_way("the events of a block cannot be read")
 
     def on_replayed(self, block: Header, twins: frozenset[int]) -> None:
-        """The events of the next block of `Replay` were taken over; they were about these twins."""
+        """Record that the next block of a `Replay` was applied, and that its events changed `twins`."""
         assert self._way, "nothing is being replayed"
         assert block == self._way[-1], "blocks are replayed in order"
         self._way.pop()
@@ -153,7 +153,7 @@ class Following:
         self._news_at = self._clock()
 
     def _go_back(self) -> Decision:
-        """Replay when the chain of headers reaches a known block; else ask for one more header."""
+        """Return `Replay` if the collected headers reach a known block, `Flush` if they cannot, else `Ask`."""
         oldest = self._way[-1]
         known = self._position_of(oldest.parent)
         if known is not None:

@@ -1,4 +1,4 @@
-"""Reads a block header as JSON-RPC gives it, and computes its hash (spec tfchain 9). Pure."""
+"""Parsing and hashing of block headers in their JSON-RPC form (spec tfchain 9). No I/O."""
 
 import hashlib
 from dataclasses import dataclass
@@ -6,24 +6,24 @@ from typing import Any
 
 _HASH_CHARS = 2 + 2 * 32
 _NUMBER_MAX = 2**32 - 1
-"""Block numbers are u32 on this chain (`System.Number`)."""
+"""The maximum block number: a u32 on this chain (`System.Number`)."""
 
 _LOGS_MAX = 1000
-"""Entries of a digest; two or three are usual."""
+"""Maximum number of entries in a header's digest; two or three are usual."""
 
 
 class BadHeader(ValueError):
-    """It is no header; the text says why."""
+    """A value is not a valid block header."""
 
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """Where a block stands in the chain.
+    """The position of a block in the chain.
 
     Attributes:
-        number: its height.
-        hash: its own, as `0x…`.
-        parent: that of the block before it.
+        number: the block's height.
+        hash: its hash, as `0x…`.
+        parent: its parent's hash.
     """
 
     number: int
@@ -32,10 +32,10 @@ class Header:
 
 
 def read_header(value: Any) -> Header:
-    """Check a header and compute its hash: blake2b-256 of its encoded form.
+    """Parse a JSON-RPC block header and compute its hash, the blake2b-256 of its SCALE encoding.
 
     Raises:
-        BadHeader: it is none.
+        BadHeader: the header is malformed.
     """
     if not isinstance(value, dict) or not isinstance(value.get("digest"), dict):
         raise BadHeader("it is no object with a digest")
@@ -72,7 +72,7 @@ def _hex(text: Any) -> bytes:
 
 
 def _compact(number: int) -> bytes:
-    """SCALE's compact form, as far as 32 bits need it."""
+    """Encode a number of up to 32 bits as a SCALE compact integer."""
     if number < 1 << 6:
         return bytes([number << 2])
     if number < 1 << 14:

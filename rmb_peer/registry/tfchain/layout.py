@@ -1,6 +1,6 @@
-"""Whether a chain keeps twins as we read and write them, judged by its metadata (spec tfchain 2, "Across versions").
+"""A check of a chain's metadata for the twin layout that this backend needs (spec tfchain 2, "Across versions").
 
-The version of the runtime alone does not tell. Pure: the library's metadata object comes in, nothing is asked.
+The runtime version alone does not determine the layout. No I/O: the library's metadata object is an argument.
 """
 
 from typing import Any
@@ -11,7 +11,7 @@ PALLET = "TfgridModule"
 
 
 def wrong_with(metadata: Any) -> str | None:
-    """Why this chain cannot be used; `None` when it is tfchain with relays.
+    """Return the reason why a chain is incompatible, or `None` if it is a tfchain whose twins have relays.
 
     Args:
         metadata: the decoded `MetadataVersioned` of its runtime.
@@ -34,7 +34,7 @@ def wrong_with(metadata: Any) -> str | None:
 
 
 def _definition(metadata: Any, type_name: Any) -> dict[str, Any]:
-    """The definition of a type; empty when there is none. Types are named by number or `scale_info::number`."""
+    """Return a type's definition from the metadata, or `{}`. `type_name` is a number or `scale_info::number`."""
     number = str(type_name).removeprefix("scale_info::")
     for entry in metadata.portable_registry["types"].value:
         if str(entry["id"]) == number:

@@ -1,4 +1,4 @@
-"""Caches decoded metadata across connections, by the hash of its bytes: decoding takes more than a second.
+"""A cache of decoded runtime metadata, shared by connections and keyed by hash, since decoding takes over a second.
 
 This module imports the library, so it is loaded only when a node is connected.
 """
@@ -15,31 +15,32 @@ from substrateinterface import SubstrateInterface
 from rmb_peer.runtime.lru import Lru
 
 REMEMBERED_MAX = 4
-"""Runtimes whose metadata is kept: before and after an upgrade, and some to spare; a few tens of megabytes each."""
+"""Maximum number of runtimes with cached metadata (tens of megabytes each): both sides of an upgrade, plus spares."""
 
 _known: Lru[bytes, Any] = Lru(REMEMBERED_MAX)
-_lock = threading.Lock()  # held while decoding: two threads that need the same do it once
+_lock = threading.Lock()  # held while decoding, so that two threads do not decode the same metadata
 
 
 class OwnTypes(RuntimeConfigurationObject):  # type: ignore[misc, unused-ignore] # without type information
-    """A registry of types that begins with those of the library alone.
+    """A SCALE type registry that starts with only the library's built-in types.
 
-    The library's also takes every class that other registries have made. These keep their registries alive, so
-    connections would leave their types behind, and make the next one slower.
+    The library's own registry also adopts every class that other registries generated. Those keep their registries
+    alive,
+    so each connection would leak its types and slow down the next.
     """
 
     @classmethod
     def all_subclasses(cls, class_: type) -> set[type]:
-        """Those that are written in the library."""
+        """Return the subclasses of `class_` that are defined in the library, excluding generated ones."""
         written = (*vars(base).values(), *vars(types).values())
         return {one for one in written if isinstance(one, type) and class_ in one.__mro__[1:]}
 
 
 class RememberingInterface(SubstrateInterface):  # type: ignore[misc, unused-ignore] # without type information
-    """`SubstrateInterface`, except that metadata seen before is not decoded again."""
+    """A `SubstrateInterface` that caches decoded metadata."""
 
     def get_block_metadata(self, block_hash: str | None = None, decode: bool = True) -> Any:
-        """As in the library, with a cache."""
+        """Fetch the runtime metadata at a block, decoding it only if it is not cached."""
         answer = super().get_block_metadata(block_hash, decode=False)
         return _decoded(answer["result"]) if decode else answer
 
@@ -49,8 +50,8 @@ def _decoded(text: str) -> Any:
     with _lock:
         found = _known.get(digest)
         if found is None:
-            # Metadata looks its own types up in the registry that it was decoded with. That of a connection is filled
-            # anew when the runtime changes, so this gets one of its own.
+            # Metadata resolves its types in the registry that decoded it. A connection's registry is rebuilt when the
+            # runtime changes, so cached metadata gets its own.
             registry = OwnTypes(implements_scale_info=True)
             registry.update_type_registry(load_type_registry_preset("core"))
             found = registry.create_scale_object("MetadataVersioned", data=ScaleBytes(text))

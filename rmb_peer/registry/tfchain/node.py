@@ -1,6 +1,6 @@
-"""One node of the chain: JSON-RPC with typed failures, and the library's object where metadata is needed.
+"""A connection to one chain node: JSON-RPC with typed errors, and `SubstrateInterface` where metadata is needed.
 
-For one thread, except `abort`.
+Not thread-safe, except `abort`.
 """
 
 import contextlib
@@ -16,26 +16,26 @@ if TYPE_CHECKING:
     from substrateinterface import SubstrateInterface
 
 SS58_PREFIX = 42
-"""The chain's properties do not name it (spec tfchain 1)."""
+"""The chain's SS58 address prefix, which its properties do not report (spec tfchain 1)."""
 
 HEX_HASH_CHARS = 2 + 2 * 32
 
 
 class Node:
-    """A connection to one node.
+    """A blocking JSON-RPC connection to one chain node.
 
     Attributes:
-        url: where it is.
-        genesis: hash of the chain's first block, as `0x…`: tells chains apart.
+        url: the node's URL.
+        genesis: the hash of the genesis block, as `0x…`, which identifies the chain.
     """
 
     def __init__(self, url: str, *, open_s_max: float, clock: Callable[[], float] = time.monotonic) -> None:
-        """Connect and ask which chain it is.
+        """Connect to the node and fetch its genesis hash.
 
         Raises:
-            NodeFailed: it cannot be used.
+            NodeFailed: the node is unusable.
         """
-        import_module("rmb_peer.registry.tfchain.metadata")  # takes seconds the first time; not the node's time
+        import_module("rmb_peer.registry.tfchain.metadata")  # slow first import; keep it out of the timeout
         self.url = url
         self._socket = NodeSocket(url, open_s_max=open_s_max, clock=clock)
         try:
@@ -48,38 +48,35 @@ class Node:
             raise
 
     def limit(self, seconds: float | None) -> None:
-        """From now on all requests together may take this long; see `NodeSocket.limit`."""
+        """Set a deadline, `seconds` from now, for all following requests together; `None` removes it."""
         self._socket.limit(seconds)
 
     def request(self, method: str, *params: Any) -> Any:
-        """Send one request.
-
-        Returns:
-            `result` of the answer.
+        """Send one JSON-RPC request and return its `result`.
 
         Raises:
-            NodeRefused: the node answered with an error.
-            NodeFailed: no usable answer.
+            NodeRefused: the node returned an error.
+            NodeFailed: no usable response.
         """
         with library_failures():
             answer = self._interface.rpc_request(method, list(params))
             return answer.get("result")
 
     def subscribe(self, method: str, params: list[Any], on_update: Callable[[Any, str], Any]) -> Any:
-        """Subscribe, and hand each notification to a function until that returns something.
+        """Start a JSON-RPC subscription, and pass each notification to `on_update` until it returns a value.
 
         Args:
-            method: such as `chain_subscribeNewHeads`.
+            method: for example `chain_subscribeNewHeads`.
             params: its parameters.
-            on_update: gets `params.result` of the notification and the subscription's id. It may ask `request`
-                meanwhile. What it returns, unless `None`, ends the waiting; unsubscribing is its own business.
+            on_update: receives the notification's `params.result` and the subscription id, and may call `request`. Any
+                result other than `None` ends the wait; it must unsubscribe by itself.
 
         Returns:
-            what `on_update` returned.
+            the result of `on_update`.
 
         Raises:
-            NodeRefused: the node answered with an error.
-            NodeFailed: no usable answer, or the time is up (see `limit`).
+            NodeRefused: the node returned an error.
+            NodeFailed: no usable response, or the deadline has passed (see `limit`).
         """
 
         def handle(message: Any, _number: int, subscription: str) -> Any:
@@ -89,10 +86,10 @@ class Node:
             return self._interface.rpc_request(method, params, result_handler=handle)
 
     def hash_at(self, number: int) -> str:
-        """The hash of the block with this number.
+        """Return the hash of the block with this number.
 
         Raises:
-            NodeFailed: no usable answer, or there is no such block.
+            NodeFailed: no usable response, or no such block.
         """
         found = self.request("chain_getBlockHash", number)
         if not isinstance(found, str) or len(found) != HEX_HASH_CHARS:
@@ -100,7 +97,7 @@ class Node:
         return found
 
     def spec_version(self) -> int:
-        """Version of the runtime at the best block. Numbers of pallets may differ when it does (spec tfchain 1).
+        """Return the runtime version at the best block. Pallet indexes may differ between versions (spec tfchain 1).
 
         Raises:
             NodeRefused, NodeFailed: see `request`.
@@ -112,10 +109,10 @@ class Node:
         return version
 
     def interface(self, block_hash: str | None = None) -> "SubstrateInterface":
-        """The library's object, with the metadata of the runtime at a block (the best one by default) loaded.
+        """Return the `SubstrateInterface`, with the runtime metadata of a block (by default the best one) loaded.
 
         Raises:
-            NodeRefused, NodeFailed: see `request`; also when the metadata cannot be read.
+            NodeRefused, NodeFailed: see `request`; also if the metadata cannot be decoded.
         """
         with library_failures():
             self._interface.init_runtime(block_hash=block_hash)
@@ -126,14 +123,14 @@ class Node:
         self._socket.close()
 
     def abort(self) -> None:
-        """Cut the connection from any thread."""
+        """Abort the connection. Safe to call from any thread."""
         self._socket.abort()
 
 
 def _interface(socket: NodeSocket) -> "SubstrateInterface":
     from rmb_peer.registry.tfchain.metadata import OwnTypes, RememberingInterface
 
-    # Without discovery: it would choose legacy types by the name that the chain gives itself.
+    # No auto-discovery: it would select legacy types by the chain's self-reported name.
     return RememberingInterface(
         websocket=socket, ss58_format=SS58_PREFIX, auto_discover=False, auto_reconnect=False, runtime_config=OwnTypes()
     )
@@ -141,9 +138,9 @@ def _interface(socket: NodeSocket) -> "SubstrateInterface":
 
 @contextlib.contextmanager
 def library_failures() -> Iterator[None]:
-    """Turn the exceptions of the library into `NodeFailed` and `NodeRefused`.
+    """Convert exceptions from `substrate-interface` into `NodeFailed` and `NodeRefused`.
 
-    The library does not check answers, so a malformed one can raise almost any exception.
+    The library does not validate responses, so a malformed one can raise almost any exception.
     """
     from substrateinterface.exceptions import SubstrateRequestException
 

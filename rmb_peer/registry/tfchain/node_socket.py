@@ -1,8 +1,7 @@
-"""One WebSocket to a node, shaped as `substrate-interface` wants it, with a deadline and a size limit on everything.
+"""A WebSocket adapter for `substrate-interface` that adds the deadlines and size limits that the library lacks.
 
-The library sets neither. `websockets` is used instead of the library's own client, because there a time limit holds for
-the whole opening and for a whole message, and a message has a greatest size. All methods but `abort` are for one
-thread.
+It uses `websockets` instead of the library's own client, because its timeouts cover the whole handshake and a whole
+message, and it limits the message size. Not thread-safe, except `abort`.
 """
 
 import contextlib
@@ -19,28 +18,28 @@ from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.runtime.proxies import SOCKS_PACKAGE, proxy_for
 
 MESSAGE_BYTES_MAX = 32 * 1024 * 1024
-"""Largest message of a node. Metadata takes half a megabyte, 256 of the largest twins one."""
+"""Maximum size of a message from a node. Metadata needs half a megabyte, 256 twins of maximum size one megabyte."""
 
 WORK_BYTES_MAX = 128 * 1024 * 1024
-"""All messages during one piece of work, so that a node that only talks cannot fill our memory."""
+"""Maximum bytes received during one job, so that a node that keeps sending cannot exhaust memory."""
 
 CLOSE_S_MAX = 1.0
-"""Longest wait for a closing handshake."""
+"""Timeout of the closing handshake."""
 
 
 class NodeSocket:
-    """A connected socket. The names `send`, `recv` and `close` are those that `substrate-interface` calls."""
+    """A blocking WebSocket to a node, with the `send`, `recv` and `close` methods that `substrate-interface` calls."""
 
     def __init__(self, url: str, *, open_s_max: float, clock: Callable[[], float] = time.monotonic) -> None:
-        """Connect.
+        """Open the WebSocket.
 
         Args:
-            url: `ws://` or `wss://`.
-            open_s_max: limit for connecting, TLS and the opening handshake together.
-            clock: monotonic seconds.
+            url: a `ws://` or `wss://` URL.
+            open_s_max: the total timeout for TCP, TLS and the opening handshake.
+            clock: returns monotonic seconds.
 
         Raises:
-            NodeFailed: it did not work; says why.
+            NodeFailed: the connection failed.
         """
         self._clock = clock
         self._deadline = math.inf
@@ -50,7 +49,7 @@ class NodeSocket:
             parts = urlsplit(url)
             secure = parts.scheme == "wss"
             proxy = proxy_for(parts.hostname or "", parts.port or (443 if secure else 80), secure=secure)
-            # Entered instead of called: since version 17 that is the way that is not deprecated.
+            # Used as a context manager, because a plain call is deprecated since websockets 17.
             self._socket: ClientConnection = self._stack.enter_context(
                 connect(
                     url,
@@ -69,15 +68,15 @@ class NodeSocket:
             raise NodeFailed(_reason(error)) from None
 
     def limit(self, seconds: float | None) -> None:
-        """From now on: fail when `seconds` have passed (`None`: never), or when too much has been received."""
+        """Set a deadline `seconds` from now (`None` removes it), and reset the budget of received bytes."""
         self._deadline = math.inf if seconds is None else self._clock() + seconds
         self._bytes_left = WORK_BYTES_MAX
 
     def send(self, text: str) -> None:
-        """Send one message.
+        """Send one text message.
 
         Raises:
-            NodeFailed: the connection is gone, or the time is up.
+            NodeFailed: the connection is lost, or the deadline has passed.
         """
         if self._clock() >= self._deadline:
             raise NodeFailed("no answer in time")
@@ -87,10 +86,10 @@ class NodeSocket:
             raise NodeFailed(f"connection lost: {_reason(error)}") from None
 
     def recv(self) -> str:
-        """The next message.
+        """Receive the next text message.
 
         Raises:
-            NodeFailed: the connection is gone, the time is up, or the node sends what no node sends.
+            NodeFailed: the connection is lost, a limit is exceeded, or the message is not a JSON object.
         """
         left_s = self._deadline - self._clock()
         try:
@@ -107,12 +106,12 @@ class NodeSocket:
         return message
 
     def close(self) -> None:
-        """Close politely; never fails."""
+        """Close the WebSocket with a closing handshake, ignoring errors."""
         with contextlib.suppress(OSError, WebSocketException):
             self._stack.close()
 
     def abort(self) -> None:
-        """Cut the connection from any thread: `recv` then raises `NodeFailed`."""
+        """Shut the socket down from any thread, so that `recv` raises `NodeFailed`."""
         with contextlib.suppress(OSError):
             self._socket.socket.shutdown(socket.SHUT_RDWR)
 

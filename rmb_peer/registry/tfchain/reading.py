@@ -1,4 +1,4 @@
-"""Reads twins and other storage values from a node, many in one query. Jobs for `connection`: they block."""
+"""Batched reads of twins and other storage values from a node. They block, so they run as `connection` jobs."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -13,15 +13,15 @@ from rmb_peer.registry.tfchain.scale import BadScale
 from rmb_peer.registry.tfchain.storage import LAST_TWIN_ID_KEY, twin_id_key, twin_key
 
 READ_KEYS_MAX = 256
-"""Keys of one query: public nodes may limit their answers (spec tfchain 8)."""
+"""Maximum number of storage keys per query, since public nodes may limit the response size (spec tfchain 8)."""
 
 METHOD_NOT_FOUND = -32601
-"""JSON-RPC 2.0, section 5.1."""
+"""The JSON-RPC error code for an unknown method (JSON-RPC 2.0, section 5.1)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unreadable:
-    """In place of a twin whose record cannot be used; `reason` says why."""
+    """A placeholder for a twin whose record is invalid, with the reason."""
 
     reason: str
 
@@ -30,13 +30,13 @@ Record = Twin | Unreadable | None
 
 
 class ChainCheck:
-    """Makes sure that a node serves tfchain, and the same chain as the nodes before it.
+    """A check that a node serves tfchain, and the same chain as the previously checked nodes.
 
-    The metadata is looked at once for each version of the runtime: loading it takes a second of computing. Connections
-    that share this object agree on the chain.
+    The metadata is checked once per runtime version, since loading it takes a second of CPU time. Connections that
+    share this object use the same chain.
 
     Attributes:
-        genesis: hash of the first block of the chain that the first good node serves; `None` before.
+        genesis: the genesis hash of the first accepted node; `None` until then.
     """
 
     def __init__(self) -> None:
@@ -44,11 +44,11 @@ class ChainCheck:
         self._good_versions: set[int] = set()
 
     def __call__(self, node: Node) -> None:
-        """Look at a node that has just been connected.
+        """Check that a newly connected node serves the expected chain.
 
         Raises:
-            NodeOfWrongChain: it serves something else.
-            NodeFailed: it does not say.
+            NodeOfWrongChain: it serves another chain.
+            NodeFailed: it does not report its runtime.
         """
         if self.genesis not in (None, node.genesis):
             raise NodeOfWrongChain(f"it serves another chain than the node before (its first block is {node.genesis})")
@@ -66,12 +66,12 @@ class ChainCheck:
 
 
 def read_values(node: Node, keys: Sequence[bytes], at: str | None = None) -> list[bytes | None]:
-    """Values of up to `READ_KEYS_MAX` storage keys, all of one block.
+    """Read the values of up to `READ_KEYS_MAX` storage keys at one block; `None` for a missing key.
 
     Args:
-        node: which node.
-        keys: see `storage`.
-        at: hash of the block; the best one by default.
+        node: the node to query.
+        keys: storage keys, see `storage`.
+        at: the block hash; by default the best block.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.
@@ -92,7 +92,7 @@ def read_values(node: Node, keys: Sequence[bytes], at: str | None = None) -> lis
 
 
 def read_twins(node: Node, twin_ids: Iterable[int], at: str | None = None) -> dict[int, Record]:
-    """The records of up to `READ_KEYS_MAX` twins, in one query.
+    """Read the records of up to `READ_KEYS_MAX` twins in one query.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.
@@ -103,7 +103,7 @@ def read_twins(node: Node, twin_ids: Iterable[int], at: str | None = None) -> di
 
 
 def read_twin_of(node: Node, account: bytes, at: str | None = None) -> Record:
-    """The record of an account's twin.
+    """Read the record of an account's twin; return `None` if it has no twin.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.
@@ -120,7 +120,7 @@ def read_twin_of(node: Node, account: bytes, at: str | None = None) -> Record:
 
 
 def read_last_twin_id(node: Node, at: str | None = None) -> int:
-    """The greatest twin id; 0 when there are no twins.
+    """Read the highest twin id; return 0 if there are no twins.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.
@@ -129,7 +129,7 @@ def read_last_twin_id(node: Node, at: str | None = None) -> int:
 
 
 def read_best_hash(node: Node) -> str:
-    """Hash of the best block, so that several questions can be about one state.
+    """Return the hash of the best block, so that several queries can read one consistent state.
 
     Raises:
         NodeFailed, NodeRefused: see `Node.request`.

@@ -1,5 +1,4 @@
-"""Decodes the chain's record of a twin, and makes the texts of the fields that are written (spec tfchain 2, 4, 5).
-Pure."""
+"""Decoding of on-chain twin records, and encoding of their relay field (spec tfchain 2, 4, 5). No I/O."""
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import join_relays, split_relays
@@ -11,25 +10,25 @@ from rmb_peer.registry.tfchain.scale import BadScale, Reader
 RELAY_BYTES_MAX = 1024
 PK_BYTES_MAX = 128
 ENTITIES_MAX = 100_000
-"""The chain sets no limit; in practice twins have none."""
+"""Maximum number of entities decoded per twin. The chain sets no limit; in practice twins have none."""
 
 SIGNATURE_BYTES_MAX = 1024 * 1024
-"""Of an entity; the chain sets no limit."""
+"""Maximum size of an entity's signature when decoding. The chain sets no limit."""
 
 FREE_UNITS_AT = 16
-"""Where the free balance begins in `System.Account`: after four u32."""
+"""Byte offset of the free balance in `System.Account`, after four u32 fields."""
 
 LINK_BYTES_MAX, HASH_BYTES_MAX = 2048, 50
-"""Of accepted terms (spec tfchain 2)."""
+"""Maximum sizes of the link and the hash of accepted terms and conditions (spec tfchain 2)."""
 
 _PK_BYTES = 33
 
 
 def decode_twin(data: bytes) -> Twin:
-    """Read the value of `Twins(id)`; the events `TwinStored` and `TwinUpdated` carry the same.
+    """Decode a twin from the value of `Twins(id)`, or from a `TwinStored` or `TwinUpdated` event.
 
     Raises:
-        BadScale: the bytes are no twin.
+        BadScale: the bytes are not a valid twin.
     """
     reader = Reader(data)
     twin_id, account = reader.u32(), reader.take(ACCOUNT_BYTES)
@@ -45,10 +44,10 @@ def decode_twin(data: bytes) -> Twin:
 
 
 def decode_twin_id(data: bytes | None) -> int | None:
-    """Read the value of `TwinIdByAccountID` or `TwinID`; `None` when there is none. Old runtimes say 0 for none.
+    """Decode the value of `TwinIdByAccountID` or `TwinID`; return `None` if it is missing, or 0 (old runtimes).
 
     Raises:
-        BadScale: the bytes are no number.
+        BadScale: the bytes are not a u32.
     """
     if data is None:
         return None
@@ -59,10 +58,10 @@ def decode_twin_id(data: bytes | None) -> int | None:
 
 
 def decode_free_units(data: bytes) -> int:
-    """The free balance in a value of `System.Account`.
+    """Decode the free balance from a `System.Account` value.
 
     Raises:
-        BadScale: the bytes are too short.
+        BadScale: the value is too short.
     """
     reader = Reader(data)
     reader.take(FREE_UNITS_AT)
@@ -70,10 +69,10 @@ def decode_free_units(data: bytes) -> int:
 
 
 def relay_text(relays: frozenset[str]) -> str | None:
-    """The relay field for these relays, as the chain accepts it; `None` for none.
+    """Encode relay names as the chain's relay field; return `None` if there are none.
 
     Raises:
-        RelayTextRefused: the chain would not take it; says why.
+        RelayTextRefused: the chain would reject the value.
     """
     if not relays:
         return None
@@ -90,10 +89,10 @@ def relay_text(relays: frozenset[str]) -> str | None:
 
 
 def chain_relays(relays: frozenset[str]) -> frozenset[str]:
-    """The names under which the chain can list relays: without ports, as the Rust gateway writes them (spec rmb 7.2).
+    """Return relay names without ports, as the chain requires and the Rust gateway writes them (spec rmb 7.2).
 
     Raises:
-        RelayTextRefused: one of them can never be listed.
+        RelayTextRefused: the chain would reject one of the names.
     """
     names = frozenset(name if name.startswith("[") else name.partition(":")[0] for name in relays)
     relay_text(names)
@@ -101,7 +100,7 @@ def chain_relays(relays: frozenset[str]) -> frozenset[str]:
 
 
 def _without_quirk(relays: frozenset[str], text: str) -> str:
-    """The chain refuses a dot as second character of the whole text, so another name has to come first."""
+    """Reorder the names in a relay field if its second character is a dot, which the chain rejects."""
     if text[1:2] != ".":
         return text
     first = next((relay for relay in sorted(relays) if relay[1:2] != "."), None)
@@ -118,10 +117,10 @@ def _relays(text: bytes | None) -> frozenset[str]:
 
 
 def _public_key(raw: bytes | None) -> bytes | None:
-    """33 bytes; written as hex by old clients (spec tfchain 5).
+    """Decode a twin's `pk` field: 33 bytes, which old clients wrote in hex (spec tfchain 5).
 
-    Any other value is returned unchanged: encrypting with it fails, while "no key" would mean to send plain text to a
-    twin that wants encryption.
+    Any other value is returned unchanged: encryption with it fails, whereas `None` would send plaintext to a twin that
+    wants encryption.
     """
     if not raw:
         return None

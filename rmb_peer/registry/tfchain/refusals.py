@@ -1,4 +1,4 @@
-"""Maps errors of the chain to ours, with texts that say what would help (spec tfchain 3, "Errors"). Pure."""
+"""Mapping of chain errors to registry errors with actionable messages (spec tfchain 3, "Errors"). No I/O."""
 
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.tfchain.errors import (
@@ -15,24 +15,24 @@ from rmb_peer.registry.tfchain.errors import (
 
 UNITS_PER_TFT = 10_000_000
 FEE_UNITS_MAX = 12_700
-"""Largest fee measured, plus the deposit that keeps an account alive: 12 158 + 500 (spec tfchain 1, 6)."""
+"""The largest measured fee plus the existential deposit: 12 158 + 500 units (spec tfchain 1, 6)."""
 
 INVALID_TRANSACTION = 1010
 LATER = (1012, 1013, 1014)
-"""Banned for a while; already in the pool; another one with this nonce and fee is in the pool."""
+"""Retryable transaction pool errors: temporarily banned, already in the pool, same nonce and fee in the pool."""
 
 POOL_FULL = 1016
-"""The transaction was dropped at once, because others with higher fees fill the pool."""
+"""The error code for a transaction that was dropped because others with higher fees fill the pool."""
 
 _OUTDATED = ("stale", "outdated")
 
 
 def refused_by_pool(error: NodeRefused, free_units: int) -> RegistryRefused | RegistryUnavailable:
-    """A transaction that the node did not take at all.
+    """Return the registry error for a transaction that the node's pool rejected.
 
     Args:
-        error: the node's words; each node has its own (spec tfchain 3).
-        free_units: what the account owns.
+        error: the node's error; its wording varies between nodes (spec tfchain 3).
+        free_units: the account's free balance.
     """
     words = error.text.lower()
     if error.code == INVALID_TRANSACTION and ("pay" in words or free_units < FEE_UNITS_MAX):
@@ -48,11 +48,11 @@ def refused_by_pool(error: NodeRefused, free_units: int) -> RegistryRefused | Re
 
 
 def refused_in_block(name: str, relay: str | None) -> RegistryRefused:
-    """A transaction that was executed and failed; its fee is paid.
+    """Return the registry error for a transaction that failed in a block. Its fee has been paid.
 
     Args:
         name: the error's name in the metadata.
-        relay: the text of the relay field that was sent.
+        relay: the relay field that was sent.
     """
     match name:
         case "UserDidNotSignTermsAndConditions":

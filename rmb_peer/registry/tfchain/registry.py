@@ -1,7 +1,7 @@
-"""The registry on tfchain, which can also create and list twins.
+"""The tfchain registry, which can also create and list twins.
 
-Reads share one connection and are combined into batches. A write opens a connection of its own, because waiting for a
-block must not delay reads. `version` of a twin is 0: the chain itself orders updates.
+Reads share one connection and are batched. A write opens its own connection, so that waiting for a block does not delay
+reads. A twin's `version` is always 0, because the chain itself orders updates.
 """
 
 import asyncio
@@ -50,12 +50,12 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """A part of the list of all twins.
+    """One page of the listing of all twins, with the progress so far.
 
     Attributes:
-        twins: those of this part.
-        done: ids that have been looked at.
-        total: ids altogether.
+        twins: the twins on this page.
+        done: the number of ids scanned so far.
+        total: the total number of ids.
     """
 
     twins: Sequence[Twin]
@@ -64,7 +64,7 @@ class Page:
 
 
 class TfchainRegistry(Registry):
-    """A client of the chain."""
+    """A `Registry` that reads and writes twins on tfchain."""
 
     def __init__(
         self,
@@ -74,16 +74,16 @@ class TfchainRegistry(Registry):
         read_s_max: float = WORK_S_MAX,
         write_s_max: float = WRITE_S_MAX,
     ) -> None:
-        """Nothing is opened before the first question.
+        """Create the registry; it connects on first use.
 
         Args:
-            urls: nodes of one chain, `ws://` or `wss://`, preferred first.
-            connect: makes connections, for tests.
-            read_s_max: longest time for one question.
-            write_s_max: longest time for one transaction.
+            urls: `ws://` or `wss://` nodes of one chain, in order of preference.
+            connect: a connection factory, for tests.
+            read_s_max: the timeout of one query.
+            write_s_max: the timeout of one transaction.
 
         Raises:
-            BadRequest: one of the URLs is none.
+            BadRequest: a URL is invalid.
         """
         self._urls = check_node_urls(tuple(urls))
         check = ChainCheck()
@@ -104,11 +104,11 @@ class TfchainRegistry(Registry):
         return await self._compared(_readable(await self._read(lambda node: read_twin_of(node, account))))
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
-        """Make the record of the signer's account say this. An equal record is left alone, since writing costs a fee.
+        """Create or update the signer's twin. An identical record is not rewritten, since writing costs a fee.
 
         Raises:
-            ChainUnavailable: no node answers, or the result of a transaction is not known.
-            RegistryRefused: the chain does not do it; the text says what would help. See `errors`.
+            ChainUnavailable: no node responds, or the transaction's outcome is unknown.
+            RegistryRefused: the chain rejected the transaction; see `errors`.
         """
         async with self._putting:
             now = await self.get_by_account(signer.account)
@@ -119,16 +119,16 @@ class TfchainRegistry(Registry):
     async def create(
         self, signer: Signer, relays: frozenset[str], public_key: bytes | None, terms: Terms | None = None
     ) -> Twin:
-        """Make a twin for the signer's account.
+        """Create a twin for the signer's account.
 
         Args:
-            signer: key of the account.
-            relays: names as `records.chain_relays` gives them.
-            public_key: 33 bytes, or `None` to receive plain payloads.
+            signer: the account's key.
+            relays: names from `records.chain_relays`.
+            public_key: the 33-byte encryption key, or `None` to receive plaintext payloads.
             terms: accepted in the same transaction, if the account has not accepted any.
 
         Raises:
-            TwinExists: there is one.
+            TwinExists: the account already has a twin.
             ChainUnavailable, RegistryRefused: as for `put`.
         """
         async with self._putting:
@@ -138,10 +138,10 @@ class TfchainRegistry(Registry):
             return await self._write(signer, True, relays, public_key, terms and terms.check())
 
     async def update(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
-        """Like `put`, but never makes a twin.
+        """Update the relays and public key of the signer's existing twin.
 
         Raises:
-            NoTwinToUpdate: there is none.
+            NoTwinToUpdate: the account has no twin.
             ChainUnavailable, RegistryRefused: as for `put`.
         """
         if await self.get_by_account(signer.account) is None:
@@ -149,10 +149,10 @@ class TfchainRegistry(Registry):
         return await self.put(signer, relays, public_key)
 
     async def pages(self) -> AsyncIterator[Page]:
-        """All twins, in the order of their ids, as they are in one block. Records that cannot be read are left out.
+        """Yield all twins in pages, ordered by id, as of one block. Unreadable records are skipped.
 
         Raises:
-            ChainUnavailable: no node answers.
+            ChainUnavailable: no node responds.
         """
         at, total = await self._read(_best_and_last)
         for first in range(1, total + 1, READ_KEYS_MAX):
@@ -161,12 +161,12 @@ class TfchainRegistry(Registry):
             yield Page([record for record in records.values() if isinstance(record, Twin)], ids[-1], total)
 
     async def watch(self) -> AsyncIterator[Twin]:
-        """Nothing: changes are noticed when records expire, as in the Rust gateway. Never ends by itself."""
+        """Wait forever and yield nothing. As in the Rust gateway, changes are noticed when cached records expire."""
         await asyncio.Event().wait()
         yield Twin(0, b"", frozenset(), None)  # never reached: makes this a generator
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
-        """Under the names of the nodes: one that could name its chain itself could begin anew."""
+        """Enable key pinning under the nodes' host names, so that a node cannot reset pins by renaming its chain."""
         self._known = known.under(names or [f"tfchain:{urlsplit(url).netloc.lower()}" for url in self._urls])
 
     async def close(self) -> None:

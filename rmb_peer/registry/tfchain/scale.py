@@ -1,25 +1,25 @@
-"""SCALE, as far as twins need it: values out of bytes, never beyond their end. Pure; raises `BadScale` on all noise.
+"""A bounds-checked SCALE decoder for the types that twins use. No I/O; malformed input raises `BadScale`.
 
-Only lengths that the chain can store are accepted, so that a few bytes cannot announce a gigabyte.
+Only lengths that the chain can store are accepted, so that a few bytes cannot declare a gigabyte.
 """
 
 
 class BadScale(ValueError):
-    """The bytes are no such value; the text says where."""
+    """The bytes are not a valid SCALE encoding of the expected value."""
 
 
 class Reader:
-    """Takes values off the front of some bytes."""
+    """A cursor that decodes SCALE values from a byte string."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
         self._at = 0
 
     def take(self, count: int) -> bytes:
-        """The next `count` bytes.
+        """Read the next `count` bytes.
 
         Raises:
-            BadScale: there are fewer.
+            BadScale: fewer bytes remain.
         """
         end = self._at + count
         if end > len(self._data):
@@ -28,18 +28,18 @@ class Reader:
         return piece
 
     def u32(self) -> int:
-        """Four bytes, little endian.
+        """Read a little-endian u32.
 
         Raises:
-            BadScale: there are fewer.
+            BadScale: fewer than four bytes remain.
         """
         return int.from_bytes(self.take(4), "little")
 
     def compact(self, most: int) -> int:
-        """A compact number: one, two, four or more bytes, told by the lowest two bits of the first.
+        """Read a SCALE compact integer, whose two lowest bits select its length.
 
         Raises:
-            BadScale: it is greater than `most`, or cut off.
+            BadScale: it is greater than `most`, or truncated.
         """
         first = self.take(1)[0]
         mode = first & 3
@@ -53,18 +53,18 @@ class Reader:
         return number
 
     def text(self, most: int) -> bytes:
-        """A byte string of at most `most` bytes.
+        """Read a length-prefixed byte string of at most `most` bytes.
 
         Raises:
-            BadScale: it is longer, or cut off.
+            BadScale: it is longer, or truncated.
         """
         return self.take(self.compact(most))
 
     def optional_text(self, most: int) -> bytes | None:
-        """A byte string that may be absent.
+        """Read an `Option` of a byte string of at most `most` bytes.
 
         Raises:
-            BadScale: neither absent nor a string.
+            BadScale: the tag or the string is invalid.
         """
         flag = self.take(1)[0]
         if flag > 1:
@@ -72,10 +72,10 @@ class Reader:
         return self.text(most) if flag else None
 
     def end(self) -> None:
-        """Make sure that nothing is left.
+        """Check that all input has been consumed.
 
         Raises:
-            BadScale: something is.
+            BadScale: bytes remain.
         """
         if self._at != len(self._data):
             raise BadScale(f"{len(self._data) - self._at} bytes are left over")

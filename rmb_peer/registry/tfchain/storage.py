@@ -1,7 +1,7 @@
-"""Storage keys of the chain: which entry of its state holds what (spec tfchain 2, "Keys"). Pure.
+"""Construction of the chain's storage keys (spec tfchain 2, "Keys"). No I/O.
 
-A key begins with the hashes of two names, which are constants. Building keys here takes microseconds; the library asks
-the node for head, header and runtime version for each (spec tfchain 8).
+A key starts with the constant hashes of the pallet and item names. Building one here takes microseconds, whereas the
+library queries the node for head, header and runtime version each time (spec tfchain 8).
 """
 
 import hashlib
@@ -14,29 +14,29 @@ _TERMS = _TFGRID + bytes.fromhex("e334c6916111ab31334321a2719c4da5")
 _ACCOUNT = _SYSTEM + bytes.fromhex("b99d880ec681799c0cf30e8886371da9")
 
 LAST_TWIN_ID_KEY = _TFGRID + bytes.fromhex("f0a47c737494e2f765486518570dbe24")
-"""`TwinID`: the last id that was handed out."""
+"""The storage key of `TwinID`, the last allocated twin id."""
 
 EVENTS_KEY = _SYSTEM + bytes.fromhex("80d41e5e16056765bc8461851072c9d7")
-"""`System.Events`: all events of a block."""
+"""The storage key of `System.Events`, all events of a block."""
 
 
 def twin_key(twin_id: int) -> bytes:
-    """`Twins(id)`: the record of a twin."""
+    """Return the storage key of `Twins(id)`, a twin's record."""
     return _blake2_128_concat(_TWINS, twin_id.to_bytes(4, "little"))
 
 
 def twin_id_key(account: bytes) -> bytes:
-    """`TwinIdByAccountID(account)`."""
+    """Return the storage key of `TwinIdByAccountID(account)`, the account's twin id."""
     return _blake2_128_concat(_TWIN_ID_BY_ACCOUNT, account)
 
 
 def terms_key(account: bytes) -> bytes:
-    """`UsersTermsAndConditions(account)`: there when the account has accepted terms."""
+    """Return the storage key of `UsersTermsAndConditions(account)`, which exists once the account accepts terms."""
     return _blake2_128_concat(_TERMS, account)
 
 
 def account_key(account: bytes) -> bytes:
-    """`System.Account(account)`: nonce and balance."""
+    """Return the storage key of `System.Account(account)`, the account's nonce and balance."""
     return _blake2_128_concat(_ACCOUNT, account)
 
 

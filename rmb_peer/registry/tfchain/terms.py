@@ -1,6 +1,6 @@
-"""The network's terms and conditions, as an account accepts them: a link and a hash. Pure.
+"""The link and hash with which an account accepts the network's terms and conditions. No I/O.
 
-The chain does not check them (spec tfchain 6), so only the user knows what was read and accepted.
+The chain does not verify them (spec tfchain 6), so only the user knows which document was accepted.
 """
 
 import re
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from rmb_peer.protocol.errors import BadRequest
 
 LINK_CHARS_MAX, DIGEST_CHARS_MAX = 2048, 50
-"""Longer ones cannot be decoded by the chain (spec tfchain 2, 3)."""
+"""Maximum lengths of the link and the hash of the terms that the chain can decode (spec tfchain 2, 3)."""
 
 _LINK = re.compile(r"[A-Za-z0-9\-._~:/?#\[\]@!$&'()*+,;=]+")
 _DIGEST = re.compile(r"[A-Za-z0-9\-_]+")
@@ -17,21 +17,21 @@ _DIGEST = re.compile(r"[A-Za-z0-9\-_]+")
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """A document that was accepted.
+    """A reference to the terms and conditions that an account accepts.
 
     Attributes:
-        link: where it is.
-        digest: a hash of it, as the user computed it.
+        link: the document's URL.
+        digest: its hash, as computed by the user.
     """
 
     link: str
     digest: str
 
     def check(self) -> "Terms":
-        """Return this value if the chain can store it.
+        """Validate that the chain can store the link and the hash, and return `self`.
 
         Raises:
-            BadRequest: says what is wrong.
+            BadRequest: one of them is too long or has invalid characters.
         """
         if not _LINK.fullmatch(self.link) or len(self.link) > LINK_CHARS_MAX:
             raise BadRequest(f"the link to the terms must be a URL of at most {LINK_CHARS_MAX} characters, without %")

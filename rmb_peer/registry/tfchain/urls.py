@@ -1,18 +1,18 @@
-"""Checks URLs of nodes, and shortens them for messages. Pure."""
+"""Validation of chain node URLs, and their redaction for messages. No I/O."""
 
 from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
 
 NODES_MAX = 16
-"""Nodes of one list: if none answers, trying 16 takes minutes."""
+"""Maximum number of node URLs. If none responds, trying 16 already takes minutes."""
 
 
 def check_node_urls(urls: tuple[str, ...]) -> tuple[str, ...]:
-    """Return these URLs, without repeats, if each can be one of a node.
+    """Validate node URLs and return them without duplicates.
 
     Raises:
-        BadRequest: one cannot, or there are none or too many.
+        BadRequest: a URL is invalid, or there are none or too many.
     """
     if not 1 <= len(urls) <= NODES_MAX:
         raise BadRequest(f"--substrate: give 1 to {NODES_MAX} URLs")
@@ -32,6 +32,6 @@ def check_node_urls(urls: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def shown_url(url: str) -> str:
-    """Scheme, host and port; path and query may hold a key for a hosted node."""
+    """Return a node URL without its path and query, which may contain an API key."""
     parts = urlsplit(url)
     return f"{parts.scheme}://{parts.netloc}"

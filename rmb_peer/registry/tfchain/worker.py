@@ -1,7 +1,7 @@
-"""One thread that owns one connection to a node at a time, and works through a queue.
+"""A worker thread that owns one node connection at a time and runs jobs from a queue.
 
-It goes on to the next URL when a node fails. Its owner watches its `deadline`: a thread cannot be stopped from
-outside, only abandoned (`give_up`).
+It fails over to the next URL when a node fails. Its owner monitors `deadline`, because a thread cannot be killed, only
+abandoned (`give_up`).
 """
 
 import contextlib
@@ -25,19 +25,19 @@ Check = Callable[[Node], None]
 
 
 class GivenUp(Exception):
-    """The thread of a job was abandoned; another may do the job."""
+    """A job's worker thread was abandoned; another worker may retry the job."""
 
 
 @dataclass(slots=True, eq=False)
 class NodeJob:
-    """A function that runs with a connected node.
+    """A function to run on the worker thread with a connected node, and its result.
 
     Attributes:
-        work: what to do.
-        limit_s: longest time for it; `None` for none.
-        repeat: whether it may be begun again on another node.
-        outcome: what it returned or raised; `GivenUp` when the thread was given up.
-        begun: whether it was begun.
+        work: the function.
+        limit_s: its timeout; `None` for no timeout.
+        repeat: whether it may be restarted on another node.
+        outcome: its result or exception; `GivenUp` if the thread was abandoned.
+        begun: whether it has started.
     """
 
     work: Callable[[Node], Any]
@@ -48,10 +48,10 @@ class NodeJob:
 
 
 class Nodes:
-    """The list of nodes, and which of them is in use. Shared by a worker and its successors.
+    """A thread-safe round-robin list of node URLs, shared by a worker and its successors.
 
     Attributes:
-        urls: all, preferred first.
+        urls: all URLs, in order of preference.
     """
 
     def __init__(self, urls: Sequence[str]) -> None:
@@ -61,21 +61,21 @@ class Nodes:
 
     @property
     def current(self) -> str:
-        """The node to use."""
+        """The URL of the node to use now."""
         return self.urls[self._position]
 
     def leave(self, url: str) -> None:
-        """Go on to the next, unless that has happened."""
+        """Advance to the next URL, if `url` is still the current one."""
         with self._lock:
             if self.current == url:
                 self._position = (self._position + 1) % len(self.urls)
 
 
 class Worker:
-    """The thread.
+    """A thread that runs queued jobs on a chain node, with failover.
 
     Attributes:
-        deadline: when what it is doing must have ended; infinite while it is idle or its work has no limit.
+        deadline: when the current step must finish; infinite while idle or if the job has no timeout.
     """
 
     def __init__(
@@ -116,11 +116,11 @@ class Worker:
         self._queue.put(job)
 
     def doing(self, job: NodeJob) -> bool:
-        """Whether the thread is at this job right now."""
+        """Return whether the thread is running this job now."""
         return self._doing is job
 
     def give_up(self) -> None:
-        """End the thread as soon as it can be; what it has not finished fails with `GivenUp`. Never waits."""
+        """Abandon the thread and abort its connection; unfinished jobs fail with `GivenUp`. Never blocks."""
         with self._lock:
             self._given_up = True
             jobs, self._unfinished = list(self._unfinished), {}
@@ -130,11 +130,11 @@ class Worker:
             node.abort()
         for job in jobs:
             if not job.outcome.cancelled():
-                with contextlib.suppress(InvalidStateError):  # the thread was quicker
+                with contextlib.suppress(InvalidStateError):  # the job has just finished
                     job.outcome.set_exception(GivenUp())
 
     def join(self, seconds: float) -> None:
-        """Wait for the thread to end; for those who closed it and can wait."""
+        """Wait up to `seconds` for the thread to exit, after `give_up`."""
         self._thread.join(seconds)
 
     def _run(self) -> None:

@@ -1,6 +1,6 @@
-"""Transactions: compose, sign, send, wait until they are final, read how they ended (spec tfchain 3, 6).
+"""Transactions: compose, sign, submit, wait for finality, and read the outcome (spec tfchain 3, 6).
 
-A job for `connection` that must not be repeated. Transactions are mortal: they cannot take effect after 64 blocks.
+This is a `connection` job that must not be retried. Transactions are mortal: they expire after 64 blocks.
 """
 
 from dataclasses import dataclass
@@ -29,26 +29,26 @@ if TYPE_CHECKING:
     from substrateinterface import SubstrateInterface
 
 ERA_BLOCKS = 64
-"""Blocks for which a transaction is valid: six minutes, as in other clients of Substrate."""
+"""Number of blocks for which a transaction is valid: six minutes, as in other Substrate clients."""
 
 WRITE_S_MAX = 120.0
-"""Longest time of one transaction. A block takes 6 s, finality some more blocks, and the pool may be full."""
+"""Timeout of one transaction. A block takes 6 s, finality a few more blocks, and the pool may be full."""
 
 RESULT_S_MAX = 15.0
-"""Longest time to read the result, when waiting for finality has used up the time."""
+"""Extra time for reading a transaction's result after the wait for finality has timed out."""
 
 _CRYPTO_TYPES: dict[KeyType, int] = {"ed25519": 0, "sr25519": 1}  # MultiSignature (spec tfchain 1)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What an account wants the chain to say.
+    """A request to create or update a twin on the chain.
 
     Attributes:
-        create: make a twin; otherwise change the one that is there.
-        relay: text of the relay field, see `records.relay_text`.
-        public_key: its pk field.
-        terms: to be accepted first.
+        create: create a twin; if false, update the existing one.
+        relay: the relay field, see `records.relay_text`.
+        public_key: the `pk` field.
+        terms: the terms to accept first.
     """
 
     create: bool
@@ -59,11 +59,11 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """How a change ended.
+    """The result of a successful twin transaction.
 
     Attributes:
-        twin: the record as it stands now.
-        final: whether its block is final.
+        twin: the new record.
+        final: whether its block is finalised.
     """
 
     twin: Twin
@@ -71,7 +71,7 @@ class Written:
 
 
 class _Keypair:
-    """Our signer, in the shape that the library asks for; it never sees the secret."""
+    """An adapter from `Signer` to the library's keypair interface that does not expose the secret."""
 
     def __init__(self, signer: Signer) -> None:
         self._signer = signer
@@ -80,19 +80,19 @@ class _Keypair:
         self.crypto_type = _CRYPTO_TYPES[signer.key_type]
 
     def sign(self, payload: Any) -> bytes:
-        """The 64 bytes of a signature over a `ScaleBytes`."""
+        """Sign a `ScaleBytes` payload and return the 64-byte signature."""
         return self._signer.sign(bytes(payload.data))[1:]
 
 
 def write(node: Node, signer: Signer, change: Change) -> Written:
-    """Make one change, and wait until it is in a block that stays.
+    """Submit a transaction that creates or updates a twin, and wait until its block is finalised.
 
     Raises:
         NoAccount, NotEnoughBalance, TermsNotAccepted, TwinExists, NoTwinToUpdate, TwinOfAnotherAccount,
-            RelayTextRefused, TransactionRefused: the chain does not do it; says what would help.
-        OutcomeUnknown: it was sent, and then the node was lost.
-        ChainUnavailable: another transaction of this account is under way.
-        NodeFailed: the node was lost before it was sent.
+            RelayTextRefused, TransactionRefused: the chain rejected the transaction.
+        OutcomeUnknown: the node failed after the transaction was sent.
+        ChainUnavailable: another transaction of this account is pending.
+        NodeFailed: the node failed before the transaction was sent.
     """
     free_units = _free_units(node, signer.account)
     try:
@@ -128,7 +128,7 @@ def _free_units(node: Node, account: bytes) -> int:
 
 
 def _signed(node: Node, signer: Signer, change: Change) -> str:
-    """The whole transaction in hex."""
+    """Compose and sign the transaction for `change`, and return it in hex."""
     interface = node.interface()
     terms_known = read_values(node, [terms_key(signer.account)])[0] is not None
     calls = []
@@ -136,7 +136,7 @@ def _signed(node: Node, signer: Signer, change: Change) -> str:
         link, digest = change.terms.link.encode(), change.terms.digest.encode()
         calls.append(_compose(interface, PALLET, "user_accept_tc", document_link=link, document_hash=digest))
     function = "create_twin" if change.create else "update_twin"
-    relay = None if change.relay is None else change.relay.encode()  # as bytes: a text `0x…` would be read as hex
+    relay = None if change.relay is None else change.relay.encode()  # bytes, since a string `0x…` is read as hex
     calls.append(_compose(interface, PALLET, function, relay=relay, pk=change.public_key))
     call = calls[0] if len(calls) == 1 else _compose(interface, "Utility", "batch_all", calls=calls)
     extrinsic = interface.create_signed_extrinsic(call=call, keypair=_Keypair(signer), era={"period": ERA_BLOCKS})
@@ -148,7 +148,7 @@ def _compose(interface: "SubstrateInterface", pallet: str, function: str, **argu
 
 
 def _send(node: Node, data: str, free_units: int) -> tuple[str, bool]:
-    """Send it and wait. Returns the hash of its block, and whether that is final."""
+    """Submit a transaction and wait; return the hash of its block, and whether that block is finalised."""
     in_block: list[str] = []
 
     def on_status(status: Any, _subscription: str) -> tuple[str, str] | None:
@@ -184,7 +184,7 @@ def _send(node: Node, data: str, free_units: int) -> tuple[str, bool]:
 
 
 def _error_in_block(node: Node, block_hash: str, data: str) -> str | None:
-    """The name of the error with which the transaction ended; `None` when it succeeded."""
+    """Return the name of the error with which a transaction failed in a block, or `None` if it succeeded."""
     answer = node.request("chain_getBlock", block_hash)
     with library_failures():
         index = answer["block"]["extrinsics"].index(data)
