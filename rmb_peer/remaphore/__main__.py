@@ -1,4 +1,4 @@
-"""`python -m rmb_peer.remaphore` is the command `remaphore`."""
+"""The entry point for `python -m rmb_peer.remaphore`, which runs the `remaphore` command."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""`remaphore check`: what the configuration says, whether it works, and how far the clocks are apart."""
+"""The `remaphore check` command: reports the configuration, connectivity, permissions and clock skew."""
 
 import asyncio
 import secrets
@@ -20,28 +20,28 @@ from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.timeouts import UNREACHABLE_S
 
 ANSWER_S = 1.5
-"""How long peers are waited for. Estimate."""
+"""How long `check` waits for the peers' clock replies (an estimate)."""
 CLOCK_DOUBT = 0.5
-"""From this part of `allow_skew` on, the offset of a clock is worth a warning."""
+"""Fraction of `allow_skew` above which a peer's clock offset causes a warning."""
 _UUID_BYTES = 12
 
 
 class Report:
-    """Lines on standard output: `ok`, `warn` or `FAIL`, and a sentence."""
+    """The output of `remaphore check`: lines on stdout that start with `ok`, `warn` or `FAIL`."""
 
     def __init__(self) -> None:
         self.failed = False
 
     def ok(self, text: str) -> None:
-        """Something works."""
+        """Print an `ok` line for a passed check."""
         self._line("ok  ", text)
 
     def warn(self, text: str) -> None:
-        """Something is probably not meant."""
+        """Print a `warn` line for a probable mistake."""
         self._line("warn", text)
 
     def fail(self, text: str) -> None:
-        """Something does not work."""
+        """Print a `FAIL` line and mark the report as failed."""
         self.failed = True
         self._line("FAIL", text)
 
@@ -50,18 +50,18 @@ class Report:
 
 
 async def check(path: str, settings: Settings, doubts: Iterable[str], pattern: bytes, timeout_ns: int) -> int:
-    """Print what was found.
+    """Run the checks of `remaphore check` and print the results.
 
     Args:
-        path: of the configuration.
-        settings: what is in it.
-        doubts: what parsing it found strange.
-        pattern: ask these peers for their time by an ordinary `ping`, which may run their commands; empty asks only
-            receivers of this program, in a way that runs nothing.
-        timeout_ns: `-t`.
+        path: the configuration file.
+        settings: its parsed content.
+        doubts: the warnings from parsing it.
+        pattern: query these peers' clocks with an ordinary `ping`, which may run their commands. If empty, only
+            receivers of this implementation are queried, and they run no command.
+        timeout_ns: the value of `-t`.
 
     Returns:
-        0 if everything works, else 3.
+        0 if all checks pass, else 3.
     """
     report = Report()
     _describe(report, path, settings, doubts)
@@ -103,7 +103,7 @@ def _describe(report: Report, path: str, settings: Settings, doubts: Iterable[st
 
 async def _permissions(report: Report, connection: Connection, settings: Settings) -> None:
     messages = subjects.subject(settings.subject, "")
-    answers = f"{settings.subject}.{secrets.token_hex(32)}"  # has the form of a subject for answers; nobody listens
+    answers = f"{settings.subject}.{secrets.token_hex(32)}"  # shaped like a reply subject; unused
     for what, subject, call in (
         ("receive messages", messages, connection.subscribe(messages, lambda _: None)),
         ("receive answers", answers, connection.subscribe(answers, lambda _: None)),

@@ -1,4 +1,4 @@
-"""The command `remaphore` (spec remaphore 10, 15). Imports as late as it can, because shells call this in loops."""
+"""The `remaphore` command (spec remaphore 10, 15). Imports are lazy, because shells run it in loops."""
 
 import os
 import sys
@@ -28,7 +28,7 @@ To run a script that has one of these names when a message arrives: remaphore --
 
 
 class _Exit(Exception):
-    """Ends the program with a code; everything has been said."""
+    """An exception that exits the program with `code`, after any message has been printed."""
 
     def __init__(self, code: int) -> None:
         super().__init__(code)
@@ -36,13 +36,13 @@ class _Exit(Exception):
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command.
+    """Run the `remaphore` command and return its exit code.
 
     Args:
-        argv: arguments without the program name; those of the process by default.
+        argv: the arguments without the program name; by default those of the process.
 
     Returns:
-        0 to 3 as in section 15; `lock` also returns what its command returned.
+        0 to 3 as in spec remaphore 15; `lock` may also return its command's exit code.
     """
     if argv is None:
         leave_process_1()
@@ -81,7 +81,7 @@ def _stderr(text: str) -> None:
 
 
 def _person() -> bool:
-    """Whether somebody reads standard error."""
+    """Return whether stderr is a terminal."""
     return sys.stderr is not None and sys.stderr.isatty()
 
 
@@ -91,10 +91,10 @@ def _usage_error(notes: Notes, text: str) -> NoReturn:
 
 
 def _settings(path: str, notes: Notes, tell_doubts: bool) -> tuple[Settings, list[str]]:
-    """Read the configuration.
+    """Read the configuration and print its warnings; return the settings and the content warnings. Exit if invalid.
 
-    Doubts about its content are told by commands that run for long or on a terminal; a sender in a shell loop would
-    only repeat them. That private keys are readable for everybody is always told.
+    Content warnings are printed only on request or if stderr is a terminal, so that a sender in a shell loop does not
+    repeat them. Warnings about the file's permissions are always printed.
     """
     try:
         settings, doubts, exposure = config_file.read(path)
@@ -108,12 +108,12 @@ def _settings(path: str, notes: Notes, tell_doubts: bool) -> tuple[Settings, lis
 
 
 def _run(notes: Notes, settings: Settings, start: Callable[[list[str]], Coroutine[Any, Any, int]]) -> int:
-    """Run the part that needs NATS.
+    """Load the NATS library, run a coroutine in an event loop, and return the exit code.
 
     Args:
-        notes: for errors.
-        settings: for the servers.
-        start: gets their addresses; called after the library is loaded.
+        notes: prints errors.
+        settings: provides the servers.
+        start: creates the coroutine from the server URLs, after the library is loaded.
     """
     import asyncio
 
@@ -206,7 +206,7 @@ def _receive(chosen: options.Main, settings: Settings, notes: Notes) -> int:
     return _run(notes, settings, start)
 
 
-# --- the commands that it does not have -------------------------------------------------------------------------------
+# --- subcommands that the Go program lacks ----------------------------------------------------------------------------
 
 
 def _wait(argv: Sequence[str], notes: Notes) -> int:

@@ -1,4 +1,4 @@
-"""Reads the configuration file (spec remaphore 9) and looks at who else may read it."""
+"""Loading of the configuration file (spec remaphore 9), and a check of its permissions."""
 
 import os
 import stat
@@ -16,16 +16,13 @@ DEFAULT_PATH = "/etc/remaphore/remaphore.conf"
 
 
 def read(path: str) -> tuple[Settings, list[str], list[str]]:
-    """Read a configuration.
-
-    Args:
-        path: of the file.
+    """Read and parse the configuration file at `path`.
 
     Returns:
-        the settings; doubts about its content; warnings about who may read the private keys in it.
+        the settings, warnings about the content, and warnings about the file's permissions.
 
     Raises:
-        BadConfig: it cannot be opened, or section 9 refuses it.
+        BadConfig: the file cannot be read, or is invalid by spec remaphore 9.
     """
     lines = to_text(read_file(path, CONFIG_BYTES_MAX)).split("\n")
     settings, doubts = parse(to_bytes("\n".join(_without_quotes(lines))))
@@ -35,7 +32,7 @@ def read(path: str) -> tuple[Settings, list[str], list[str]]:
 
 
 def _without_quotes(lines: list[str]) -> Iterator[str]:
-    """Settings without the quotes that people put around values; sections as they are."""
+    """Yield the lines with quotes removed from the values of general settings. Lines in sections are unchanged."""
     sections = False
     for line in lines:
         sections = sections or line.lstrip().startswith("[")
@@ -44,10 +41,10 @@ def _without_quotes(lines: list[str]) -> Iterator[str]:
 
 
 def read_file(path: str, bytes_max: int) -> bytes:
-    """The content of a text file, in UTF-8; one byte more than the limit is enough to notice that it is too large.
+    """Return a text file's content as UTF-8. Reads at most `bytes_max` + 1 bytes, so the caller can detect excess.
 
     Raises:
-        BadConfig: it cannot be read, with Go's words, or is broken UTF-16.
+        BadConfig: the file cannot be read (with Go's wording), or is invalid UTF-16.
     """
     try:
         with Path(path).open("rb") as file:
@@ -61,7 +58,7 @@ def read_file(path: str, bytes_max: int) -> bytes:
 
 
 def exposure(path: str) -> list[str]:
-    """Warnings about the mode of a file that holds secrets: group may read, others may not."""
+    """Return a warning if a file with secrets is world-readable, or writable by its group or others."""
     try:
         mode = os.stat(path).st_mode  # noqa: PTH116 - a plain string is what the user gave
     except OSError:

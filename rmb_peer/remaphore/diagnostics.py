@@ -1,4 +1,4 @@
-"""What is told on standard error, in the forms of the Go program (spec remaphore 15, 16)."""
+"""Messages on stderr, in the formats of the Go program (spec remaphore 15, 16)."""
 
 import sys
 import time
@@ -7,21 +7,21 @@ from rmb_peer.remaphore.core.text import to_bytes, without_controls
 
 
 class Notes:
-    """Lines on standard error; control characters of others never reach the terminal."""
+    """A writer of diagnostic lines to stderr that escapes control characters."""
 
     def __init__(self, program: str) -> None:
         self._program = program
 
     def log(self, text: str | bytes) -> None:
-        """A line with the local time in front."""
+        """Write a log line, prefixed with the local time."""
         self._write(time.strftime("%Y/%m/%d %H:%M:%S "), text)
 
     def error(self, text: str | bytes) -> None:
-        """Why the program ends."""
+        """Write a fatal error as `<program>: ERROR: <text>`."""
         self._write(f"{self._program}: ERROR: ", text)
 
     def say(self, text: str | bytes) -> None:
-        """A line about the command line, or for somebody who waits."""
+        """Write a usage or progress message as `<program>: <text>`."""
         self._write(f"{self._program}: ", text)
 
     def _write(self, front: str, text: str | bytes) -> None:
@@ -33,4 +33,4 @@ class Notes:
             sys.stderr.buffer.write(line)
             sys.stderr.buffer.flush()
         except OSError:
-            return  # nobody listens to standard error; that must not change what the program does
+            return  # a broken stderr must not change the program's behaviour

@@ -1,8 +1,7 @@
-"""Messages that are kept for receivers who come late (`--durable`), in a JetStream key-value bucket.
+"""Durable messages (`--durable`): stored in a JetStream key-value bucket for receivers that start later.
 
-What is kept are the signed bytes themselves, so the store need not be trusted with anything but time: a message counts
-as fresh if its own time fits the moment at which the server stored it, and as kept if that is not longer ago than the
-retention.
+The signed bytes are stored unchanged, so the server is trusted only for time. A message is valid if its timestamp
+matches the time at which the server stored it, and it is still within the retention period.
 """
 
 import asyncio
@@ -23,11 +22,11 @@ from rmb_peer.remaphore.core.wire import Message
 from rmb_peer.remaphore.links import Connection, LinkError
 
 DEFAULT_RETENTION_NS = 24 * 3600 * NS_PER_S
-"""Estimate: a night and a day."""
+"""Default retention of durable messages: 24 hours (an estimate)."""
 FOR_EVER_NS = 2**62
-"""A bucket without a limit, made by somebody else."""
+"""The retention assumed for a bucket that was created elsewhere without an age limit."""
 BUCKET_BYTES_MAX = 256 * 1024 * 1024
-"""Estimate: a full bucket refuses new messages, so that nobody takes a lost one for a kept one."""
+"""Size limit of the bucket (an estimate). A full bucket rejects new messages rather than dropping old ones."""
 JETSTREAM_S = 5.0
 
 _PURPOSE = "kept"
@@ -35,12 +34,12 @@ T = TypeVar("T")
 
 
 async def ask(connection: Connection, call: Awaitable[T]) -> T:
-    """Await a call of JetStream.
+    """Await a JetStream call, converting its errors and aborting it if the connection is lost.
 
     Raises:
-        LinkError: JetStream is missing, refuses, or does not answer.
-        Lost: the connection has ended.
-        nats.js.errors.KeyWrongLastSequenceError, KeyNotFoundError, BucketNotFoundError: for the caller to understand.
+        LinkError: JetStream is unavailable, rejects the call, or does not respond.
+        Lost: the connection was lost.
+        nats.js.errors.KeyWrongLastSequenceError, KeyNotFoundError, BucketNotFoundError: passed through unchanged.
     """
     try:
         return await connection.or_lost(call)
@@ -62,12 +61,12 @@ async def ask(connection: Connection, call: Awaitable[T]) -> T:
 
 @dataclass(frozen=True, slots=True)
 class Bucket:
-    """A bucket as it is on the server.
+    """An open JetStream key-value bucket with its current configuration.
 
     Attributes:
-        store: reads and writes it.
-        config: its limits.
-        why_not_changed: what the server said when it refused other limits.
+        store: the key-value client.
+        config: the configuration of its stream.
+        why_not_changed: the server's error, if it rejected an update of the configuration.
     """
 
     store: KeyValue
@@ -76,23 +75,23 @@ class Bucket:
 
     @property
     def name(self) -> str:
-        """Its name without the prefix of its stream."""
+        """The bucket's name, without the `KV_` prefix of its stream."""
         return (self.config.name or "").removeprefix("KV_")
 
 
 async def open_bucket(
     connection: Connection, config: KeyValueConfig, *, age_s_min: float = 0, needs_message_ttl: bool = False
 ) -> Bucket:
-    """Open a bucket, or make it.
+    """Open or create a key-value bucket, and raise its limits if necessary and permitted.
 
     Args:
-        connection: to a server with JetStream.
-        config: what it is made with.
-        age_s_min: how long it must keep messages; one that has a shorter limit is changed if the server lets us.
-        needs_message_ttl: single messages must be able to expire; a bucket from before NATS 2.11 is changed, too.
+        connection: a connection to a server with JetStream.
+        config: the configuration for a new bucket.
+        age_s_min: the minimum retention; a shorter one is increased.
+        needs_message_ttl: enable per-message TTLs, also on a bucket from before NATS 2.11.
 
     Raises:
-        LinkError, Lost: as `ask`.
+        LinkError, Lost: see `ask`.
     """
     store = await _open_or_make(connection, config)
     has = (await ask(connection, store.status())).stream_info.config
@@ -109,15 +108,15 @@ async def open_bucket(
 async def _change(connection: Connection, wanted: StreamConfig) -> StreamConfig:
     changing = asyncio.ensure_future(connection.client.jetstream(timeout=JETSTREAM_S).update_stream(wanted))
     try:
-        await connection.flush()  # tells of a missing right at once; the request would only run out of time
+        await connection.flush()  # reports a missing permission at once; the request would only time out
         return (await ask(connection, changing)).config
     finally:
         changing.cancel()
-        changing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # nobody asks any more
+        changing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # discard the result
 
 
 def knows_message_ttl(connection: Connection) -> bool:
-    """Whether the server lets single messages expire, as NATS does from 2.11 on."""
+    """Return whether the server supports per-message TTLs (NATS 2.11 or newer)."""
     with suppress(ValueError):
         version = connection.client.connected_server_version
         return (version.major, version.minor) >= (2, 11)
@@ -133,7 +132,7 @@ async def _open_or_make(connection: Connection, config: KeyValueConfig) -> KeyVa
     try:
         return await ask(connection, stream.create_key_value(config))
     except LinkError:
-        try:  # perhaps somebody else has just made it, with other limits
+        try:  # another process may have just created it, with other limits
             return await ask(connection, stream.key_value(config.bucket))
         except nats.js.errors.BucketNotFoundError:
             pass
@@ -141,10 +140,10 @@ async def _open_or_make(connection: Connection, config: KeyValueConfig) -> KeyVa
 
 
 class DurableMessages:
-    """The bucket of one root subject, seen through one connection."""
+    """The store of durable messages for one root subject, bound to one connection."""
 
     def __init__(self, connection: Connection, bucket: Bucket, wanted_ns: int) -> None:
-        """Use `open`."""
+        """Wrap an open bucket; called by `open`."""
         self._connection = connection
         self._bucket = bucket.store
         self._has = bucket
@@ -153,24 +152,24 @@ class DurableMessages:
 
     @property
     def retention_ns(self) -> int:
-        """How far a receiver looks back."""
+        """The maximum age of the messages that a receiver reads: the requested retention, capped by the bucket's."""
         return min(self._wanted_ns or self._kept_ns, self._kept_ns)
 
     @classmethod
     async def open(
         cls, connection: Connection, settings: Settings, retention_ns: int, *, sends: bool = False
     ) -> "DurableMessages":
-        """Open the bucket, or make it.
+        """Open or create the bucket of durable messages.
 
         Args:
-            connection: to a server with JetStream.
-            settings: for the root subject.
-            retention_ns: how long a message shall be kept; how far a receiver looks back. 0 for the default, or for
-                what the bucket has.
-            sends: a message will be kept, so the bucket has to keep it for that long.
+            connection: a connection to a server with JetStream.
+            settings: provides the root subject.
+            retention_ns: how long a sent message is stored, or how far a receiver looks back. 0 means the default for
+                senders, and the bucket's retention for receivers.
+            sends: the caller will store a message, so the bucket's retention must be long enough.
 
         Raises:
-            LinkError, Lost: as `ask`.
+            LinkError, Lost: see `ask`.
         """
         wanted_ns = retention_ns or DEFAULT_RETENTION_NS
         config = KeyValueConfig(
@@ -183,18 +182,18 @@ class DurableMessages:
         return cls(connection, await open_bucket(connection, config, age_s_min=age_s_min), retention_ns)
 
     async def keep(self, on_subject: str, message: Message, encoded: bytes) -> int:
-        """Store a message; a server before NATS 2.11 may keep it longer than the retention.
+        """Store a durable message. A server older than NATS 2.11 may keep it longer than the retention.
 
-        When this returns the server has written it to its file, so it survives the end of the server. It survives a
-        power failure when that file has been synced: after two minutes at most, unless `sync_interval` says otherwise.
+        On return the server has written it to a file, so it survives a server restart. It survives a power failure once
+        that file is synced: within two minutes, unless `sync_interval` is changed.
 
         Returns:
-            how long it is kept, in nanoseconds: less than the default if none was asked for and the bucket is made for
-            less, and cannot be changed.
+            its retention in nanoseconds. That is below the default if none was requested and the bucket has a shorter
+            limit that cannot be changed.
 
         Raises:
-            LinkError: also when it cannot be kept for as long as was asked for.
-            Lost: as `ask`.
+            LinkError: see `ask`; also if the bucket cannot provide the requested retention.
+            Lost: see `ask`.
         """
         wanted_ns = self._wanted_ns or DEFAULT_RETENTION_NS
         if self._wanted_ns > self._kept_ns:
@@ -205,17 +204,17 @@ class DurableMessages:
             )
         lasts_ns = min(wanted_ns, self._kept_ns)
         ttl_s = -(-lasts_ns // NS_PER_S) if self._has.config.allow_msg_ttl else None
-        # An attempt whose confirmation was lost has stored it already: the key holds the hash of the message.
+        # The key contains the message's hash, so a conflict means that an unconfirmed attempt already stored it.
         with suppress(nats.js.errors.KeyWrongLastSequenceError):
             key = subjects.kept_key(on_subject, message, encoded)
             await ask(self._connection, self._bucket.create(key, encoded, msg_ttl=ttl_s))
         return lasts_ns
 
     async def claim(self, scope: bytes, encoded: bytes) -> bool:
-        """Mark a message as taken by one receiver; whether nobody had done so before.
+        """Atomically claim a message for the receiver `scope`; return false if that receiver claimed it before.
 
         Raises:
-            LinkError, Lost: as `ask`.
+            LinkError, Lost: see `ask`.
         """
         try:
             await ask(self._connection, self._bucket.create(subjects.claim_key(scope, encoded), b""))
@@ -226,16 +225,16 @@ class DurableMessages:
     async def follow(
         self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None], caught_up: asyncio.Event
     ) -> None:
-        """Hand over what is kept and what will be, until cancelled or the connection ends.
+        """Pass stored and future durable messages to `handle`, until cancelled or disconnected.
 
         Args:
-            on_subject: what the receiver listens to.
+            on_subject: the receiver's subject.
             uuid: the rendezvous value, or empty for all.
-            handle: gets the bytes and when the server stored them (Unix nanoseconds); must not raise.
-            caught_up: set when everything that was kept before has been handed over.
+            handle: receives the bytes and the time the server stored them (Unix nanoseconds); must not raise.
+            caught_up: set once all previously stored messages have been delivered.
 
         Raises:
-            LinkError, Lost: as `ask`.
+            LinkError, Lost: see `ask`.
         """
         watcher = await ask(self._connection, self._bucket.watch(subjects.kept_filter(on_subject, uuid)))
         while True:

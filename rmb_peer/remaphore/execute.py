@@ -1,4 +1,4 @@
-"""Runs a receiver's command and collects its output (spec remaphore 12)."""
+"""Execution of a receiver's command, with its output captured (spec remaphore 12)."""
 
 import asyncio
 import os
@@ -19,13 +19,13 @@ NOT_RUN = -1
 
 @dataclass(frozen=True, slots=True)
 class ProgramResult:
-    """How a command ended.
+    """The exit code and output of a receiver's command.
 
     Attributes:
         exit_code: 0 to 255, or -1.
-        output: standard output and error, in order of writing, up to the limit.
-        left_out: bytes beyond the limit.
-        failure: why it failed, in Go's words; empty for exit code 0.
+        output: stdout and stderr, interleaved, up to the limit.
+        left_out: the number of bytes beyond the limit.
+        failure: the error in Go's wording; empty for exit code 0.
     """
 
     exit_code: int
@@ -37,18 +37,18 @@ class ProgramResult:
 async def run(
     argv: Sequence[bytes], environment: Mapping[bytes, bytes], keep_bytes: int, stop: asyncio.Event
 ) -> ProgramResult:
-    """Run a command in a session of its own, with nothing on its standard input.
+    """Run a command in a new session with empty stdin, and capture its output.
 
-    The output is complete when nobody holds it any more, which may be later than the end of the command.
+    The output ends when every process has closed it, which may be after the command exits.
 
     Args:
-        argv: command and arguments. Without a slash it is searched in our PATH, because the child has none.
-        environment: all that the command sees.
-        keep_bytes: how much output is kept.
-        stop: when set, the command and everything it started is killed.
+        argv: the command and its arguments. A name without a slash is looked up in this process's PATH.
+        environment: the command's complete environment.
+        keep_bytes: the maximum output to keep.
+        stop: when set, the command and its descendants are killed.
 
     Returns:
-        the outcome; a command that cannot be started is one, too.
+        the result, also if the command could not be started.
     """
     executable = argv[0] if b"/" in argv[0] else os.fsencode(shutil.which(os.fsdecode(argv[0])) or b"")
     name = os.fsdecode(argv[0])

@@ -1,4 +1,4 @@
-"""Judges messages the moment they arrive, so that a long-running command does not let the others grow too old."""
+"""Verification of messages on arrival, so that they do not expire while a long command is running."""
 
 import time
 from collections.abc import Callable
@@ -13,25 +13,25 @@ from rmb_peer.remaphore.diagnostics import Notes
 from rmb_peer.remaphore.replay_cache import EarlierRuns, file_of_user
 
 CLOCK_DESTINATION = b"**.remaphore-clock"
-"""Addresses nobody, by section 8. Receivers of this program answer such a request with their time, and that is all."""
+"""The destination of clock requests. It matches no node (section 8); this implementation replies with its time."""
 
 Accept = Callable[[Message, bytes], None]
 
 
 class Intake:
-    """From received bytes to messages that passed everything: signature, clock, filter, memory."""
+    """The pipeline that checks each received message's signature, timestamp, filter match and replay status."""
 
     def __init__(
         self, settings: Settings, passing: Filter, notes: Notes, accept: Accept, asked_for_time: Accept | None = None
     ) -> None:
-        """Nothing happens before `arrived` or `kept` is called.
+        """Create the pipeline; `arrived` and `kept` feed it.
 
         Args:
-            settings: who the peers are.
-            passing: which messages are wanted.
-            notes: where refusals are told.
-            accept: gets each wanted message once.
-            asked_for_time: gets requests of `remaphore check`; they are ignored without it.
+            settings: provides the known peers.
+            passing: the receiver's filter.
+            notes: logs rejections.
+            accept: called once with each accepted message.
+            asked_for_time: called with clock requests from `remaphore check`; if `None`, they are ignored.
         """
         self._settings = settings
         self._passing = passing
@@ -43,11 +43,11 @@ class Intake:
         self._subscribed_ns: int | None = None
 
     def subscribing(self) -> None:
-        """From now on messages may come. What another run has handled before now can come as a replay only."""
+        """Record the time of the first subscription. Messages that other runs handled before it are replays."""
         self._subscribed_ns = self._subscribed_ns or time.time_ns()
 
     def arrived(self, encoded: bytes) -> None:
-        """A message from the subject."""
+        """Verify a live message from the subscription and pass it on, or log why it is rejected."""
         now_ns = time.time_ns()
         try:
             message = open_message(self._settings, encoded, now_ns)
@@ -58,12 +58,12 @@ class Intake:
             self._notes.log(f"Message error: {error}")
 
     def kept(self, encoded: bytes, stored_ns: int, retention_ns: int) -> None:
-        """A message from the store; what the subject has brought already is not news.
+        """Verify a durable message from the bucket and pass it on, silently skipping duplicates.
 
         Args:
-            encoded: the bytes.
-            stored_ns: when the server stored them; the message must have been fresh then.
-            retention_ns: how long ago that may be.
+            encoded: the wire bytes.
+            stored_ns: when the server stored them; the timestamp is checked against this.
+            retention_ns: the maximum age of the message.
         """
         now_ns = time.time_ns()
         try:
@@ -97,9 +97,9 @@ class Intake:
             self._accept(message, encoded)
 
     def _first_run(self, key: bytes, until_ns: int, now_ns: int) -> bool:
-        """Whether no earlier run has handled a message; remembers it for later ones."""
+        """Return whether no earlier run has handled this message, and if so record it in the replay cache."""
         began_ns = self._subscribed_ns or now_ns
         if now_ns <= began_ns + 2 * self._settings.allow_skew_ns and self._earlier.handled(key, began_ns, now_ns):
-            return False  # what was handled before we began is too old after that time
+            return False  # after twice the skew, such messages are too old anyway
         self._earlier.note(key, until_ns, now_ns)
         return True

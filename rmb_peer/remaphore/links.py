@@ -1,7 +1,7 @@
-"""Connections to NATS (spec remaphore 17), through nats-py. The only module that imports it at its top.
+"""Connections to NATS (spec remaphore 17), through nats-py.
 
-One `Connection` is one connection to one server and ends for good when that is lost; the `Dialer` makes the next. The
-library's own reconnecting is not used, because it hides refused logins and lost commands.
+A `Connection` is one connection to one server and is never reopened; the `Dialer` creates the next. The library's
+automatic reconnection is disabled, because it hides rejected logins and lost commands.
 """
 
 import asyncio
@@ -25,17 +25,17 @@ from rmb_peer.transport.tcp import answering_address
 T = TypeVar("T")
 
 CONNECT_S = 5.0
-"""Longest wait for each step of connecting to one server (section 17)."""
+"""Timeout for each step of connecting to one server (section 17)."""
 FLUSH_S = 10.0
-"""Longest wait for the server to confirm (section 17)."""
+"""Timeout for the server to confirm a flush (section 17)."""
 CLOSE_S = 2.0
 RETRY_S = 0.2
 RETRY_JITTER_S = 0.1
-"""Pause between rounds over the servers (section 17)."""
+"""Delay, and its maximum jitter, between rounds of connection attempts (section 17)."""
 PING_S = 3
 PINGS_OUT_MAX = 3
 REFUSALS_MAX = 2
-"""A server that has refused the login so often is not asked again, as in the Go library."""
+"""Number of rejected logins after which a server is no longer tried, as in the Go library."""
 
 _LOGIN_WORDS = ("authorization violation", "authentication", "authorization failed")
 _DIAL_ERRORS = (OSError, nats.errors.Error, TimeoutError, ValueError, EOFError)
@@ -44,25 +44,25 @@ _DIAL_ERRORS = (OSError, nats.errors.Error, TimeoutError, ValueError, EOFError)
 def _dial_errors(url: str) -> tuple[type[Exception], ...]:
     if not url.startswith(("ws://", "wss://")):
         return _DIAL_ERRORS
-    import aiohttp  # the library has imported it, too: WebSockets go through it
+    import aiohttp  # already loaded: nats-py uses it for WebSockets
 
     return (*_DIAL_ERRORS, aiohttp.ClientError)
 
 
 class LinkError(Exception):
-    """What ends the program with exit code 3; the text says why."""
+    """A fatal NATS error, which exits the program with code 3."""
 
 
 class Denied(LinkError):
-    """The server does not let us publish or subscribe there."""
+    """The NATS server denied permission to publish or subscribe to a subject."""
 
 
 class Lost(Exception):
-    """The connection has ended."""
+    """The NATS connection was lost; the caller may reconnect."""
 
 
 class _Client(TlsEnforcingClient):
-    """The library's client, which also sends the login of the URL."""
+    """A nats-py client that also sends the user and password, or token, from the server URL."""
 
     def _connect_command(self) -> bytes:
         command = super()._connect_command()
@@ -80,7 +80,7 @@ class _Client(TlsEnforcingClient):
 
 
 class Connection:
-    """A connection that works until `lost` is done."""
+    """One connection to a NATS server, without reconnection. The future `lost` completes when it closes."""
 
     def __init__(self, url: str) -> None:
         self.url = redacted(url)
@@ -91,11 +91,11 @@ class Connection:
         self._last_error = ""
 
     async def open(self, url: str, login: "_Login") -> None:
-        """Connect and log in.
+        """Connect to the server at `url` and authenticate.
 
         Raises:
-            LinkError: the credentials cannot be used.
-            OSError, nats.errors.Error, TimeoutError, ValueError, EOFError: it did not work this time.
+            LinkError: the credentials are unusable.
+            OSError, nats.errors.Error, TimeoutError, ValueError, EOFError: this attempt failed.
         """
         url, host = await _at_one_address(url)
         connecting = self.client.connect(
@@ -115,7 +115,7 @@ class Connection:
 
     async def _on_error(self, error: Exception) -> None:
         if not self._up:
-            raise error  # the library would try the same server for ever
+            raise error  # or the library would retry the same server forever
         text = str(error)
         if "permissions violation" in text.lower():
             self._denied.append(text)
@@ -130,20 +130,20 @@ class Connection:
 
     @property
     def why_lost(self) -> str:
-        """The last thing the library said."""
+        """The last error that the library reported, or "connection closed"."""
         return self._last_error or "connection closed"
 
     @property
     def max_payload(self) -> int:
-        """The largest message that this server takes, in bytes."""
+        """The maximum message size that the server accepts, in bytes."""
         return self.client.max_payload
 
     async def publish(self, subject: str, payload: bytes) -> None:
-        """Hand a message to the library; `flush` says whether it went out.
+        """Queue a message for publishing; call `flush` to confirm that the server received it.
 
         Raises:
-            LinkError: too large for the server.
-            Lost: the connection has ended.
+            LinkError: the payload is too large for the server.
+            Lost: the connection was lost.
         """
         try:
             await _apart(self.client.publish(subject, payload))
@@ -153,11 +153,11 @@ class Connection:
             raise Lost(self.why_lost) from None
 
     async def subscribe(self, subject: str, handle: Callable[[bytes], None]) -> None:
-        """Call `handle` with every payload on a subject; it must not raise.
+        """Subscribe to a subject and call `handle` with each payload. `handle` must not raise.
 
         Raises:
-            LinkError: the subject is no subject.
-            Lost: the connection has ended.
+            LinkError: the subject is invalid.
+            Lost: the connection was lost.
         """
 
         async def on_message(message: Msg) -> None:
@@ -171,25 +171,25 @@ class Connection:
             raise Lost(self.why_lost) from None
 
     async def flush(self, timeout_s: float = FLUSH_S) -> None:
-        """Wait until the server has processed everything so far.
+        """Wait until the server has processed all commands sent so far.
 
         Raises:
-            Denied: it refused something.
-            LinkError: it did not answer in time.
-            Lost: the connection has ended.
+            Denied: the server reported a permissions violation.
+            LinkError: it did not respond in time.
+            Lost: the connection was lost.
         """
-        # The library writes a ping at once and commands a moment later, so only the second pong tells about them.
+        # The library writes a ping at once but buffers commands, so only the second pong confirms them.
         for _ in range(2):
             await self.or_lost(self.client.rtt(timeout=timeout_s))  # type: ignore[arg-type]
         if self._denied:
             raise Denied(self._denied.pop(0))
 
     async def or_lost(self, call: Awaitable[T]) -> T:
-        """Await a call of the library, but not longer than the connection lives.
+        """Await a nats-py call, and abort it if the connection is lost.
 
         Raises:
-            LinkError: it took too long.
-            Lost: the connection has ended.
+            LinkError: the call timed out.
+            Lost: the connection was lost.
         """
         task = asyncio.ensure_future(call)
         try:
@@ -207,19 +207,22 @@ class Connection:
         finally:
             if not task.done():
                 task.cancel()
-                task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # as in _apart
+                task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # discard the result
 
     async def close(self) -> None:
-        """Close; what was published before is written first. Closing twice is harmless."""
+        """Write pending messages and close the connection. Idempotent."""
         try:
             async with asyncio.timeout(CLOSE_S):
                 await _apart(self.client.close())
         except (OSError, TimeoutError, nats.errors.Error):
-            return  # it is gone, which is what was wanted
+            return  # the connection is gone either way
 
 
 async def _at_one_address(url: str) -> tuple[str, str | None]:
-    """The URL with an address that answers in place of a name that has several, and the name; for plain TCP and TLS."""
+    """Resolve a host with several addresses to one that responds; return the new URL and the host name for TLS.
+
+    Returns `(url, None)` if the host is not replaced, as for WebSocket URLs.
+    """
     parts = urlsplit(url)
     if parts.scheme in ("ws", "wss") or parts.hostname is None or parts.port is None:
         return url, None
@@ -233,7 +236,7 @@ async def _at_one_address(url: str) -> tuple[str, str | None]:
 
 
 async def _apart(call: Coroutine[Any, Any, T]) -> T:
-    """Await a call of the library in a task of its own: it swallows cancellations, which must still reach us."""
+    """Await a nats-py call in its own task, because the library swallows cancellations that must reach the caller."""
     task = asyncio.ensure_future(call)
     try:
         await asyncio.wait({task})
@@ -241,16 +244,16 @@ async def _apart(call: Coroutine[Any, Any, T]) -> T:
     finally:
         if not task.done():
             task.cancel()
-            task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # nobody asks any more
+            task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # discard the result
 
 
 class _Login:
-    """Reads the credentials file when a server asks, and not before."""
+    """Authentication callbacks for nats-py that read the credentials file only when a server requires it."""
 
     def __init__(self, path: str, optional: bool) -> None:
         self._path = path
         self.usable = True
-        if optional:  # the URL holds a login: then the file need not exist
+        if optional:  # the URL contains a login, so the file need not exist
             try:
                 self._read()
             except LinkError:
@@ -281,7 +284,7 @@ class _Login:
 
 
 class Dialer:
-    """Makes connections to any of the servers."""
+    """A factory that opens a `Connection` to any of the configured NATS servers."""
 
     def __init__(self, urls: Sequence[str], credentials_path: str) -> None:
         self._urls = list(urls)
@@ -290,10 +293,10 @@ class Dialer:
         self.last_failure = ""
 
     async def dial(self) -> Connection:
-        """Try the servers in random order until one answers; without end, so put a time limit around it.
+        """Try the servers in random order until one connects. Retries forever, so the caller must set a timeout.
 
         Raises:
-            LinkError: all servers refuse the login, or the credentials cannot be used.
+            LinkError: all servers reject the login, or the credentials are unusable.
         """
         while True:
             urls = [url for url in self._urls if self._refusals[url] < REFUSALS_MAX]

@@ -1,4 +1,4 @@
-"""Keeps a receiver connected and subscribed, over lost connections, with or without kept messages."""
+"""The reconnect loop that keeps a receiver subscribed, optionally also to durable messages."""
 
 import asyncio
 from typing import Any
@@ -12,7 +12,7 @@ from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
 
 
 class Listener:
-    """A subscription that comes back, and the connection that is up at the moment."""
+    """A subscription that reconnects automatically, and gives access to its current connection."""
 
     def __init__(
         self,
@@ -24,16 +24,16 @@ class Listener:
         notes: Notes,
         retention_ns: int | None,
     ) -> None:
-        """Nothing happens before `run`.
+        """Create the listener; `run` connects it.
 
         Args:
-            settings: for the store.
-            dialer: makes connections.
-            subject: what is listened to.
-            passing: only its uuid is used, to look for kept messages.
-            intake: gets what arrives.
-            notes: where losses are told.
-            retention_ns: `None` without `--durable`; 0 for what the store has.
+            settings: provides the root subject of the durable bucket.
+            dialer: opens connections.
+            subject: the subject to subscribe to.
+            passing: the receiver's filter; only its uuid is used, to select durable messages.
+            intake: receives the messages.
+            notes: logs lost connections.
+            retention_ns: `None` without `--durable`; 0 for the bucket's retention.
         """
         self._settings = settings
         self._dialer = dialer
@@ -48,10 +48,10 @@ class Listener:
         self.kept: DurableMessages | None = None
 
     async def run(self) -> None:
-        """Stay subscribed; run this as a task and cancel it at the end.
+        """Connect, subscribe, and reconnect after each lost connection, until cancelled.
 
         Raises:
-            LinkError: this cannot work: login or permission refused, no JetStream, no such subject.
+            LinkError: a fatal error: login or permission denied, no JetStream, or an invalid subject.
         """
         while True:
             connection = await self._dialer.dial()
@@ -110,26 +110,23 @@ class Listener:
 
     @property
     def max_payload(self) -> int | None:
-        """The largest message that the server takes; `None` while not connected."""
+        """The maximum message size that the server accepts; `None` while disconnected."""
         return None if self._connection is None else self._connection.max_payload
 
     async def connection(self) -> Connection:
-        """The connection that is up, as soon as there is one."""
+        """Return the current connection, waiting for a reconnect if necessary."""
         while self._connection is None:
             await self._up.wait()
         return self._connection
 
 
 async def until_ready(listener: Listener, running: asyncio.Future[None], deadline_s: float | None) -> bool:
-    """Wait until a listener is subscribed.
+    """Wait until a listener is subscribed, and return whether that happened before the deadline.
 
     Args:
-        listener: whose `run` is under way.
-        running: that task.
-        deadline_s: loop time; `None` waits for ever.
-
-    Returns:
-        whether it was in time.
+        listener: the listener.
+        running: the task that runs `listener.run`.
+        deadline_s: the deadline in event loop time; `None` waits forever.
 
     Raises:
         LinkError: `run` failed.

@@ -1,6 +1,6 @@
-"""Imports the NATS library without what is not needed: it is most of the run time of a short command.
+"""A fast import of nats-py, whose import dominates the run time of a short command.
 
-nats-py imports aiohttp for WebSocket servers if it finds it, which doubles the time.
+nats-py imports aiohttp for WebSocket servers if it is installed, which doubles the time.
 """
 
 import sys
@@ -8,11 +8,7 @@ from collections.abc import Sequence
 
 
 def load_nats(urls: Sequence[str]) -> None:
-    """Import nats-py; call it before the first import of `links`.
-
-    Args:
-        urls: the servers. aiohttp is imported only if one of them is a WebSocket.
-    """
+    """Import nats-py, without aiohttp unless one of `urls` is a WebSocket URL. Call this before importing `links`."""
     if "nats.aio.transport" in sys.modules or any(url.startswith(("ws://", "wss://")) for url in urls):
         return
     hidden = "aiohttp" not in sys.modules

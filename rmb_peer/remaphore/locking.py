@@ -1,8 +1,8 @@
-"""`remaphore lock`: one holder at a time, over all machines, by a key with a life time in a JetStream bucket.
+"""`remaphore lock`: a distributed lock, implemented as a key with a TTL in a JetStream bucket.
 
-The server lets the key of a dead holder expire; we renew it while the command runs. When a renewal is not confirmed in
-time, the command is stopped before the key can expire (core/lease.py). The revision under which the key was created is
-the fencing token: every later holder has a larger one.
+The holder renews the key while its command runs; the server expires the key of a dead holder. If a renewal is not
+confirmed in time, the command is stopped before the key can expire (core/lease.py). The revision at which the key was
+created is the fencing token: every later holder has a larger one.
 """
 
 import asyncio
@@ -34,15 +34,15 @@ from rmb_peer.remaphore.timeouts import Patience
 from rmb_peer.runtime.program import end_with_parent, kill_group
 
 BUCKET_BYTES_MAX = 64 * 1024 * 1024
-"""Estimate: some 200,000 locks."""
+"""Size limit of the locks bucket: an estimated 200,000 locks."""
 HOLDER_BYTES_MAX = 4096
-"""What of a holder's description is looked at."""
+"""Maximum number of bytes parsed from a lock's holder description."""
 ASK_AGAIN_S = 1.0
-"""How often a lock that is taken is asked for: a release is seen at once, an expiry only by asking."""
+"""Interval for retrying a held lock. A release is seen at once, but an expiry only by polling."""
 RELEASE_S = 2.0
-"""Longest wait for a release to be confirmed; afterwards the key expires by itself."""
+"""Timeout for releasing a lock; after that, the key is left to expire."""
 _PURPOSE = "locks"
-_WRONG_LAST_SEQUENCE = (10071, 10164)  # error codes of the server for an update that comes too late
+_WRONG_LAST_SEQUENCE = (10071, 10164)  # the server's error codes for a failed compare-and-set
 _FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 EXIT_NOT_ACQUIRED = 1
@@ -51,12 +51,12 @@ EXIT_NOT_FOUND = 127
 
 
 class Taken(Exception):
-    """The key belongs to somebody else."""
+    """A renewal failed because this process no longer holds the lock."""
 
 
 @dataclass(frozen=True, slots=True)
 class Locking:
-    """What is locked, and what runs meanwhile."""
+    """The options of `remaphore lock`: the lock's name, lease and wait timeout, and the command to run."""
 
     settings: Settings
     name: str
@@ -66,7 +66,7 @@ class Locking:
 
 
 class Lock:
-    """One attempt to hold one lock, over lost connections."""
+    """A client that acquires, renews and releases one distributed lock, reconnecting as needed."""
 
     def __init__(self, what: Locking, dialer: Dialer, notes: Notes) -> None:
         self._what = what
@@ -79,7 +79,7 @@ class Lock:
         self._told = False
         self.revision = 0
 
-    # --- the store ---------------------------------------------------------------------------------------------------
+    # --- the bucket --------------------------------------------------------------------------------------------------
 
     async def _open(self) -> tuple[Connection, KeyValue]:
         if self._connection is not None and not self._connection.lost.done() and self._bucket is not None:
@@ -110,7 +110,10 @@ class Lock:
         return json.dumps(holder | {"pid": os.getpid(), "lease_s": self._what.lease_s}).encode()
 
     async def _holder(self, connection: Connection, bucket: KeyValue) -> tuple[bool, int, str]:
-        """Whether the key is ours, its revision, and who holds it; an absent key is nobody's."""
+        """Return whether this process holds the lock, the key's revision, and a description of the holder.
+
+        A missing key gives `(False, 0, "")`.
+        """
         try:
             entry = await ask(connection, bucket.get(self._key))
         except nats.js.errors.KeyNotFoundError:
@@ -122,13 +125,13 @@ class Lock:
         except (ValueError, KeyError, TypeError):
             return False, 0, "somebody whose entry cannot be read"
 
-    # --- getting it --------------------------------------------------------------------------------------------------
+    # --- acquiring ---------------------------------------------------------------------------------------------------
 
     async def acquire(self) -> Lease:
-        """Wait until the lock is ours; put a time limit around it.
+        """Wait until the lock is acquired, and return its lease. The caller must set a timeout.
 
         Raises:
-            LinkError: it cannot work.
+            LinkError: a fatal NATS or JetStream error.
         """
         while True:
             try:
@@ -162,10 +165,10 @@ class Lock:
             )
             return True
         except nats.js.errors.KeyNotFoundError:
-            return False  # it expired while the library looked at it: ask again
+            return False  # the key expired during the call: retry
         except nats.js.errors.KeyWrongLastSequenceError:
             ours, revision, holder = await self._holder(connection, bucket)
-        if ours:  # an earlier attempt had arrived, but its confirmation had not: begin with a lease of known age
+        if ours:  # an unconfirmed earlier attempt succeeded: renew, so that the lease's age is known
             self.revision = revision
             with suppress(Taken):
                 self.revision = await self._renew_once(connection, bucket)
@@ -175,16 +178,16 @@ class Lock:
             self._notes.say(f"lock {self._what.name} is held by {holder}")
         return False
 
-    # --- keeping it --------------------------------------------------------------------------------------------------
+    # --- renewing and releasing --------------------------------------------------------------------------------------
 
     async def renew(self) -> float:
-        """Renew until it is confirmed; put a time limit around it.
+        """Renew the lease, retrying until the server confirms it. The caller must set a timeout.
 
         Returns:
-            when the confirmed attempt was sent, in the time of the event loop.
+            the event loop time at which the confirmed attempt was sent.
 
         Raises:
-            Taken: the key is not ours any more.
+            Taken: this process no longer holds the lock.
         """
         loop = asyncio.get_running_loop()
         while True:
@@ -211,7 +214,7 @@ class Lock:
                     raise LinkError(f"JetStream: {error.description or error}") from None
             except nats.errors.Error as error:
                 raise LinkError(f"JetStream: {error}") from None
-            # An attempt whose confirmation was lost may have moved the key on: then it still carries our mark.
+            # An unconfirmed attempt may have advanced the revision; then the key still has this holder's token.
             ours, revision, _ = await self._holder(connection, bucket)
             if not ours:
                 break
@@ -220,9 +223,9 @@ class Lock:
         raise Taken
 
     async def release(self) -> None:
-        """Give the lock back, so that the next one need not wait for it to expire."""
+        """Release the lock, so that the next holder need not wait for it to expire. Failures are only logged."""
         if not self.revision:
-            return  # it is not ours any more
+            return  # not held
         try:
             async with asyncio.timeout(RELEASE_S):
                 connection, bucket = await self._open()
@@ -232,14 +235,14 @@ class Lock:
 
 
 async def lock(what: Locking, dialer: Dialer, notes: Notes) -> int:
-    """Get the lock, run the command, give the lock back.
+    """Acquire the lock, run the command, and release the lock.
 
     Returns:
-        the exit code of the command, 128 and the number of a signal that ended it, 127 if there is no such command;
-        1 if the lock was not free in time.
+        the command's exit code, 128 plus the signal number if a signal ended it, 127 if the command is not found, or 1
+        if the lock was not acquired in time.
 
     Raises:
-        LinkError: NATS failed, or the lease was lost; then the command has been stopped.
+        LinkError: NATS failed, or the lease was lost and the command has been stopped.
     """
     program = shutil.which(what.command[0])
     if program is None:
@@ -279,7 +282,7 @@ async def _run(what: Locking, program: str, held: Lock, lease: Lease, notes: Not
             executable=program,
             env=os.environ | variables,
             start_new_session=True,
-            preexec_fn=functools.partial(end_with_parent, signal.SIGKILL),  # without us nobody renews
+            preexec_fn=functools.partial(end_with_parent, signal.SIGKILL),  # only this process renews
         )
         forwarding.to(process.pid)
         return await _until_ended(what, held, lease, process)
@@ -292,20 +295,20 @@ async def _run(what: Locking, program: str, held: Lock, lease: Lease, notes: Not
 
 
 class _Forwarding:
-    """Hands signals on to the command, also those that came before it had started."""
+    """A forwarder of signals to the command's process group. It buffers signals until the command has started."""
 
     def __init__(self) -> None:
         self._pid: int | None = None
         self._early: list[int] = []
 
     def to(self, pid: int) -> None:
-        """From now on to this session."""
+        """Set the target process group, and deliver the buffered signals to it."""
         self._pid = pid
         for number in self._early:
             kill_group(pid, number)
 
     def signal(self, number: int) -> None:
-        """A signal has come."""
+        """Forward a signal to the command, or buffer it if the command has not started."""
         if self._pid is None:
             self._early.append(number)
         else:
@@ -321,14 +324,14 @@ async def _until_ended(what: Locking, held: Lock, lease: Lease, process: asyncio
             kill_group(process.pid)
         await asyncio.wait({ended})
     if why:
-        held.revision = 0  # nothing to give back
+        held.revision = 0  # nothing to release
         raise LinkError(f"lock {what.name} is lost: {why}; the command was stopped")
     code = ended.result()
     return code if code >= 0 else 128 - code
 
 
 async def _hold(held: Lock, lease: Lease, process: asyncio.subprocess.Process, ended: asyncio.Future[int]) -> str:
-    """Renew until the command has ended, which is `""`, or the lease is lost, and why."""
+    """Renew the lease until the command exits, and return `""`. If the lease is lost, kill it and return the reason."""
     loop = asyncio.get_running_loop()
     while True:
         await asyncio.wait({ended}, timeout=max(0.0, lease.renew_s - loop.time()))
@@ -345,12 +348,12 @@ async def _hold(held: Lock, lease: Lease, process: asyncio.subprocess.Process, e
                 lease = lease.renewed(renewing.result())
                 continue
         except Taken:
-            kill_group(process.pid)  # somebody else may hold it already
+            kill_group(process.pid)  # another process may already hold the lock
             return "the key was taken or removed"
         finally:
             renewing.cancel()
             await asyncio.wait({renewing})
         kill_group(process.pid, signal.SIGTERM)
         await asyncio.wait({ended}, timeout=max(0.0, lease.kill_s - loop.time()))
-        kill_group(process.pid)  # also what outlived the command itself
+        kill_group(process.pid)  # also kills descendants that outlived the command
         return "no renewal was confirmed in time"

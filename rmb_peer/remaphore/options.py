@@ -1,4 +1,4 @@
-"""The flags of all commands (spec remaphore 10), and what they mean together. Knows no network."""
+"""The flags of all remaphore commands (spec remaphore 10), and their validation. No I/O."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -76,12 +76,12 @@ CHECK: Sequence[Flag] = (
 
 
 class BadOptions(ValueError):
-    """Flags that do not go together; exit code 2."""
+    """The flags are invalid or conflict with each other; the program exits with code 2."""
 
 
 @dataclass(frozen=True, slots=True)
 class Main:
-    """The command without a subcommand."""
+    """The validated options of `remaphore` without a subcommand: send, request or receive."""
 
     flags: Parsed
     signer: bytes
@@ -89,16 +89,16 @@ class Main:
 
     @property
     def sends(self) -> bool:
-        """Whether it is `-s` or `-r`."""
+        """Whether the command sends a message (`-s` or `-r`) rather than receiving."""
         return self.flags.on("s") or self.flags.on("r")
 
     @property
     def retention_ns(self) -> int | None:
-        """`None` without `--durable`; 0 for the default."""
+        """The value of `--retention`: `None` without `--durable`, 0 for the default."""
         return self.flags.number("retention") if self.flags.on("durable") else None
 
     def draft(self, random_uuid: bytes) -> MessageDraft:
-        """What `-s` and `-r` send."""
+        """Return the message that `-s` or `-r` sends, with `random_uuid` unless `-u` is given."""
         flags = self.flags
         name = to_bytes(flags.text("u"))
         return MessageDraft(
@@ -111,15 +111,15 @@ class Main:
         )
 
     def filter(self, settings: Settings) -> Filter:
-        """What a receiver takes."""
+        """Return the receiver's message filter, built from `-u`, `-v`, `-p`, `-D` and `-d`."""
         return _filter(self.flags, settings, self.verbs, self.signer)
 
 
 def main_options(flags: Parsed) -> Main:
-    """The meaning of the flags, checked in the order of section 10.
+    """Validate the main command's flags, in the order of section 10, and return its options.
 
     Raises:
-        BadOptions: they do not go together.
+        BadOptions: the flags are invalid or conflict.
     """
     if flags.on("r") and flags.on("s"):
         raise BadOptions("-r and -s are mutually exclusive")
@@ -139,7 +139,7 @@ def main_options(flags: Parsed) -> Main:
 
 
 def check_destination_flags(flags: Parsed) -> None:
-    """`-d` and `-D` exclude each other.
+    """Check that `-d` and `-D` are not both given.
 
     Raises:
         BadOptions: both are given.
@@ -149,22 +149,22 @@ def check_destination_flags(flags: Parsed) -> None:
 
 
 def check_retention(flags: Parsed) -> None:
-    """A retention is nothing or at least a second.
+    """Check that `--retention`, if given, is at least one second.
 
     Raises:
-        BadOptions: it is not.
+        BadOptions: it is shorter.
     """
     if "retention" in flags.given and flags.number("retention") < durations.NS_PER_S:
         raise BadOptions("--retention must be at least 1s")
 
 
 def verb_list(text: str) -> tuple[bytes, ...]:
-    """The entries of `-v`; case is kept."""
+    """Split the value of `-v` into verbs, preserving case."""
     return tuple(map(to_bytes, split_list(text)))
 
 
 def wait_filter(flags: Parsed, settings: Settings) -> Filter:
-    """What `remaphore wait` counts."""
+    """Return the filter for the messages that `remaphore wait` counts."""
     return _filter(flags, settings, verb_list(flags.text("v")), b"")
 
 

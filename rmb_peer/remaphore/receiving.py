@@ -1,4 +1,4 @@
-"""Waits for messages, runs the command for each, answers (spec remaphore 11, 12)."""
+"""Receive mode: waits for messages, runs the command for each, and replies (spec remaphore 11, 12)."""
 
 import asyncio
 import hashlib
@@ -21,26 +21,26 @@ from rmb_peer.remaphore.timeouts import Patience
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""Messages that wait while a command runs; estimates. The Go library also holds 64 MiB."""
+"""Limits on the messages queued while a command runs (estimates). The Go library also buffers 64 MiB."""
 
 PAYLOAD_BYTES_MAX = 1024 * 1024
-"""NATS's own default for the largest message, used while no server has told its own."""
+"""The default maximum payload of NATS, assumed while no server has reported its own."""
 
 REPLY_ENVELOPE_BYTES_MAX = 192
-"""Sender, signature, time, uuid, verb, flag and commas of an answer are at most 185 bytes (section 2)."""
+"""Bytes reserved for a reply's header fields, which need at most 185 (section 2)."""
 
 CLOCK_ANSWER = b"0,clock"
 
 
 @dataclass(frozen=True, slots=True)
 class Receiving:
-    """What a receiver was told to do.
+    """The options of receive mode.
 
     Attributes:
-        subject: what it listens to, wildcards included.
-        once: `-o`, or implied by `-u`.
-        command: arguments of the command line; empty for none.
-        retention_ns: `None` without `--durable`; 0 for what the store has.
+        subject: the subject to subscribe to, which may have wildcards.
+        once: exit after one message; set by `-o` or `-u`.
+        command: the command to run for each message; empty for none.
+        retention_ns: `None` without `--durable`; 0 for the bucket's retention.
     """
 
     settings: Settings
@@ -53,7 +53,7 @@ class Receiving:
 
 
 class Receiver:
-    """Takes messages off the queue, one after the other."""
+    """A worker that handles accepted messages one at a time: it runs the command and sends the reply."""
 
     def __init__(self, what: Receiving, dialer: Dialer, notes: Notes) -> None:
         self._what = what
@@ -81,7 +81,7 @@ class Receiver:
             task.add_done_callback(self._answering.discard)
 
     async def work(self) -> None:
-        """Handle messages until told to stop, or until one was handled if that is enough."""
+        """Handle queued messages until `stop` is set, or after the first one if `once` is set."""
         while not self.stop.is_set():
             taken = await self._next()
             if taken is None:
@@ -106,13 +106,13 @@ class Receiver:
         return taken
 
     async def _ours(self, encoded: bytes) -> bool:
-        """Whether a receiver that goes on for ever has not handled this kept message in an earlier run."""
+        """Return whether to handle a message. A long-running durable receiver claims it first, to skip duplicates."""
         if self._what.retention_ns is None or self._what.once:
-            return True  # a rendezvous value is a latch: every receiver that asks finds it
+            return True  # a rendezvous value is a latch: every receiver sees it
         while True:
             connection = await self.listener.connection()
             kept = self.listener.kept
-            assert kept is not None  # the listener opens the store before it is up
+            assert kept is not None  # the listener opens the bucket before it is ready
             try:
                 return await kept.claim(self._scope(), encoded)
             except Lost:
@@ -149,7 +149,7 @@ class Receiver:
         return (self.listener.max_payload or PAYLOAD_BYTES_MAX) - REPLY_ENVELOPE_BYTES_MAX
 
     async def _reply(self, encoded: bytes, payload: bytes) -> None:
-        """Publish an answer; a lost connection is waited for as long as sending waits."""
+        """Sign and publish the reply to a request, retrying across reconnects for `FLUSH_S`. Failures are logged."""
         settings = self._what.settings
         uuid = wire.name_of_question(encoded)
         try:
@@ -171,13 +171,13 @@ class Receiver:
 
 
 async def receive(what: Receiving, dialer: Dialer, notes: Notes) -> int:
-    """Receive mode.
+    """Run receive mode until it is done or times out.
 
     Returns:
         0 if a message was handled, else 1.
 
     Raises:
-        LinkError: it cannot work.
+        LinkError: a fatal NATS error.
     """
     patience = Patience(what.timeout_ns)
     receiver = Receiver(what, dialer, notes)
@@ -191,7 +191,7 @@ async def receive(what: Receiving, dialer: Dialer, notes: Notes) -> int:
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if listening.done() and not working.done():
             listening.result()
-        receiver.stop.set()  # a command that still runs is killed, and what it said so far is the answer
+        receiver.stop.set()  # kills a running command; its output so far is the reply
         await working
     finally:
         for task in (working, listening):

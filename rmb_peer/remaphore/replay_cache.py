@@ -1,8 +1,7 @@
-"""What earlier runs have handled: in a shell loop each message meets a new process with an empty memory.
+"""A replay cache shared between runs, since in a shell loop each message is handled by a new process.
 
-A file of this user holds it for as long as a message can be played again, which is seconds. Other receivers that run at
-the same time are to get the same message. So an entry counts only if it is older than our subscription: what we get
-then has been played again.
+A per-user file records handled messages for as long as they could be replayed, which is seconds. Concurrent receivers
+must all get the same message, so an entry counts only if it predates this process's subscription.
 """
 
 import fcntl
@@ -12,16 +11,16 @@ from collections.abc import Callable
 from pathlib import Path
 
 FILE_BYTES_MAX = 64 * 1024
-"""When the file is larger, what is too old to count is taken out."""
+"""Size above which the replay cache file is compacted by removing expired entries."""
 
-_ENTRY = struct.Struct("<32sqq")  # key of the message, until when it could be played again, when it was handled
+_ENTRY = struct.Struct("<32sqq")  # message key, expiry time, time handled
 
 
 def file_of_user() -> Path:
-    """Where it is: the folder for running programs, or else that for their state (XDG Base Directory).
+    """Return the path of the replay cache: in the XDG runtime directory if set, else in the XDG state directory.
 
     Raises:
-        OSError: there is none.
+        OSError: neither is set, and there is no home directory.
     """
     running = os.environ.get("XDG_RUNTIME_DIR")
     if running:
@@ -34,21 +33,21 @@ def file_of_user() -> Path:
 
 
 class EarlierRuns:
-    """The memory that the receivers of one user share."""
+    """A file-based replay cache that all receivers of one user share."""
 
     def __init__(self, path: Callable[[], Path], tell: Callable[[str], None]) -> None:
-        """Nothing is read before it is needed.
+        """Create the cache; the file is opened on demand.
 
         Args:
-            path: of the file, which is made if needed.
-            tell: hears once if it cannot be used; then only this run is remembered.
+            path: returns the file's path; the file is created if needed.
+            tell: called once with a warning if the file is unusable; the cache is then disabled.
         """
         self._path = path
         self._tell = tell
         self._broken = False
 
     def handled(self, key: bytes, before_ns: int, now_ns: int) -> bool:
-        """Whether another run has handled a message before a certain moment."""
+        """Return whether the cache shows that the message `key` was handled before `before_ns`."""
 
         def look(file: int) -> bool:
             return any(entry[0] == key and entry[2] < before_ns for entry in _entries(file, now_ns))
@@ -56,11 +55,11 @@ class EarlierRuns:
         return self._with_file(look)
 
     def note(self, key: bytes, until_ns: int, now_ns: int) -> None:
-        """We handle this message now; it could be played again until then."""
+        """Record that the message `key` is handled now; the entry expires at `until_ns`."""
 
         def write(file: int) -> bool:
             size = os.fstat(file).st_size
-            if size > FILE_BYTES_MAX or size % _ENTRY.size:  # or a write was cut off
+            if size > FILE_BYTES_MAX or size % _ENTRY.size:  # too large, or a partial write
                 kept = b"".join(_ENTRY.pack(*entry) for entry in _entries(file, now_ns))
                 os.ftruncate(file, 0)
                 os.write(file, kept)
@@ -69,7 +68,7 @@ class EarlierRuns:
         self._with_file(write)
 
     def _with_file(self, work: Callable[[int], bool]) -> bool:
-        """Do something with the file, locked; false when it cannot be used."""
+        """Call `work` with the locked file's descriptor and return its result; return false if the file is unusable."""
         if self._broken:
             return False
         try:
@@ -88,7 +87,7 @@ class EarlierRuns:
 
 
 def _entries(file: int, now_ns: int) -> list[tuple[bytes, int, int]]:
-    """Those that still count."""
+    """Return the unexpired entries of the replay cache file."""
     data = os.pread(file, os.fstat(file).st_size, 0)
     whole = len(data) - len(data) % _ENTRY.size
     return [entry for entry in _ENTRY.iter_unpack(data[:whole]) if entry[1] >= now_ns]

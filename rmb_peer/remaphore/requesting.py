@@ -1,4 +1,4 @@
-"""Sends a request and prints the answers (spec remaphore 7, 14): `-r`."""
+"""Request mode (`-r`): sends a request and prints the replies (spec remaphore 7, 14)."""
 
 import asyncio
 import hashlib
@@ -17,27 +17,27 @@ from rmb_peer.remaphore.sending import Outgoing, Sending, timed_out
 from rmb_peer.remaphore.timeouts import Patience
 
 TELL_AFTER_S = 5.0
-"""Without `-t`, when it is said whom we wait for."""
+"""Delay after which a request without `-t` prints the peers that it is still waiting for."""
 
 REPLIES_MAX = 100_000
-"""Remembered answers, against repeats. Estimate."""
+"""Maximum number of replies tracked for deduplication (an estimate)."""
 
 
 class Printer:
-    """Writes to standard output, one write for each answer, so that answers are never mixed."""
+    """A printer of replies to stdout, with one write per reply so that replies never interleave."""
 
     def __init__(self) -> None:
         self._separator = secrets.token_hex(16)
-        self._out = None if sys.stdout is None else sys.stdout.buffer  # none: closed by the parent process
+        self._out = None if sys.stdout is None else sys.stdout.buffer  # `None` if closed by the parent process
         self._terminal = sys.stdout is not None and sys.stdout.isatty()
         self.count = 0
 
     def reply(self, name: bytes, payload: bytes) -> None:
-        """Print an answer."""
+        """Print the reply from peer `name`, with its payload trimmed."""
         self._write(replies.printed(name, payload, self._separator, self._terminal))
 
     def text(self, name: bytes, text: bytes) -> None:
-        """Print a text in the form of an answer, as it is."""
+        """Print `text` unchanged, in the format of a reply from peer `name`."""
         self._write(replies.block(name, text, self._separator, self._terminal))
 
     def _write(self, block: bytes) -> None:
@@ -48,10 +48,10 @@ class Printer:
 
 
 class Answers:
-    """Who has answered, and who is still expected.
+    """The collector of one request's replies: it verifies and prints them, and tracks the peers still expected.
 
     Attributes:
-        question: what answers name it by.
+        question: the uuid that binds replies to the request.
     """
 
     def __init__(self, settings: Settings, expected: list[Peer], printer: Printer, notes: Notes) -> None:
@@ -65,9 +65,9 @@ class Answers:
         self.failure: OSError | None = None
 
     def arrived(self, encoded: bytes) -> None:
-        """Something came on the subject of the answers."""
+        """Verify, deduplicate and print a message from the reply subject."""
         if self.complete.is_set():
-            return  # once the last expected one is in, later ones are lost (section 7)
+            return  # replies after the last expected one are dropped (section 7)
         try:
             message = open_reply(self._settings, encoded, time.time_ns())
         except Refused as error:
@@ -75,7 +75,7 @@ class Answers:
             return
         digest = hashlib.sha256(encoded).digest()
         if digest in self._seen or len(self._seen) >= REPLIES_MAX:
-            return  # repeats to the byte are dropped
+            return  # drop exact duplicates
         self._seen.add(digest)
         peer = self._settings.peer(message.sender)
         assert peer is not None  # open_reply looked it up
@@ -84,7 +84,7 @@ class Answers:
             return
         try:
             self._printer.reply(peer.destination, message.payload)
-        except OSError as error:  # the reader of our output has gone
+        except OSError as error:  # stdout was closed by its reader
             self.failure = error
             self.complete.set()
         entry = next((entry for entry in self.expected if entry.public == message.sender), None)
@@ -95,14 +95,14 @@ class Answers:
 
 
 async def request(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, expected: list[Peer], notes: Notes) -> int:
-    """`-r`: publish and print answers.
+    """Publish a request (`-r`) and print replies until all expected peers have replied or the timeout expires.
 
     Returns:
-        0 if there was an answer, else 1.
+        0 if there was a reply, else 1.
 
     Raises:
         LinkError: the request could not be published.
-        BrokenPipeError: nobody reads our output.
+        BrokenPipeError: stdout was closed by its reader.
     """
     patience = Patience(timeout_ns)
     sending, printer = Sending(outgoing, notes), Printer()

@@ -1,4 +1,4 @@
-"""Publishes one message (spec remaphore 13): `-s`, and the first half of `-r`."""
+"""Publishing of one message (spec remaphore 13), for `-s` and `-r`."""
 
 import asyncio
 import time
@@ -15,7 +15,7 @@ from rmb_peer.remaphore.timeouts import Patience
 
 @dataclass(frozen=True, slots=True)
 class Outgoing:
-    """What is sent, and how.
+    """A message to send, with its signing identity, subject and retention.
 
     Attributes:
         retention_ns: `None` without `--durable`; 0 for the default.
@@ -29,7 +29,7 @@ class Outgoing:
 
 
 class Sending:
-    """One message on its way. It is signed once, after the first connection stands."""
+    """The state of publishing one message across reconnects. It is signed once, after the first connection."""
 
     def __init__(self, outgoing: Outgoing, notes: Notes) -> None:
         self._outgoing = outgoing
@@ -38,7 +38,10 @@ class Sending:
         self.published = False
 
     def sign(self) -> bytes:
-        """The bytes of the message; the same ones again after a lost connection, so that receivers know a repeat."""
+        """Return the signed bytes, which stay the same across retries so that receivers can deduplicate.
+
+        Raises `LinkError` if they have become too old to resend.
+        """
         out = self._outgoing
         now_ns = time.time_ns()
         if not self.encoded:
@@ -51,11 +54,11 @@ class Sending:
         return now_ns - wire.parse(self.encoded).time_ns <= self._outgoing.settings.allow_skew_ns
 
     async def publish(self, connection: Connection) -> None:
-        """Store the message if it shall be kept, publish it, and wait until the server has taken it.
+        """Store the message if it is durable, publish it, and wait for the server's confirmation.
 
         Raises:
-            LinkError: refused.
-            Lost: not known; may be tried again on another connection.
+            LinkError: the server rejected it.
+            Lost: the outcome is unknown; it may be retried on another connection.
         """
         out, encoded = self._outgoing, self.sign()
         if out.retention_ns is not None:
@@ -69,13 +72,10 @@ class Sending:
 
 
 async def send(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, notes: Notes) -> int:
-    """`-s`: publish and end.
-
-    Returns:
-        0; the server has taken the message.
+    """Publish one message (`-s`), reconnecting as needed, and return exit code 0 once the server has it.
 
     Raises:
-        LinkError: it has not.
+        LinkError: the message was rejected, or not confirmed in time.
     """
     sending = Sending(outgoing, notes)
     try:
@@ -94,5 +94,5 @@ async def send(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, notes: Notes
 
 
 def timed_out(dialer: Dialer) -> str:
-    """Why nothing could be sent, with the last thing a server did."""
+    """Return the timeout error message, including the last connection failure, if any."""
     return "nats: timeout" + (f" ({dialer.last_failure})" if dialer.last_failure else "")

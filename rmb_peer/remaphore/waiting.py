@@ -1,4 +1,4 @@
-"""`remaphore wait`: until enough of the known peers have sent a rendezvous value, kept messages included."""
+"""`remaphore wait`: blocks until enough known peers have sent a rendezvous value, live or as durable messages."""
 
 import asyncio
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ from rmb_peer.remaphore.timeouts import Patience
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """What is waited for."""
+    """The options of `remaphore wait`: the message filter, subject, quorum, timeout and retention."""
 
     settings: Settings
     passing: Filter
@@ -29,14 +29,14 @@ class Waiting:
 
 
 async def wait(what: Waiting, dialer: Dialer, notes: Notes) -> int:
-    """Print each peer that reports, until there are enough.
+    """Print each peer that reports, until the quorum is reached.
 
     Returns:
-        0 when there are, 1 when the time is over first; then it is said who is missing.
+        0 if it is reached; 1 on a timeout, after printing the missing peers.
 
     Raises:
-        LinkError: it cannot work.
-        BrokenPipeError: nobody reads our output.
+        LinkError: a fatal NATS error.
+        BrokenPipeError: stdout was closed by its reader.
     """
     patience = Patience(what.timeout_ns)
     printer, quorum = Printer(), what.quorum

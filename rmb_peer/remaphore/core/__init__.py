@@ -1,1 +1,1 @@
-"""The pure parts of remaphore: grammar, wire format, rules. No network, clock, files or randomness of their own."""
+"""The I/O-free logic of remaphore: grammars, wire format and rules. Time and randomness are arguments."""

@@ -1,4 +1,4 @@
-"""Flags as Go's `flag` package reads them (spec remaphore 10). It differs from getopt and argparse in most details."""
+"""A flag parser compatible with Go's `flag` package (spec remaphore 10), which differs from getopt and argparse."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -15,10 +15,10 @@ _FALSE = ("0", "f", "F", "false", "FALSE", "False")
 
 
 class Usage(Exception):
-    """The command line is wrong, or asks for help.
+    """The command line is invalid, or requests help.
 
     Attributes:
-        asked: whether `-h` asked for the usage text; then there is no error.
+        asked: true for `-h`, which is not an error.
     """
 
     def __init__(self, text: str, asked: bool = False) -> None:
@@ -28,7 +28,7 @@ class Usage(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """One flag: its name without dashes, what it takes, and a sentence."""
+    """The declaration of a command-line flag: its name without dashes, value type, help text and default."""
 
     name: str
     kind: Kind
@@ -38,35 +38,35 @@ class Flag:
 
 @dataclass(slots=True)
 class Parsed:
-    """Values by name, and the arguments that are no flags."""
+    """A parsed command line: flag values by name, the flags that were given, and the positional arguments."""
 
     values: dict[str, Value]
     given: set[str] = field(default_factory=set)
     arguments: list[str] = field(default_factory=list)
 
     def text(self, name: str) -> str:
-        """A string flag."""
+        """Return the value of a string flag."""
         return str(self.values[name])
 
     def on(self, name: str) -> bool:
-        """A switch."""
+        """Return the value of a boolean flag."""
         return bool(self.values[name])
 
     def number(self, name: str) -> int:
-        """A whole number, or a duration in nanoseconds."""
+        """Return the value of an integer flag, or of a duration flag in nanoseconds."""
         return int(self.values[name])
 
 
 def parse(flags: Sequence[Flag], argv: Sequence[str], before: Parsed | None = None) -> Parsed:
-    """Read flags up to the first argument that is none.
+    """Parse flags up to the first positional argument.
 
     Args:
-        flags: which there are.
-        argv: without the program name.
-        before: what an earlier part of the command line gave; it is added to.
+        flags: the declared flags.
+        argv: the arguments without the program name.
+        before: the result for an earlier part of the command line, which is updated.
 
     Raises:
-        Usage: with the wording of Go.
+        Usage: the command line is invalid (with Go's wording), or requests help.
     """
     by_name = {flag.name: flag for flag in flags}
     parsed = before or Parsed({flag.name: _default(flag) for flag in flags})
@@ -126,7 +126,7 @@ def _value(flag: Flag, value: str) -> Value:
 
 
 def usage(program: str, flags: Sequence[Flag]) -> str:
-    """The usage text, flags in byte order."""
+    """Return the usage text in Go's format, with the flags sorted by name."""
     lines = [f"Usage of {program}:"]
     for flag in sorted(flags, key=lambda flag: flag.name):
         kind = {"switch": "", "string": " string", "duration": " duration", "whole": " int"}[flag.kind]

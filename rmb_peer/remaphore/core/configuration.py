@@ -1,6 +1,6 @@
-"""The grammar of a configuration file, both ways (spec remaphore 9).
+"""Parsing and formatting of the configuration file (spec remaphore 9).
 
-Errors and warnings never hold key material: whatever stands where a private key may stand is masked.
+Errors and warnings never contain key material: any word that could be a private key is masked.
 """
 
 import re
@@ -23,19 +23,19 @@ from rmb_peer.remaphore.core.settings import (
 from rmb_peer.remaphore.core.text import lower, to_bytes, to_text, trim
 
 CONFIG_BYTES_MAX = 4 * 1024 * 1024
-"""Estimate: some 40,000 peers."""
+"""Maximum size of a configuration file: an estimated 40,000 peers."""
 
 DEFAULT_SUBJECT = "remaphore"
 EXAMPLE_SKEW_NS = 5_000_000_000  # what `-C` prints
 
 _SECRET_CHARS_MIN = 16
-"""Words of this length or more are masked where a private key, or a part of one, may stand."""
+"""Minimum length of a word that is masked in messages, because it could be (part of) a private key."""
 
 _BLANKS = re.compile(r"[ \t]+")
 
 
 class BadConfig(ValueError):
-    """The configuration cannot be used; the text says why."""
+    """The configuration is unreadable or invalid."""
 
 
 @dataclass(slots=True)
@@ -50,13 +50,10 @@ class _Draft:
 
 
 def parse(raw: bytes) -> tuple[Settings, list[str]]:
-    """Read a configuration.
-
-    Args:
-        raw: the whole file.
+    """Parse the content of a configuration file.
 
     Returns:
-        the settings, and sentences about what is probably not meant (section 9).
+        the settings, and warnings about probable mistakes (section 9).
 
     Raises:
         BadConfig: the first error, in the order of section 9.
@@ -148,12 +145,12 @@ def _verbs(text: str) -> tuple[bytes, ...]:
 
 
 def split_list(text: str) -> list[str]:
-    """A comma-separated list: entries trimmed, empty ones dropped; inner blanks stay (sections 9 and 10)."""
+    """Split a comma-separated list, trimming entries and dropping empty ones; inner spaces stay (sections 9, 10)."""
     return [entry for entry in map(trim, text.split(",")) if entry]
 
 
 def _masked(text: str, chars_min: int = _SECRET_CHARS_MIN) -> str:
-    """Without words that are long enough to be what must not be shown, and without control characters."""
+    """Return `text` with words of at least `chars_min` characters (possible keys) and control characters masked."""
     shown = "".join(character if character.isprintable() or character == "\t" else "?" for character in text)
     return re.sub(rf"[^ \t]{{{chars_min},}}", "***", shown)
 
@@ -205,7 +202,7 @@ def _doubts(settings: Settings) -> list[str]:
 
 
 def show(settings: Settings) -> str:
-    """The text that `parse` reads back, without the last line feed (section 9)."""
+    """Format settings as a configuration file, without the final newline (section 9)."""
     lines = [f"server: {server}" for server in settings.servers]
     lines += [f"credentials: {settings.credentials}"] if settings.credentials else []
     lines += [
@@ -224,12 +221,12 @@ def show(settings: Settings) -> str:
 
 
 def identity_line(identity: Identity) -> str:
-    """A line for `[ Identities ]`; it holds the private key."""
+    """Format an identity as a line of the `[ Identities ]` section, including its private key."""
     return f"{base58.encode(identity.public)} {base58.encode(identity.private)} {_show_verbs(identity.verbs)}"
 
 
 def peer_line(peer: Peer) -> str:
-    """A line for `[ Peers ]`."""
+    """Format a peer as a line of the `[ Peers ]` section."""
     return f"{to_text(peer.destination)} {base58.encode(peer.public)} {_show_verbs(peer.verbs)}"
 
 
@@ -238,13 +235,13 @@ def _show_verbs(verbs: tuple[bytes, ...]) -> str:
 
 
 def new_identity(seed: bytes, verbs: tuple[bytes, ...]) -> Identity:
-    """The key pair of a 32-byte random seed."""
+    """Derive an identity with an ed25519 key pair from a 32-byte random seed."""
     public = bytes(SigningKey(seed).verify_key)
     return Identity(public, seed + public, verbs)
 
 
 def example(seed: bytes) -> Settings:
-    """What `-C` prints, with a key pair of its own."""
+    """Return the example configuration that `-C` prints, with a key pair derived from `seed`."""
     identity = new_identity(seed, (b"ping",))
     return Settings(
         servers=("nats://natsserver:4222",),

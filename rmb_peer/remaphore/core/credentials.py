@@ -1,13 +1,13 @@
-"""A NATS credentials file: a user's token and the seed that signs for it, in armoured blocks (spec remaphore 17).
+"""A parser for NATS credentials files: a user JWT and an nkey seed in armoured blocks (spec remaphore 17).
 
-Written here because the client library reads for ever in a file that has no such block.
+The client library's parser is not used, because it loops forever on a file without these blocks.
 """
 
 import re
 from dataclasses import dataclass, field
 
 CREDENTIALS_BYTES_MAX = 1024 * 1024
-"""Estimate: a token with many permissions is some kilobytes."""
+"""Maximum size of a credentials file (an estimate). A JWT with many permissions has a few kilobytes."""
 
 _BLOCK = r"-----BEGIN {0}-----\s+(\S+)\s+-{{3,}}END {0}-{{3,}}"
 _JWT = re.compile(_BLOCK.format("NATS USER JWT"))
@@ -15,19 +15,19 @@ _SEED = re.compile(_BLOCK.format("USER NKEY SEED"))
 
 
 class BadCredentials(ValueError):
-    """The file holds no login; the text never holds a part of it."""
+    """A NATS credentials file is invalid. The message never quotes the file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """What a server with operator mode asks for."""
+    """The user JWT and nkey seed that a NATS server in operator mode requires."""
 
     jwt: str
     seed: str = field(repr=False)
 
 
 def parse(raw: bytes) -> Credentials:
-    """Read a credentials file.
+    """Parse the content of a NATS credentials file.
 
     Raises:
         BadCredentials: a block is missing, or the file is too large.

@@ -1,4 +1,4 @@
-"""Durations in Go's grammar (spec remaphore 18), in whole nanoseconds."""
+"""Parsing and formatting of durations in Go's syntax (spec remaphore 18), as integer nanoseconds."""
 
 import re
 
@@ -16,24 +16,18 @@ _UNITS = {
 }
 _PART = re.compile(r"([0-9]*)(\.([0-9]*))?([^0-9.]*)")
 _DIGITS_MAX = 40
-"""Digits of one number that are looked at; more than 19 are out of range anyway, more after the point are cut off."""
+"""Maximum number of digits processed per number. More than 19 overflow anyway; extra decimals are truncated."""
 
 
 class BadDuration(ValueError):
-    """The text is no duration; the message is Go's."""
+    """A string is not a valid duration. The message uses Go's wording."""
 
 
 def parse(text: str) -> int:
-    """Read a duration.
-
-    Args:
-        text: for example `1h2m3s4ms`, `-1.5h`, `0`.
-
-    Returns:
-        nanoseconds, possibly negative.
+    """Parse a Go duration, such as `1h2m3s4ms`, `-1.5h` or `0`, into nanoseconds (possibly negative).
 
     Raises:
-        BadDuration: with the wording of the Go library.
+        BadDuration: the string is invalid or out of range.
     """
     negative = text.startswith("-")
     rest = text[1:] if text[:1] in ("+", "-") else text
@@ -69,12 +63,12 @@ def _nanoseconds(whole: str, fraction: str, unit_ns: int) -> int:
 
 
 def seconds(duration_ns: int) -> float:
-    """For timers."""
+    """Convert nanoseconds to seconds."""
     return duration_ns / NS_PER_S
 
 
 def show(duration_ns: int) -> str:
-    """Go's print form: `1h30m0s`, `500ms`, `0s`."""
+    """Format nanoseconds as Go prints a duration: `1h30m0s`, `500ms`, `0s`."""
     if duration_ns == 0:
         return "0s"
     sign, rest = ("-", -duration_ns) if duration_ns < 0 else ("", duration_ns)
@@ -99,7 +93,7 @@ def _decimal(value: int, unit: int) -> str:
 
 
 def _quote(text: str) -> str:
-    """Go's `time` package quotes every byte that is not printable ASCII."""
+    """Quote a string as Go's `time` package does, escaping control and non-ASCII bytes."""
     shown = ""
     for byte in text.encode("utf-8", "surrogateescape"):
         if byte in b'"\\':

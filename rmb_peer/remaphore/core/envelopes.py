@@ -1,4 +1,4 @@
-"""Signing what goes out and judging what comes in (spec remaphore 2, 4, 5, 6). Time and randomness are arguments."""
+"""Signing of outgoing and verification of incoming messages (spec remaphore 2, 4, 5, 6). Time is an argument."""
 
 from dataclasses import dataclass
 
@@ -13,11 +13,11 @@ from rmb_peer.remaphore.core.wire import Message
 
 
 class CannotSign(ValueError):
-    """A message cannot be made; the text is that of section 2."""
+    """A message cannot be signed. The error text follows spec remaphore 2."""
 
 
 class Refused(ValueError):
-    """A message is not believed; the text is that of section 4."""
+    """An incoming message failed verification. The error text follows spec remaphore 4."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,14 +32,14 @@ class MessageDraft:
     signer: bytes | None = None  # `-p`
 
 
-Draft = MessageDraft  # its former name
+Draft = MessageDraft  # alias for backward compatibility
 
 
 def check_draft(settings: Settings, draft: MessageDraft) -> Identity:
-    """Whether a message can be made, and who signs it; done before anything is connected (section 13).
+    """Validate a draft and return the identity that will sign it. Called before connecting (section 13).
 
     Raises:
-        CannotSign: steps 1, 2 and 4 of section 2; verb `reply`, which section 4 reserves.
+        CannotSign: step 1, 2 or 4 of section 2 fails, or the verb is `reply`, which section 4 reserves.
     """
     if b"," in draft.destination:
         raise CannotSign("destination contains forbidden character")
@@ -76,24 +76,20 @@ def _usable(identity: Identity) -> Identity:
 
 
 def sign(identity: Identity, draft: MessageDraft, now_ns: int) -> bytes:
-    """The bytes of a message.
-
-    Args:
-        identity: from `check_draft`.
-        draft: what to say.
-        now_ns: the time it carries.
-    """
+    """Sign a draft with `identity` (from `check_draft`) and timestamp `now_ns`; return its wire bytes."""
     return _signed(identity, draft, now_ns)
 
 
 def sign_reply(settings: Settings, payload: bytes, uuid: bytes, now_ns: int) -> bytes:
-    """The bytes of an answer: no destination, verb `reply`, signed by the default identity without a verb check.
+    """Return the wire bytes of a reply: no destination, verb `reply`, signed by the default identity.
+
+    The identity's verbs are not checked.
 
     Args:
-        settings: whose default identity signs.
-        payload: section 12.
-        uuid: the first 12 bytes of the request's hash, which binds the answer to it (section 7).
-        now_ns: the time it carries.
+        settings: provides the default identity.
+        payload: see section 12.
+        uuid: the first 12 bytes of the request's hash, which binds the reply to it (section 7).
+        now_ns: the timestamp.
 
     Raises:
         CannotSign: the default identity has no usable private key.
@@ -122,24 +118,24 @@ def _signed(identity: Identity, draft: MessageDraft, now_ns: int) -> bytes:
 
 
 def open_message(settings: Settings, encoded: bytes, now_ns: int) -> Message:
-    """A message of a peer who may send its verb.
+    """Parse a received message, and verify its sender, verb permission, signature and timestamp.
 
     Args:
-        settings: who the peers are.
-        encoded: as received.
-        now_ns: the clock it is held against.
+        settings: provides the known peers.
+        encoded: the bytes as received.
+        now_ns: the time to check the timestamp against.
 
     Raises:
-        Refused: section 4, in the order of its steps.
+        Refused: a step of section 4 fails; they run in order.
     """
     return _open(settings, encoded, now_ns, is_reply=False)
 
 
 def open_reply(settings: Settings, encoded: bytes, now_ns: int) -> Message:
-    """An answer of any known peer, whatever its verbs.
+    """Parse and verify a reply. Any known peer may reply, regardless of its verbs.
 
     Raises:
-        Refused: section 4; also for what is not an answer at all.
+        Refused: a step of section 4 fails, or the message is not a reply.
     """
     return _open(settings, encoded, now_ns, is_reply=True)
 
@@ -158,7 +154,7 @@ def _open(settings: Settings, encoded: bytes, now_ns: int, is_reply: bool) -> Me
         VerifyKey(message.sender).verify(message.signed_bytes(), message.signature)
     except (BadSignatureError, ValueError, TypeError):
         raise Refused("signature corrupt") from None
-    if message.encoded() != encoded:  # copies with another hash would evade the memory of what was seen
+    if message.encoded() != encoded:  # non-canonical copies would evade replay detection
         raise Refused("message format corrupt")
     if is_reply and message.verb != wire.REPLY_VERB:
         raise Refused("not a reply")

@@ -1,4 +1,4 @@
-"""Which messages a receiver handles (spec remaphore 11), and the name by which one was addressed (section 12)."""
+"""The receiver's message filter (spec remaphore 11), and the name that a message matched (section 12)."""
 
 from dataclasses import dataclass
 
@@ -8,11 +8,11 @@ from rmb_peer.remaphore.core.wire import Message
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """All conditions must hold; an empty one is none.
+    """The conditions that a message must all meet for a receiver to handle it. Empty conditions are ignored.
 
     Attributes:
-        uuid: `-u`, after the rule of section 3.
-        verbs: `-v`; any of them. `*` is a literal.
+        uuid: `-u`, converted as in section 3.
+        verbs: `-v`; any of them matches. `*` is a literal.
         sender: `-p`.
         own_name: the configured destination.
         other_name: `-D`.
@@ -27,7 +27,7 @@ class Filter:
     any_destination: bool = False
 
     def passes(self, message: Message) -> bool:
-        """Whether the message is for us."""
+        """Return whether the message matches the filter's uuid, verbs, sender and destination."""
         return (
             (not self.uuid or message.uuid == self.uuid)
             and (not self.verbs or message.verb in self.verbs)
@@ -43,7 +43,7 @@ class Filter:
         return matches(destination, self.own_name)
 
     def matched_name(self, destination: bytes) -> bytes | None:
-        """The value of `REMAPHORE_DESTMATCH`, if it is set."""
+        """Return the receiver's name that `destination` matched, for `REMAPHORE_DESTMATCH`, or `None`."""
         if matches(destination, self.own_name):
             return self.own_name
         if self.other_name and self._addressed(destination):

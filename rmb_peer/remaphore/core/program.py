@@ -9,12 +9,12 @@ from rmb_peer.remaphore.core.wire import Message
 
 
 def arguments(command: Sequence[bytes], message: Message) -> list[bytes]:
-    """The command and its own arguments, then the verb, then the payload."""
+    """Return the argv for a receiver's command: the command and its arguments, then the verb and the payload."""
     return [*command, message.verb, message.payload]
 
 
 def environment(message: Message, matched_name: bytes | None) -> dict[bytes, bytes]:
-    """All variables that the command sees; nothing is inherited."""
+    """Return the complete environment (`REMAPHORE_*`) for a receiver's command. Nothing is inherited."""
     whole_s = abs(message.time_ns) // NS_PER_S  # truncated toward zero, not floored
     variables = {
         b"REMAPHORE_SENDER": base58.encode(message.sender).encode(),
@@ -29,5 +29,5 @@ def environment(message: Message, matched_name: bytes | None) -> dict[bytes, byt
 
 
 def log_line(exit_code: int, argv: Sequence[bytes]) -> bytes:
-    """The `Exec` line of section 16, with control characters escaped."""
+    """Return the `Exec` log line for a finished command (section 16), with control characters escaped."""
     return b"Exec (%d): '%s'" % (exit_code, without_controls(b" ".join(argv)))

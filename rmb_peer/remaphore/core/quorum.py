@@ -1,4 +1,4 @@
-"""Who still has to report before a `remaphore wait` is over. Every peer counts once, however often it sends."""
+"""The quorum that ends a `remaphore wait`. Each peer counts once, however many messages it sends."""
 
 from collections.abc import Sequence
 from typing import Literal
@@ -10,16 +10,16 @@ Count = int | Literal["all", "any"]
 
 
 class Impossible(ValueError):
-    """The condition can never hold; the text says why."""
+    """The requested quorum cannot be reached with the configured peers."""
 
 
 def group(settings: Settings, pattern: bytes, verbs: Sequence[bytes]) -> dict[bytes, Peer]:
-    """The peers that may report, by public key.
+    """Return the peers that count towards a quorum, by public key.
 
     Args:
-        settings: whose peers.
-        pattern: which of them by name.
-        verbs: what they report with; a peer that may send none of them cannot report. Empty means any verb.
+        settings: provides the peers.
+        pattern: a destination pattern that selects peers by name.
+        verbs: a peer must be allowed to send one of these; empty means any verb.
     """
     members: dict[bytes, Peer] = {}
     for peer in settings.peers:
@@ -30,18 +30,18 @@ def group(settings: Settings, pattern: bytes, verbs: Sequence[bytes]) -> dict[by
 
 
 class Quorum:
-    """Counts reports until there are enough."""
+    """A counter of the distinct peers that have sent a message, until the required number is reached."""
 
     def __init__(self, members: dict[bytes, Peer], count: Count, of: int | None) -> None:
-        """Begin to count.
+        """Start with no reports.
 
         Args:
-            members: who may report.
-            count: how many have to.
-            of: how many members there must be; a guard against a peer that is missing in the configuration.
+            members: the peers that count.
+            count: how many of them must report.
+            of: the expected number of members, to catch a peer missing from the configuration.
 
         Raises:
-            Impossible: there are not as many members as that.
+            Impossible: `of` differs from the number of members, or `count` is out of range.
         """
         if of is not None and of != len(members):
             raise Impossible(f"--of {of}, but the configuration knows {len(members)} peers that can report")
@@ -53,21 +53,21 @@ class Quorum:
 
     @property
     def reached(self) -> bool:
-        """Whether enough have reported."""
+        """Whether the required number of peers has reported."""
         return self._reported >= self.wanted
 
     @property
     def reported(self) -> int:
-        """How many have reported."""
+        """The number of distinct peers that have reported."""
         return self._reported
 
     @property
     def missing(self) -> list[Peer]:
-        """Who has not, in file order."""
+        """The peers that have not reported yet, in configuration order."""
         return list(self._missing.values())
 
     def report(self, public: bytes) -> Peer | None:
-        """Count a message of this sender; its peer entry if it is new and belongs to the group."""
+        """Count a message from key `public`; return its peer, or `None` if already counted or not a member."""
         peer = self._missing.pop(public, None)
         if peer is not None:
             self._reported += 1
@@ -75,10 +75,10 @@ class Quorum:
 
 
 def read_count(text: str) -> Count:
-    """The value of `--count`.
+    """Parse the value of `--count`.
 
     Raises:
-        ValueError: it is neither a number from 1 nor `all` nor `any`.
+        ValueError: it is not a positive integer, `all` or `any`.
     """
     if text == "all" or text == "any":
         return text  # type: ignore[return-value]

@@ -1,31 +1,31 @@
-"""How answers are made and printed (spec remaphore 12, 14)."""
+"""Construction and printing of reply payloads (spec remaphore 12, 14)."""
 
 from rmb_peer.remaphore.core.text import trim_bytes, without_controls
 
 NO_DATA = b"NO_DATA"
-"""The answer of a receiver that runs no command."""
+"""The reply payload of a receiver that runs no command."""
 
 CUT_MARK_BYTES_MAX = 64
 
 
 def answer(exit_code: int, output: bytes) -> bytes:
-    """The payload of a receiver that ran a command; the output is not changed."""
+    """Return the reply payload for a command that was run: `<exit code>,<unchanged output>`."""
     return b"%d,%s" % (exit_code, output)
 
 
 def cut_mark(bytes_left_out: int) -> bytes:
-    """What ends an output that did not fit into one NATS message."""
+    """Return the truncation notice appended to output that does not fit into one NATS message."""
     return b"\n[remaphore: %d more bytes left out]\n" % bytes_left_out
 
 
 def printed(name: bytes, payload: bytes, separator: str, terminal: bool) -> bytes:
-    """One answer as it is written to standard output, in one write.
+    """Format one reply for stdout.
 
     Args:
-        name: destination of the first peer entry with the sender's key.
-        payload: as received.
-        separator: 32 hexadecimal digits, the same for all answers of a run.
-        terminal: whether control characters have to be escaped, because a person looks at it.
+        name: the destination of the first peer entry with the sender's key.
+        payload: the payload as received.
+        separator: 32 hex digits, the same for all replies of a run.
+        terminal: whether stdout is a terminal, so that control characters must be escaped.
     """
     text = trim_bytes(payload)
     if text == NO_DATA:
@@ -34,7 +34,7 @@ def printed(name: bytes, payload: bytes, separator: str, terminal: bool) -> byte
 
 
 def block(name: bytes, text: bytes, separator: str, terminal: bool) -> bytes:
-    """`name,text` on a line, or between tags when the text has several lines."""
+    """Format `name,text` as one line, or between separator lines if `text` has several lines."""
     line = b"%s,%s\n" % (name, text)
     if terminal:
         line = without_controls(line, keep="\n\t")

@@ -1,26 +1,27 @@
-"""The memory of messages that were handled, against replays within the time window. Bounded; when full it refuses."""
+"""In-memory replay detection within the time window. The set is bounded, and rejects messages when full."""
 
 import hashlib
 import heapq
 
 SEEN_MAX = 100_000
-"""Estimate, some 20 MB: with the default window 16,000 messages a second, about what one core can verify."""
+"""Capacity of the replay set (about 20 MB).
+
+With the default window it allows 16,000 messages a second, about what one core can verify.
+"""
 
 
 def key_of(sender: bytes, signed: bytes) -> bytes:
-    """What a message is remembered by: another signature over the same bytes changes nothing.
+    """Return a message's deduplication key: the SHA-256 of the sender's public key and the signed bytes.
 
-    Args:
-        sender: public key.
-        signed: the signed bytes.
+    The signature is excluded, so a second signature over the same bytes is still a duplicate.
     """
     return hashlib.sha256(sender + signed).digest()
 
 
 class SeenSet:
-    """What was seen until when.
+    """A bounded set of message keys with expiry times, for replay detection.
 
-    A full memory refuses instead of forgetting: only known peers can fill it, and what is forgotten could be replayed.
+    A full set rejects messages instead of evicting: only known peers can fill it, and eviction would allow replays.
     """
 
     def __init__(self, limit: int = SEEN_MAX) -> None:
@@ -32,16 +33,16 @@ class SeenSet:
         return len(self._keys)
 
     def first_time(self, sender: bytes, signed: bytes, until_ns: int, now_ns: int) -> bool:
-        """Remember a message; whether it is new.
+        """Record a message, and return whether it has not been seen before.
 
         Args:
-            sender: as for `key_of`.
-            signed: as for `key_of`.
-            until_ns: when its own time is so old that it is refused anyway.
-            now_ns: the present.
+            sender: the sender's public key.
+            signed: the signed bytes.
+            until_ns: when the entry expires, because the message would be rejected as too old anyway.
+            now_ns: the current time.
 
         Raises:
-            Full: it is new, and there is no room for it.
+            Full: the message is new, but the set is full.
         """
         while self._expiries and self._expiries[0][0] < now_ns:
             self._keys.discard(heapq.heappop(self._expiries)[1])
@@ -56,4 +57,4 @@ class SeenSet:
 
 
 class Full(Exception):
-    """There is no room to remember another message."""
+    """The replay set has no capacity for another message."""

@@ -1,4 +1,4 @@
-"""What a configuration holds, and the questions the rules ask it (spec remaphore 6, 7, 9)."""
+"""The data model of a configuration, with lookups of identities and peers (spec remaphore 6, 7, 9)."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -8,24 +8,24 @@ from rmb_peer.remaphore.core.wildcards import matches
 PUBLIC_BYTES = 32
 PRIVATE_BYTES = 64
 PUBLIC_CHARS_MAX = 44
-"""Base58 of 32 bytes is 32 to 44 characters (section 2)."""
+"""Maximum length of a public key in base58; 32 bytes take 32 to 44 characters (section 2)."""
 PRIVATE_CHARS_MAX = 88
-"""Base58 of 64 bytes is 64 to 88 characters (section 2)."""
+"""Maximum length of a private key in base58; 64 bytes take 64 to 88 characters (section 2)."""
 
 ANY_VERB = b"*"
 
 BOUND_ANSWERS = b"bound-answers"
-"""Not a verb, but stands among those of a peer, where the Go program reads over it: its answers name their question."""
+"""A pseudo-verb that marks a peer whose replies carry their request's hash. It has no effect in the Go program."""
 
 
 def allows(verbs: Sequence[bytes], verb: bytes) -> bool:
-    """Whether a list allows a verb: it holds exactly this verb, or `*` (section 6)."""
+    """Return whether `verbs` contains exactly `verb`, or `*` (section 6)."""
     return ANY_VERB in verbs or verb in verbs
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """One of our own keys."""
+    """One of this node's key pairs, with the verbs that it may send."""
 
     public: bytes
     private: bytes = field(repr=False)  # seed, then public key
@@ -35,7 +35,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A key of somebody else, and what it may ask for."""
+    """A remote node's name and public key, with the verbs that it may send."""
 
     destination: bytes
     public: bytes
@@ -43,13 +43,13 @@ class Peer:
 
     @property
     def binds_answers(self) -> bool:
-        """Whether its answers name their question, as those of this program do and those of the Go program do not."""
+        """Whether this peer's replies must carry the request's hash. The Go program's replies do not."""
         return BOUND_ANSWERS in self.verbs
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """A whole configuration."""
+    """A parsed remaphore configuration file."""
 
     servers: tuple[str, ...]
     credentials: str
@@ -61,13 +61,13 @@ class Settings:
     peers: tuple[Peer, ...]
 
     def identity(self, public: bytes) -> Identity | None:
-        """The first identity with this key; only the first counts."""
+        """Return the first identity with this public key, or `None`. Later duplicates are ignored."""
         return next((identity for identity in self.identities if identity.public == public), None)
 
     def peer(self, public: bytes) -> Peer | None:
-        """The first peer with this key; only the first counts."""
+        """Return the first peer with this public key, or `None`. Later duplicates are ignored."""
         return next((peer for peer in self.peers if peer.public == public), None)
 
     def expected(self, pattern: bytes) -> list[Peer]:
-        """Who is waited for when a request goes to `pattern`: every matching entry, in file order (section 7)."""
+        """Return the peers expected to reply to a request for `pattern`: all matches, in file order (section 7)."""
         return [peer for peer in self.peers if matches(pattern, peer.destination)]

@@ -1,4 +1,4 @@
-"""Names on the NATS side (spec remaphore 7, 17): subjects, servers, and the keys under which messages are kept."""
+"""NATS names (spec remaphore 7, 17): subjects, server URLs, and key-value buckets and keys."""
 
 import hashlib
 import re
@@ -8,40 +8,40 @@ from rmb_peer.remaphore.core.text import quote, trim
 from rmb_peer.remaphore.core.wire import Message, message_hash
 
 _BUCKET = re.compile(r"[A-Za-z0-9_-]{1,64}")
-_KEPT_HASH_CHARS = 32  # 128 bits of the hash: nobody finds two messages for one key
+_KEPT_HASH_CHARS = 32  # 128 bits of the hash: enough to prevent collisions
 
 
 class BadSubject(ValueError):
-    """NATS would not take this subject; the text is the library's."""
+    """A NATS subject is invalid. The message is the client library's."""
 
 
 class BadServer(ValueError):
-    """A value of `server` is no address."""
+    """A `server` setting is not a valid NATS URL."""
 
 
 def subject(root: str, suffix: str) -> str:
-    """Where messages go: `<root>.all`, or `<root>.<suffix>` with `-S`."""
+    """Return the subject for messages: `<root>.all`, or `<root>.<suffix>` with `-S`."""
     return f"{root}.{suffix or 'all'}"
 
 
 def reply_subject(root: str, encoded: bytes) -> str:
-    """Where the answers to one request go; `-S` has no part in it."""
+    """Return the reply subject of an encoded request: `<root>.<hash>`, regardless of `-S`."""
     return f"{root}.{message_hash(encoded)}"
 
 
 def check_subject(name: str, wildcards: bool) -> str:
-    """The subject, if NATS takes it.
+    """Validate a NATS subject and return it.
 
     Args:
-        name: the whole subject.
+        name: the complete subject.
         wildcards: whether `*` and `>` are allowed, as they are when receiving.
 
     Raises:
-        BadSubject: blanks, control characters, empty tokens, misplaced or unwanted wildcards.
+        BadSubject: it has whitespace, control characters, empty tokens, or misplaced or forbidden wildcards.
     """
     tokens = name.split(".")
     bad = any(not token or not token.isprintable() or " " in token for token in tokens)
-    bad = bad or any(ord(character) in range(0xD800, 0xE000) for character in name)  # no UTF-8
+    bad = bad or any(ord(character) in range(0xD800, 0xE000) for character in name)  # not UTF-8
     bad = bad or ">" in tokens[:-1] or (not wildcards and any(token in ("*", ">") for token in tokens))
     if bad:
         raise BadSubject("nats: invalid subject")
@@ -49,10 +49,10 @@ def check_subject(name: str, wildcards: bool) -> str:
 
 
 def server_urls(values: tuple[str, ...]) -> list[str]:
-    """All servers: the values joined, split at commas, trimmed; scheme and port filled in.
+    """Split comma-separated `server` values into URLs, adding the default scheme and port.
 
     Raises:
-        BadServer: one of them is no address; the text does not hold its password.
+        BadServer: a URL is invalid; the message omits its password.
     """
     return [_server_url(entry) for entry in map(trim, ",".join(values).split(",")) if entry]
 
@@ -74,7 +74,7 @@ def _server_url(entry: str) -> str:
 
 
 def redacted(url: str) -> str:
-    """The address without user, password or token."""
+    """Return the URL without its user, password or token."""
     scheme, separator, rest = url.partition("://")
     authority, slash, path = rest.partition("/")
     return f"{scheme}{separator}{authority.rpartition('@')[2]}{slash}{path}"
@@ -85,7 +85,7 @@ def _without_secret(text: str, url: str) -> str:
 
 
 def bucket(root: str, purpose: str) -> str:
-    """The name of a key-value bucket for one root subject; different roots never share one."""
+    """Return the key-value bucket name for a root subject and purpose. Different roots never share a bucket."""
     if _BUCKET.fullmatch(root):
         return f"remaphore-{root}-{purpose}"
     plain = re.sub(r"[^A-Za-z0-9]", "_", root)[:32]
@@ -93,29 +93,29 @@ def bucket(root: str, purpose: str) -> str:
 
 
 def kept_key(on_subject: str, message: Message, encoded: bytes) -> str:
-    """Where a message is kept: subject, rendezvous value, its own hash."""
+    """Return the bucket key of a durable message, made of the hashes of its subject, uuid and bytes."""
     uuid = hashlib.sha256(message.uuid).hexdigest()[:_KEPT_HASH_CHARS]
     return f"m.{_token(on_subject)}.{uuid}.{message_hash(encoded)[:_KEPT_HASH_CHARS]}"
 
 
 def kept_filter(on_subject: str, uuid: bytes) -> str:
-    """Pattern of the keys that may hold messages for a receiver.
+    """Return the key pattern that matches the durable messages for a receiver.
 
     Args:
-        on_subject: what it listens to; with a wildcard, all subjects are looked through.
-        uuid: empty when any will do.
+        on_subject: the receiver's subject; with a wildcard, all subjects match.
+        uuid: the rendezvous value; empty matches any.
     """
     token = "*" if {"*", ">"} & set(on_subject.split(".")) else _token(on_subject)
     return f"m.{token}.{hashlib.sha256(uuid).hexdigest()[:_KEPT_HASH_CHARS] if uuid else '*'}.*"
 
 
 def claim_key(scope: bytes, encoded: bytes) -> str:
-    """Marks that one receiver, known by `scope`, has taken a kept message."""
+    """Return the bucket key that records that the receiver identified by `scope` has claimed a durable message."""
     return f"c.{hashlib.sha256(scope).hexdigest()[:_KEPT_HASH_CHARS]}.{message_hash(encoded)[:_KEPT_HASH_CHARS]}"
 
 
 def lock_key(name: str) -> str:
-    """The key of a lock: readable where the characters allow it, never shared by two names."""
+    """Return the unique bucket key for a lock name: readable if its characters allow, else hashed."""
     if re.fullmatch(r"[A-Za-z0-9_-]{1,128}", name):
         return f"n.{name}"
     return f"h.{hashlib.sha256(name.encode('utf-8', 'surrogateescape')).hexdigest()}"

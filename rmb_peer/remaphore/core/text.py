@@ -1,6 +1,6 @@
-"""Rules about text (spec remaphore 10, 16, 19): what is trimmed, how a value is quoted, what a terminal is spared.
+"""Go-compatible string helpers (spec remaphore 10, 16, 19): trimming, quoting, and escaping for terminals.
 
-Names, verbs and payloads are bytes everywhere else; text here is UTF-8 with lone bytes kept as surrogates.
+Elsewhere, names, verbs and payloads are bytes. Here strings are UTF-8, with invalid bytes kept as surrogates.
 """
 
 import unicodedata
@@ -10,32 +10,32 @@ _SHORT_ESCAPES = {"\a": "\\a", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r
 
 
 def to_text(raw: bytes) -> str:
-    """Bytes as text; what is no UTF-8 survives the way back."""
+    """Decode UTF-8 losslessly, keeping invalid bytes as surrogates."""
     return raw.decode("utf-8", "surrogateescape")
 
 
 def to_bytes(text: str) -> bytes:
-    """The bytes that `to_text` was given, or the UTF-8 of `text`."""
+    """Encode as UTF-8, restoring invalid bytes; the inverse of `to_text`."""
     return text.encode("utf-8", "surrogateescape")
 
 
 def trim(text: str) -> str:
-    """Without the white space of spec section 19 at both ends; `str.strip` would take more."""
+    """Strip the whitespace of spec remaphore 19 from both ends. `str.strip` would remove more characters."""
     return text.strip(_SPACES)
 
 
 def trim_bytes(raw: bytes) -> bytes:
-    """Like `trim`; a lone byte 0x85 or 0xA0 is no white space."""
+    """Strip Unicode whitespace from both ends of UTF-8 bytes. A lone 0x85 or 0xA0 byte is not whitespace."""
     return to_bytes(trim(to_text(raw)))
 
 
 def lower(text: str) -> str:
-    """Lower case, one character for each character."""
+    """Convert to lower case character by character, preserving the length."""
     return "".join(character.lower()[:1] for character in text)
 
 
 def quote(text: str) -> str:
-    """In double quotes, escaped as Go's `%q` does: for messages about arguments."""
+    """Return `text` in double quotes, escaped like Go's `%q`, for error messages."""
     return '"' + "".join(_quoted(character) for character in text) + '"'
 
 
@@ -47,7 +47,7 @@ def _quoted(character: str) -> str:
     if character in _SHORT_ESCAPES:
         return _SHORT_ESCAPES[character]
     code = ord(character)
-    if 0xDC80 <= code <= 0xDCFF:  # a byte that is no UTF-8
+    if 0xDC80 <= code <= 0xDCFF:  # an invalid UTF-8 byte
         return f"\\x{code - 0xDC00:02x}"
     if code < 0x80:
         return f"\\x{code:02x}"
@@ -55,11 +55,11 @@ def _quoted(character: str) -> str:
 
 
 def without_controls(raw: bytes, keep: str = "") -> bytes:
-    """With control and format characters written as escapes, so that others cannot steer a terminal or forge log lines.
+    """Escape control and format characters, so that untrusted bytes cannot control a terminal or forge log lines.
 
     Args:
-        raw: bytes of others.
-        keep: control characters that stay, for example a line feed.
+        raw: the untrusted bytes.
+        keep: control characters to leave unchanged, for example a newline.
     """
     text = to_text(raw)
     if text.isprintable():

@@ -1,12 +1,12 @@
-"""Whether a pattern addresses a node (spec remaphore 8). Total: no pair of byte strings fails."""
+"""Wildcard matching of destination patterns against node names (spec remaphore 8). No input raises."""
 
 
 def matches(pattern: bytes, name: bytes) -> bool:
-    """Compare the destination of a message with the name of a node.
+    """Return whether a message's destination pattern matches a node's name.
 
     Args:
-        pattern: dot-separated; `*` within a segment, `**` as the last segment.
-        name: the node's own name. One that contains `*` is never matched.
+        pattern: dot-separated, with `*` within a segment or `**` as the last segment.
+        name: the node's name. A name that contains `*` never matches.
     """
     if b"*" in name:
         return False
@@ -25,5 +25,5 @@ def _segment_matches(pattern: bytes, segment: bytes) -> bool:
     before, star, after = pattern.partition(b"*")
     if not star:
         return pattern == segment
-    # The two parts may overlap in the segment: the Go code has it so, and nodes must agree about who is meant.
+    # Prefix and suffix may overlap, as in the Go code: all nodes must agree on what matches.
     return segment.startswith(before) and segment.endswith(after)

@@ -1,4 +1,4 @@
-"""The bytes of a message (spec remaphore 2 and 4): fields to bytes, bytes to fields. Keys and clocks come later."""
+"""The wire format of a message (spec remaphore 2 and 4): encoding and parsing, without verification."""
 
 import hashlib
 import re
@@ -10,26 +10,26 @@ from rmb_peer.remaphore.core.settings import PUBLIC_CHARS_MAX
 from rmb_peer.remaphore.core.text import quote, to_text
 
 MESSAGE_BYTES_MAX = 64 * 1024 * 1024
-"""The most that a NATS server can be configured to carry in one message."""
+"""Maximum size of a message: the largest payload that a NATS server can be configured for."""
 
 SIGNATURE_CHARS_MAX = 88
-"""Base58 of 64 bytes is 64 to 88 characters (section 2)."""
+"""Maximum length of a signature in base58; 64 bytes take 64 to 88 characters (section 2)."""
 
 REPLY_VERB = b"reply"
 
 _INT64_MAX = 2**63 - 1
 _TIME = re.compile(rb"([+-]?)([0-9a-fA-F]+)", re.DOTALL)
 _HEX_PAIRS = re.compile(rb"(?:[0-9a-fA-F]{2})*")
-_SHOWN_CHARS_MAX = 64  # of a field of somebody else, in an error
+_SHOWN_CHARS_MAX = 64  # of an untrusted field in an error message
 
 
 class WireError(ValueError):
-    """The bytes are no message; the text is for a log line."""
+    """The bytes are not a well-formed message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """One message; `sender` and `signature` are empty where their base58 is bad."""
+    """A parsed remaphore message. `sender` and `signature` are empty if their base58 is invalid."""
 
     sender: bytes
     signature: bytes
@@ -41,32 +41,32 @@ class Message:
     payload: bytes
 
     def signed_bytes(self) -> bytes:
-        """What the signature covers: fields 2 to 7 with their commas, in canonical form."""
+        """Return the bytes that the signature covers: fields 2 to 7, comma-separated, in canonical form."""
         flag = b"Q" if self.wants_reply else b"_"
         time = b"%x" % self.time_ns
         return b",".join((self.destination, time, self.uuid.hex().encode(), self.verb, flag, self.payload))
 
     def encoded(self) -> bytes:
-        """The bytes on the wire."""
+        """Return the message in its canonical wire format."""
         front = f"{base58.encode(self.sender)},{base58.encode(self.signature)},"
         return front.encode() + self.signed_bytes()
 
 
 def message_hash(encoded: bytes) -> str:
-    """64 hexadecimal digits over the bytes as they were received; names the subject of the answers (section 7)."""
+    """Return the hex SHA-256 of an encoded message, which names its reply subject (section 7)."""
     return hashlib.sha256(encoded).hexdigest()
 
 
 def name_of_question(encoded: bytes) -> bytes:
-    """The uuid of answers to a request: the start of its hash (section 7)."""
+    """Return the uuid that replies to this encoded request carry: the first 12 bytes of its hash (section 7)."""
     return bytes.fromhex(message_hash(encoded))[:UUID_BYTES_MAX]
 
 
 def parse(encoded: bytes) -> Message:
-    """Take a message apart. Does not check that it is canonical, and no key.
+    """Parse wire bytes into a `Message`, without checking its canonical form or signature.
 
     Raises:
-        WireError: steps 1 to 4 of section 4, in their order.
+        WireError: one of steps 1 to 4 of section 4 fails; they run in order.
     """
     front = encoded.split(b",", 2)
     if len(front) != 3 or len(encoded) > MESSAGE_BYTES_MAX:
@@ -89,7 +89,7 @@ def parse(encoded: bytes) -> Message:
 
 
 def as_reply(message: Message) -> Message:
-    """The same message with the flag of a reply, which is always `_`."""
+    """Return a copy of the message with `wants_reply` cleared (flag `_`), as replies always have it."""
     return replace(message, wants_reply=False)
 
 
