@@ -87,8 +87,8 @@ class Places:
         if self._at_home and address.is_loopback and _is_loopback(name):
             return
         mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
-        meant = _meant(mapped or address)
-        if not meant.is_global or meant.is_multicast:
+        effective = _unwrap_ipv4(mapped or address)
+        if not effective.is_global or effective.is_multicast:
             raise PlaceRefused(f"{name} is at an address that is not public")
 
 
@@ -112,7 +112,7 @@ def host_of(name: str) -> str:
     return urlsplit(f"//{name}").hostname or ""
 
 
-def _meant(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
+def _unwrap_ipv4(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
     """Return the IPv4 address embedded in a NAT64 (RFC 6052) or 6to4 (RFC 3056) address, else the address itself."""
     if isinstance(address, IPv4Address):
         return address

@@ -25,7 +25,7 @@ WAITING_MAX = 100_000
 CALLS_MAX = 16
 """Maximum number of concurrent Redis commands, which bounds the number of connections."""
 
-_MARK_BYTES = 16
+_DIGEST_BYTES = 16
 _LOG = get_logger("relay.federation")
 
 
@@ -51,31 +51,31 @@ class AwaitedAnswers:
         envelope = _read(data)
         if envelope is None or envelope.WhichOneof("message") != "request":
             return
-        mark = _mark(envelope.uid, source_of(envelope).twin)
+        digest = _request_digest(envelope.uid, source_of(envelope).twin)
         try:
             async with self._calls:
-                await self._note(keys=[AWAITED], args=[int(self._now_s()), expires_at_s, mark, WAITING_MAX])
+                await self._note(keys=[AWAITED], args=[int(self._now_s()), expires_at_s, digest, WAITING_MAX])
         except STORE_ERRORS as error:
-            event(_LOG, logging.WARNING, "a request to another relay could not be noted", reason=str(error))
+            event(_LOG, logging.WARNING, "cannot record a forwarded request in Redis", reason=str(error))
 
     async def any(self) -> bool:
         """Return whether any posted request is still recorded."""
-        return bool(await self._ask("exists", AWAITED))
+        return bool(await self._query("exists", AWAITED))
 
     async def answered_by(self, body: bytes) -> bool:
         """Return whether `body` is a response or error for a recorded request that has not expired."""
         envelope = _read(body)
         if envelope is None or envelope.WhichOneof("message") not in ("response", "error"):
             return False
-        until_s = await self._ask("zscore", AWAITED, _mark(envelope.uid, destination_of(envelope).twin))
+        until_s = await self._query("zscore", AWAITED, _request_digest(envelope.uid, destination_of(envelope).twin))
         return until_s is not None and float(until_s) >= int(self._now_s())
 
-    async def _ask(self, command: str, *arguments: str | bytes) -> Any:
+    async def _query(self, command: str, *arguments: str | bytes) -> Any:
         try:
             async with self._calls:
                 return await getattr(self._store, command)(*arguments)
         except STORE_ERRORS as error:
-            event(_LOG, logging.WARNING, "cannot see who may answer without a signature", reason=str(error))
+            event(_LOG, logging.WARNING, "cannot read the expected responses from Redis", reason=str(error))
             return None
 
 
@@ -86,5 +86,5 @@ def _read(data: bytes) -> Envelope | None:
         return None
 
 
-def _mark(uid: str, asker: int) -> bytes:
-    return hashlib.blake2b(f"{asker}:{uid}".encode(errors="surrogatepass"), digest_size=_MARK_BYTES).digest()
+def _request_digest(uid: str, caller: int) -> bytes:
+    return hashlib.blake2b(f"{caller}:{uid}".encode(errors="surrogatepass"), digest_size=_DIGEST_BYTES).digest()

@@ -87,7 +87,7 @@ async def identity_in_store(store: Store) -> RelayIdentity:
     text = held.decode("ascii", "replace") if isinstance(held, bytes) else str(held)
     if not _HEX_SEED.fullmatch(text):
         raise IdentityFailed(
-            f"the store's entry {IDENTITY} is not a seed of 64 hex digits: restore it, or delete it to get a new key"
+            f"the Redis key {IDENTITY} is not a seed of 64 hex digits: restore it, or delete it to get a new key"
         )
     return RelayIdentity(bytes.fromhex(text))
 

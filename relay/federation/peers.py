@@ -117,10 +117,10 @@ class RelayKeys:
         self._kept = kept
         self._known: Lru[str, _Known] = Lru(keys_max)
         self._failed: Lru[str, _Failed] = Lru(failures_max)
-        self._asking: dict[str, asyncio.Task[bytes | KeyUnknown]] = {}
-        self._asking_max = asking_max
+        self._fetches: dict[str, asyncio.Task[bytes | KeyUnknown]] = {}
+        self._fetches_max = asking_max
         self._per_address = AddressRates(new_per_minute, ADDRESSES_MAX)
-        self._together = AddressRates(all_per_minute, 1)
+        self._global_rate = AddressRates(all_per_minute, 1)
 
     def __len__(self) -> int:
         """Return the number of cached keys."""
@@ -136,13 +136,13 @@ class RelayKeys:
         Raises:
             KeyUnknown: the key cannot be fetched.
         """
-        known = self._known.get(name) or await self._recall(name)
+        known = self._known.get(name) or await self._load_persisted(name)
         age_s = 0.0 if known is None else self._clock() - known.at
         if known is None or age_s >= STALE_S:
-            return await self._ask(name, asker)
+            return await self._await_fetch(name, asker)
         if age_s >= FRESH_S:
             with suppress(KeyUnknown):  # a later call retries
-                self._question(name, asker)
+                self._fetch_task(name, asker)
         return known.key
 
     async def newer_key(self, name: str, than: bytes, asker: str) -> bytes | None:
@@ -161,14 +161,14 @@ class RelayKeys:
             return known.key
         if known is not None and self._clock() - known.at < REFETCH_S:
             return None
-        key = await self._ask(name, asker)
+        key = await self._await_fetch(name, asker)
         return None if key == than else key
 
     async def close(self) -> None:
         """Cancel the key fetches in flight."""
-        await end_tasks(list(self._asking.values()))
+        await end_tasks(list(self._fetches.values()))
 
-    async def _recall(self, name: str) -> _Known | None:
+    async def _load_persisted(self, name: str) -> _Known | None:
         """Load a relay's key from the persistent cache, marked as due for a background refresh."""
         if self._kept is None or self._failed.get(name) is not None:
             return None
@@ -179,29 +179,29 @@ class RelayKeys:
         self._known.put(name, known)
         return known
 
-    async def _ask(self, name: str, asker: str) -> bytes:
-        found = await asyncio.shield(self._question(name, asker))  # shared with other callers
+    async def _await_fetch(self, name: str, asker: str) -> bytes:
+        found = await asyncio.shield(self._fetch_task(name, asker))  # shared with other callers
         if isinstance(found, KeyUnknown):
             raise KeyUnknown(str(found), final=found.final, after_s=found.after_s)
         return found
 
-    def _question(self, name: str, asker: str) -> "asyncio.Task[bytes | KeyUnknown]":
+    def _fetch_task(self, name: str, asker: str) -> "asyncio.Task[bytes | KeyUnknown]":
         """Return the fetch task in flight for relay `name`, or start one; raise `KeyUnknown` during a backoff."""
         now = self._clock()
         failed = self._failed.get(name)
         if failed is not None and now - failed.at < FAILED_S:
             raise KeyUnknown(str(failed.error), final=failed.error.final, after_s=failed.at + FAILED_S - now)
-        return self._asking.get(name) or self._start(name, asker, now)
+        return self._fetches.get(name) or self._start(name, asker, now)
 
     def _start(self, name: str, asker: str, now: float) -> "asyncio.Task[bytes | KeyUnknown]":
         if wait_s := self._per_address.take(asker, now):
             raise KeyUnknown("too many relays with unknown keys from your address", final=False, after_s=wait_s)
-        if wait_s := self._together.take("", now):
+        if wait_s := self._global_rate.take("", now):
             raise KeyUnknown("too many relays with unknown keys", final=False, after_s=wait_s)
-        if len(self._asking) >= self._asking_max:
+        if len(self._fetches) >= self._fetches_max:
             raise KeyUnknown("too many relays with unknown keys", final=False, after_s=1.0)
-        task = self._asking[name] = asyncio.create_task(self._fetch_key(name))
-        task.add_done_callback(lambda _: self._asking.pop(name, None))
+        task = self._fetches[name] = asyncio.create_task(self._fetch_key(name))
+        task.add_done_callback(lambda _: self._fetches.pop(name, None))
         return task
 
     async def _fetch_key(self, name: str) -> bytes | KeyUnknown:

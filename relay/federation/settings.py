@@ -67,32 +67,32 @@ class FederationSettings:
 
 def add_federation_flags(parser: argparse.ArgumentParser) -> None:
     """Add the command-line flags for outbound federation to `parser` (those of spec rmb 8.2, and more)."""
-    add = parser.add_argument_group("other relays").add_argument
+    add = parser.add_argument_group("outbound federation").add_argument
     add(
         "--no-federation",
         action="store_true",
-        help="refuse messages for twins of other relays, instead of handing them on",
+        help="reject messages for twins of other relays instead of forwarding them",
     )
     add(
         "--federation-map",
         action=Several,
-        type=list_type(_read_place),
+        type=list_type(_read_url_override),
         metavar="NAME=URL",
-        help="where a relay is that cannot be found at https://NAME/; repeatable",
+        help="the URL of a relay that is not at https://NAME/; repeatable",
     )
     add(
         "--federation-allow",
         action=Several,
         type=list_type(_read_pattern),
         metavar="PATTERN",
-        help="speak only to relays whose names match, such as *.example.org, and also at private addresses; repeatable",
+        help="forward only to relays whose names match, such as *.example.org, even at private addresses; repeatable",
     )
     add(
         "--federation-deny",
         action=Several,
         type=list_type(_read_pattern),
         metavar="PATTERN",
-        help="never speak to relays whose names match; repeatable",
+        help="never forward to relays whose names match; repeatable",
     )
     add(
         "-p",
@@ -100,7 +100,7 @@ def add_federation_flags(parser: argparse.ArgumentParser) -> None:
         type=flag_type(_read_period),
         default=RANKER_PERIOD_S,
         metavar="SECONDS",
-        help="how long a failure counts when a message can go by several relays (default: %(default)s)",
+        help="how long a relay's failure counts when choosing among a twin's relays (default: %(default)s)",
     )
 
 
@@ -115,7 +115,7 @@ def federation_settings(flags: argparse.Namespace) -> FederationSettings:
     )
 
 
-def _read_place(text: str) -> tuple[str, str]:
+def _read_url_override(text: str) -> tuple[str, str]:
     name, equals, url = text.partition("=")
     if not equals:
         raise ValueError(f"{text[:80]!r}: expected NAME=URL")
@@ -135,11 +135,11 @@ def _read_pattern(text: str) -> str:
         or not text.isprintable()
         or " " in text
     ):
-        raise ValueError(f"{text[:80]!r} is no pattern of relay names: expected for example *.example.org")
+        raise ValueError(f"{text[:80]!r} is not a pattern of relay names: expected for example *.example.org")
     return _SCHEME.sub("", text.lower()).removesuffix("/")
 
 
 def _read_period(text: str) -> int:
     if not (text.isascii() and text.isdigit()) or len(text) > 18 or not 1 <= int(text) <= PERIOD_S_MAX:
-        raise ValueError(f"{text[:20]!r} is no number of seconds from 1 to {PERIOD_S_MAX}")
+        raise ValueError(f"{text[:20]!r} is not a number of seconds from 1 to {PERIOD_S_MAX}")
     return int(text)

@@ -89,8 +89,8 @@ def unsigned(address: str) -> Refusal:
     """Return the 401 rejection for an unsigned post that is not an expected response."""
     return Refusal(
         "relay_unsigned",
-        f"this relay takes messages of relays that sign what they post ({SCHEME}); its operator can accept one that "
-        f"cannot: rmb-relay --federation-from NAME={address}",
+        f"this relay accepts messages from relays that sign what they post ({SCHEME}); its operator can accept one "
+        f"that cannot: rmb-relay --federation-from NAME={address}",
         UNAUTHORIZED,
     )
 
@@ -129,18 +129,18 @@ def no_key(claim: SignedPost, text: str, final: bool, after_s: float) -> Refusal
     """Return the rejection for a relay whose key is unavailable: 401 if `final`, else 503 with a retry delay."""
     if final:
         return Refusal("relay_key", f"the signature of {claim.from_domain} cannot be checked: {text}", UNAUTHORIZED)
-    wait_s = _whole(after_s)
+    wait_s = _whole_seconds(after_s)
     text = f"the signature of {claim.from_domain} cannot be checked: {text}; try again in {wait_s} s"
     return Refusal("relay_key", text, UNAVAILABLE, wait_s * 1000)
 
 
 def too_fast(caller: Caller, what: str, per_minute: int, after_s: float) -> Refusal:
     """Return the rejection for a relay over its rate limit: 429 if it signs its posts, else 503."""
-    wait_s = _whole(after_s)
+    wait_s = _whole_seconds(after_s)
     text = f"more than {per_minute} {what} per minute from {caller.name}: try again in {wait_s} s"
     return Refusal("relay_rate", text, TOO_MANY if caller.signed else UNAVAILABLE, wait_s * 1000)
 
 
-def _whole(seconds: float) -> int:
+def _whole_seconds(seconds: float) -> int:
     """Round up to whole seconds, at least 1, as `Retry-After` requires (RFC 9110, 10.2.3)."""
     return max(1, math.ceil(seconds))

@@ -114,7 +114,7 @@ class PostGate:
         self._clock = clock
         self._rates = AddressRates(settings.posts_per_minute, CALLERS_MAX)
         self._bytes = AddressRates(BYTES_PER_MINUTE, CALLERS_MAX)
-        self._told_at: float | None = None
+        self._warned_at: float | None = None
 
     async def enter(self, authorization: str | None, address: str) -> AdmittedRelay | PostAnswer:
         """Check a post's header and source address before its body is read.
@@ -168,7 +168,7 @@ class PostGate:
         except MarksFailed as error:
             return PostAnswer(_FAILED, f"switch error: {error}")
         if seen is not Seen.NEW:
-            return self._repeated(seen)
+            return self._duplicate_response(seen)
         answer = await handle(body)
         if answer == ACCEPTED:
             await self._repeats.stored(post)
@@ -205,7 +205,7 @@ class PostGate:
             return PostAnswer(_FAILED, f"switch error: {error}")
         if seen is not Seen.NEW:
             self._metrics.repeats += 1
-            return PostAnswer(_CONFLICT, "this very signature has opened a link before")
+            return PostAnswer(_CONFLICT, "this signature was already used to open a link")
         await self._repeats.refused(proof)  # the signature is single-use
         return entrant.caller
 
@@ -246,19 +246,19 @@ class PostGate:
         wait_s = self._rates.take(caller.budget, now)
         return too_fast(caller, "posts", self._settings.posts_per_minute, wait_s) if wait_s else None
 
-    def _repeated(self, seen: Seen) -> PostAnswer:
+    def _duplicate_response(self, seen: Seen) -> PostAnswer:
         self._metrics.repeats += 1
         if seen is Seen.STORED:
             return ACCEPTED
         if seen is Seen.REFUSED:
-            return PostAnswer(_CONFLICT, "this very post was refused before")
+            return PostAnswer(_CONFLICT, "this post was already rejected")
         return PostAnswer(503, f"this post is being handled: try again in {BEGUN_RETRY_S} s", BEGUN_RETRY_S)
 
     def _refuse(self, refusal: Refusal, address: str) -> PostAnswer:
         self._metrics.refusals[refusal.reason] += 1
         now = self._clock()
-        if self._told_at is None or now - self._told_at >= TOLD_S:
-            self._told_at = now
+        if self._warned_at is None or now - self._warned_at >= TOLD_S:
+            self._warned_at = now
             event(_LOG, logging.WARNING, "a relay is refused", address=address, reason=refusal.text)
         else:
             event(_LOG, logging.DEBUG, "refused", address=address, reason=refusal.text)

@@ -52,15 +52,15 @@ class RelayPolicy:
         self.via = via
         self._exchange = exchange
         self._refuse_rate = refuse_rate
-        self._put_off: set[int] = set()
-        self._all_put_off = False
+        self._deferred: set[int] = set()
+        self._all_deferred = False
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
         """Check ordering, the rate limit and the rules for posts, in that order; return the rejection, if any."""
-        if self._all_put_off or destination.twin in self._put_off:
+        if self._all_deferred or destination.twin in self._deferred:
             return BEHIND
         if refusal := self._refuse_rate(size_bytes):
-            self._all_put_off = True
+            self._all_deferred = True
             return refusal
         if envelope.WhichOneof("message") == "ping":
             return PING_ENDS_HERE
@@ -87,5 +87,5 @@ class RelayPolicy:
     def refused(self, envelope: Envelope, refusal: Refusal) -> None:
         """After a temporary rejection, defer all later envelopes for the same twin on this connection."""
         if refusal.retry_after_ms:
-            self._put_off.add(destination_of(envelope).twin)
-            self._all_put_off = self._all_put_off or len(self._put_off) >= PUT_OFF_MAX
+            self._deferred.add(destination_of(envelope).twin)
+            self._all_deferred = self._all_deferred or len(self._deferred) >= PUT_OFF_MAX

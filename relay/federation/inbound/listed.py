@@ -85,8 +85,8 @@ class ListedRelays:
         self._clock = clock
         self._find = find
         self._addresses: dict[str, frozenset[IpAddress]] = {}
-        self._asked_at: float | None = None
-        self._asking = asyncio.Lock()
+        self._resolved_at: float | None = None
+        self._resolve_lock = asyncio.Lock()
 
     async def named(self, address: str) -> str | None:
         """Return the name of the listed relay that has this source address, or `None`."""
@@ -98,25 +98,25 @@ class ListedRelays:
                 return name
         if not self._names:
             return None
-        async with self._asking:  # one DNS refresh at a time, however many posts arrive
+        async with self._resolve_lock:  # one DNS refresh at a time, however many posts arrive
             found = self._by_dns(ip)
-            if self._asked_at is None or self._clock() - self._asked_at >= (RESOLVED_S if found else AGAIN_S):
-                await asyncio.gather(*map(self._ask, self._names))
-                self._asked_at = self._clock()
+            if self._resolved_at is None or self._clock() - self._resolved_at >= (RESOLVED_S if found else AGAIN_S):
+                await asyncio.gather(*map(self._refresh, self._names))
+                self._resolved_at = self._clock()
                 found = self._by_dns(ip)
             return found
 
     def _by_dns(self, ip: IpAddress) -> str | None:
         return next((name for name in self._names if ip in self._addresses.get(name, ())), None)
 
-    async def _ask(self, name: str) -> None:
+    async def _refresh(self, name: str) -> None:
         """Resolve a listed relay's name and cache its addresses. On failure, keep the previous ones."""
         try:
             async with asyncio.timeout(RESOLVE_S_MAX):
                 found = await self._find(urlsplit(f"//{name}").hostname or name)
         except OSError as error:  # includes TimeoutError
-            text = str(error) or f"no answer within {RESOLVE_S_MAX:g} s"
-            event(_LOG, logging.WARNING, "the address of a listed relay is not known", relay=name, reason=text)
+            text = str(error) or f"no response within {RESOLVE_S_MAX:g} s"
+            event(_LOG, logging.WARNING, "cannot resolve a listed relay", relay=name, reason=text)
             return
         self._addresses[name] = frozenset(ip for text in found if (ip := read_address(text)) is not None)
 
@@ -126,5 +126,5 @@ def _network(text: str) -> Network:
         return ipaddress.ip_network(text.strip())
     except ValueError as error:
         raise ValueError(
-            f"{text[:80]!r} is no network: expected for example 192.0.2.7, 10.0.0.0/8 or fd00::/8 ({error})"
+            f"{text[:80]!r} is not a network: expected for example 192.0.2.7, 10.0.0.0/8 or fd00::/8 ({error})"
         ) from None

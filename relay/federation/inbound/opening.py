@@ -31,7 +31,7 @@ async def open_identity(key_file: Path | None, store: Store) -> RelayIdentity:
     try:
         return await identity_in_store(store)
     except STORE_ERRORS as error:
-        raise IdentityFailed(f"cannot keep the relay's key in the store: {error}") from None
+        raise IdentityFailed(f"cannot store the relay's key in Redis: {error}") from None
 
 
 @asynccontextmanager

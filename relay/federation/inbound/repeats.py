@@ -143,4 +143,4 @@ class Repeats:
                 else:
                     await self._store.set(post.key, value, px=ms)
         except STORE_ERRORS as error:
-            event(_LOG, logging.WARNING, "a post could not be marked", reason=str(error))
+            event(_LOG, logging.WARNING, "cannot update the deduplication key of a post", reason=str(error))

@@ -48,11 +48,11 @@ class InboundSettings:
 
 def add_inbound_flags(parser: argparse.ArgumentParser) -> None:
     """Add the command-line flags for inbound federation to `parser`."""
-    add = parser.add_argument_group("relays that post here").add_argument
+    add = parser.add_argument_group("inbound federation").add_argument
     add(
         "--federation-open",
         action="store_true",
-        help="take messages from relays that do not sign what they post, whoever they are",
+        help="accept unsigned messages from any relay",
     )
     add(
         "--federation-from",
@@ -60,22 +60,22 @@ def add_inbound_flags(parser: argparse.ArgumentParser) -> None:
         nargs="+",
         type=flag_type(_read_listed),
         metavar="NAME[=NETWORK]",
-        help="take messages from this relay although it does not sign: when they come from the addresses that DNS has "
-        "for it, or from the networks that are given, separated by commas; repeatable",
+        help="accept unsigned messages from this relay if they come from an address that its name resolves to, "
+        "or from the given comma-separated networks; repeatable",
     )
     add(
         "--federation-rate",
         type=flag_type(_positive),
         default=POSTS_PER_MINUTE,
         metavar="COUNT",
-        help="most messages that one relay may post per minute (default: %(default)s)",
+        help="maximum number of messages that one remote relay may post per minute (default: %(default)s)",
     )
     add(
         "--key-file",
         type=path_type,
         metavar="FILE",
-        help="the key by which other relays recognise this one, as `rmb-peer keys new --out FILE` writes it; only its "
-        "owner may be able to read it (default: a key in the store)",
+        help="the key with which this relay authenticates to other relays, from `rmb-peer keys new --out FILE`; must "
+        "be readable only by its owner (default: a key stored in Redis)",
     )
 
 
@@ -96,5 +96,5 @@ def _read_listed(text: str) -> tuple[Listed, ...]:
 
 def _positive(text: str) -> int:
     if not (text.isascii() and text.isdigit()) or len(text) > 9 or int(text) < 1:
-        raise ValueError(f"{text[:20]!r} is no whole number from 1 to 999999999")
+        raise ValueError(f"expected an integer from 1 to 999999999, got {text[:20]!r}")
     return int(text)

@@ -84,7 +84,7 @@ class Candidates:
                 name = normalize_relay(relay)
                 self._places.url(name)
             except BadRequest:
-                why = why or f"{relay[:80]!r} is no relay"
+                why = why or f"{relay[:80]!r} is not a valid relay name"
             except PlaceRefused as error:
                 why = why or str(error)
             else:

@@ -78,27 +78,27 @@ class LinkOrPosts(Speaker):
         self._name = name
         self._link = link
         self._posts = posts
-        self._ask = ask
+        self._fetch_card = ask
         self._own_key = own_key
         self._clock = clock
-        self._ask_at_s = clock()
+        self._refetch_at_s = clock()
         self._by_link = False
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
-        if not self._by_link and self._clock() >= self._ask_at_s:
-            card = await self._ask()
+        if not self._by_link and self._clock() >= self._refetch_at_s:
+            card = await self._fetch_card()
             if card is not None and card.get(FIELD) == self._own_key:  # this relay under another name
                 text = f"{REJECTED}{self._name} is this relay itself, under a name that it does not know"
                 return [Rejected("itself", text)] * len(batch)
             self._by_link = card is not None and offers_link(card)
-            self._ask_at_s = self._clock() + (UNKNOWN_S if card is None else POSTS_S)
+            self._refetch_at_s = self._clock() + (UNKNOWN_S if card is None else POSTS_S)
         if self._by_link:
             try:
                 return await self._link.deliver(batch)
             except LinkRefused as refused:
                 event(_LOG, logging.WARNING, "relay refuses the link", relay=self._name, reason=str(refused))
                 self._by_link = False
-                self._ask_at_s = self._clock() + (UNKNOWN_S if refused.for_now else POSTS_S)
+                self._refetch_at_s = self._clock() + (UNKNOWN_S if refused.for_now else POSTS_S)
         return await self._posts.deliver(batch)
 
     async def close(self) -> None:
@@ -149,13 +149,15 @@ class Speakers:
     def speaker(self, name: str) -> Speaker:
         """Return a new, unconnected transport to relay `name`."""
         own_key = self._identity.public_key.hex()
-        return LinkOrPosts(name, self._link(name), self._posts(name), partial(self._ask, name), own_key, self._clock)
+        return LinkOrPosts(
+            name, self._link(name), self._posts(name), partial(self._fetch_card, name), own_key, self._clock
+        )
 
     def _link(self, name: str) -> LinkSpeaker:
         def prove() -> Mapping[str, str]:
             return sign_link(self._identity, self._own_name, name, secrets.token_bytes(NONCE_BYTES), self._now_s())
 
-        return LinkSpeaker(name, partial(self._way, name), prove)
+        return LinkSpeaker(name, partial(self._link_target, name), prove)
 
     def _posts(self, name: str) -> PostSpeaker:
         return PostSpeaker(
@@ -169,7 +171,7 @@ class Speakers:
             now_s=self._now_s,
         )
 
-    async def _way(self, name: str) -> LinkTarget:
+    async def _link_target(self, name: str) -> LinkTarget:
         return LinkTarget("ws" + self._places.url(name).removeprefix("http"), await self._addresses(name))
 
     async def _addresses(self, name: str) -> list[str]:
@@ -177,7 +179,7 @@ class Speakers:
         found = await self._resolver.resolve(parts.hostname or "", parts.port or _PORTS[parts.scheme])
         return [address["host"] for address in found]
 
-    async def _ask(self, name: str) -> Card | None:
+    async def _fetch_card(self, name: str) -> Card | None:
         try:
             return await self._well_known.card(name)
         except KeyUnknown as error:

@@ -50,7 +50,7 @@ class Fallbacks:
         self._candidates = candidates
         self._lookup = lookup
         self._domains = domains
-        self._tell = tell
+        self._send_error = tell
         self._deliver_here = deliver_here
         self._now_s = now_s
 
@@ -146,7 +146,7 @@ class Fallbacks:
         envelope = _read(queued)
         if envelope is not None:
             log_routed(envelope, "refused", text)
-            await self._tell(envelope, text)
+            await self._send_error(envelope, text)
         return True
 
 

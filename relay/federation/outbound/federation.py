@@ -130,7 +130,7 @@ class Federation:
                 self._behind_bytes -= len(waiting.data)
                 if failure is None:
                     put = self._put_now(waiting.twin, waiting.data, waiting.expires_at_s)
-                    put.add_done_callback(partial(_pass_on, waiting.put))
+                    put.add_done_callback(partial(_copy_result, waiting.put))
                 elif not waiting.put.done():
                     waiting.put.set_exception(failure)
 
@@ -144,7 +144,7 @@ class Federation:
         try:
             name = self._candidates.choose(twin, self._now_s())
             payers = "" if self.relays.takes(name) and not self._is_crowded() else self._payers(data)
-            self._check_room(name, len(data), payers)
+            self._check_capacity(name, len(data), payers)
         except (PlaceRefused, OutboxFull) as error:
             return _refused(error)
         tried = Tried(refused=self._domains).text() if absent_here else ""
@@ -221,7 +221,7 @@ class Federation:
         many = relays.count > max(settings.entries_max, settings.all_entries_max // 8)
         return many or relays.size_bytes > max(settings.bytes_max, settings.all_bytes_max // 8)
 
-    def _check_room(self, name: str, size: int, payers: str) -> None:
+    def _check_capacity(self, name: str, size: int, payers: str) -> None:
         settings, relays = self._settings, self.relays
         if not relays.has_answered(name):
             self._check_unproven(name, size, payers)
@@ -252,7 +252,7 @@ def _refused(error: Exception) -> "asyncio.Future[int]":
     return refused
 
 
-def _pass_on(waiting: "asyncio.Future[int]", put: "asyncio.Future[int]") -> None:
+def _copy_result(waiting: "asyncio.Future[int]", put: "asyncio.Future[int]") -> None:
     """Copy the result, exception or cancellation of `put` to `waiting`."""
     if waiting.done():
         return

@@ -121,10 +121,10 @@ class LinkSpeaker(Speaker):
             rhythm: the keepalive timing.
         """
         self._name = name
-        self._find_way = find_way
+        self._resolve_target = find_way
         self._make_headers = make_headers
         self._idle_s = idle_s
-        self._ending_s_max = ending_s_max
+        self._ack_timeout_s = ending_s_max
         self._rhythm = rhythm
         self._connection: _Connection | None = None
         self._idle: asyncio.TimerHandle | None = None
@@ -144,10 +144,12 @@ class LinkSpeaker(Speaker):
         connection = self._connection
         if connection is None or not connection.open:
             await self._drop()
-            connection = self._connection = _Connection(self._name, self._find_way, self._make_headers, self._rhythm)
-        run = _Run(batch, self._name)
+            connection = self._connection = _Connection(
+                self._name, self._resolve_target, self._make_headers, self._rhythm
+            )
+        run = _BatchState(batch, self._name)
         try:
-            failure = await self._carry(run, connection)
+            failure = await self._send_batch(run, connection)
         except PlaceRefused as error:
             return [Rejected("forbidden", REJECTED + str(error))] * len(batch)
         except BaseException:
@@ -164,7 +166,7 @@ class LinkSpeaker(Speaker):
         self._stop_idling()
         await self._drop()
 
-    async def _carry(self, run: "_Run", connection: "_Connection") -> TryAgain:
+    async def _send_batch(self, run: "_BatchState", connection: "_Connection") -> TryAgain:
         """Send a batch and wait until it is acknowledged, times out or the connection closes.
 
         Returns:
@@ -174,11 +176,11 @@ class LinkSpeaker(Speaker):
         while not run.ended and connection.open:
             run.changed.clear()
             try:
-                async with asyncio.timeout(self._ending_s_max):
+                async with asyncio.timeout(self._ack_timeout_s):
                     await run.changed.wait()
             except TimeoutError:
                 if not connection.draining:
-                    return TryAgain("timeout", f"nothing has ended for {self._ending_s_max:g} s")
+                    return TryAgain("timeout", f"no acknowledgement for {self._ack_timeout_s:g} s")
         if connection.refused is not None:
             raise connection.refused
         return connection.failure
@@ -208,12 +210,12 @@ class _Connection:
         self.failure = TryAgain("cut", f"the link to relay {name} was closed")
         self.refused: LinkRefused | PlaceRefused | None = None
         self._name = name
-        self._find_way = find_way
+        self._resolve_target = find_way
         self._make_headers = make_headers
         self._rhythm = rhythm
         self._socket: ClientSocket | None = None
         self._rmb2: Rmb2 | None = None
-        self._run: _Run | None = None
+        self._run: _BatchState | None = None
         self._ending = False
         self._task = asyncio.create_task(self._hold())
         self._task.add_done_callback(lambda _: self._wake_run())
@@ -228,7 +230,7 @@ class _Connection:
         """Whether the socket has unsent bytes. In that case the keepalive timeout applies."""
         return self._socket is not None and self._socket.transport.get_write_buffer_size() > 0
 
-    def begin(self, run: "_Run") -> None:
+    def begin(self, run: "_BatchState") -> None:
         """Start sending a batch. The previous batch must be complete."""
         self._run = run
         if self._rmb2 is not None:
@@ -259,7 +261,7 @@ class _Connection:
 
     async def _hold(self) -> None:
         try:
-            await self._dial_and_speak()
+            await self._connect_and_run()
         except (ConnectionClosed, OSError, WebSocketException, LinkBroken) as error:
             understood = self._rmb2 is not None and self._rmb2.understood
             if not understood and _is_refusal(error):
@@ -269,8 +271,8 @@ class _Connection:
         except PlaceRefused as error:
             self.refused = error
 
-    async def _dial_and_speak(self) -> None:
-        way = await self._find_way()
+    async def _connect_and_run(self) -> None:
+        way = await self._resolve_target()
         if not way.addresses:
             raise OSError("it has no address")
         socket = self._socket = await dial(
@@ -314,7 +316,7 @@ class _OneWay(Inbox):
         raise LinkBroken("an envelope on a link that only carries them the other way")
 
 
-class _Run:
+class _BatchState:
     """The send and acknowledgement state of one batch on a link.
 
     Attributes:
@@ -329,19 +331,19 @@ class _Run:
         self._outcomes: list[PostResult | None] = [None] * len(batch)
         self._next = 0
         self._on_link = 0
-        self._put_off: set[int] = set()
-        self._all_put_off = False
+        self._deferred: set[int] = set()
+        self._all_deferred = False
 
     @property
     def ended(self) -> bool:
         """Whether every envelope of the batch is acknowledged, rejected or deferred."""
-        return self._on_link == 0 and (self._all_put_off or self._next == len(self._batch))
+        return self._on_link == 0 and (self._all_deferred or self._next == len(self._batch))
 
     def next_parcel(self, has_room: Callable[[int], bool]) -> OutgoingEnvelope | None:
         """Return the next envelope to send, skipping deferred twins; `None` if none is left or the window is full."""
-        while self._next < len(self._batch) and not self._all_put_off:
+        while self._next < len(self._batch) and not self._all_deferred:
             queued = self._batch[self._next]
-            if self._twins[self._next] in self._put_off:
+            if self._twins[self._next] in self._deferred:
                 self._next += 1
                 continue
             if not has_room(len(queued.data)):
@@ -371,21 +373,21 @@ class _Run:
             failure: the result for unacknowledged envelopes.
         """
         again: dict[int, TryAgain] = {}
-        told: list[PostResult] = []
+        results: list[PostResult] = []
         whole = next((found for found in self._outcomes if _concerns_all(found)), failure)
         for twin, outcome in zip(self._twins, self._outcomes, strict=True):
             found = again.get(twin) or outcome or whole
             if isinstance(found, TryAgain):
                 again.setdefault(twin, found)
-            told.append(found)
-        return told
+            results.append(found)
+        return results
 
     def _end(self, index: int, outcome: PostResult) -> None:
         self._outcomes[index] = outcome
         self._on_link -= 1
         if isinstance(outcome, TryAgain):
-            self._put_off.add(self._twins[index])
-            self._all_put_off = self._all_put_off or _concerns_all(outcome)
+            self._deferred.add(self._twins[index])
+            self._all_deferred = self._all_deferred or _concerns_all(outcome)
         if self.ended:
             self.changed.set()
 
@@ -402,7 +404,7 @@ def _refusal(name: str, outcome: LinkOutcome) -> PostResult:
     if outcome.retry_after_ms:
         # A rate limit applies to the whole relay. Otherwise one mailbox is full, or one append failed.
         reason = "busy" if outcome.code == TOO_MANY else "failing"
-        return TryAgain(reason, f"relay {name} takes it later: {text}", outcome.retry_after_ms / 1000)
+        return TryAgain(reason, f"relay {name} deferred the message: {text}", outcome.retry_after_ms / 1000)
     reason = {OFFLINE.text: "offline", UNKNOWN_TWIN.text: "unknown"}.get(outcome.reason, "refused")
     return Rejected("too_large" if outcome.code == MessageTooLarge.code else reason, REJECTED + text)
 
@@ -435,7 +437,7 @@ def _failure(name: str, error: Exception) -> TryAgain:
         case TimeoutError():
             return TryAgain("timeout", f"relay {name} did not answer in time")
         case LinkBroken() | WebSocketException():
-            return TryAgain("garbage", f"relay {name} does not keep to the rules of the link: {_text(error)}")
+            return TryAgain("garbage", f"relay {name} violated the link protocol: {_text(error)}")
         case _:
             return TryAgain("unreachable", f"relay {name} cannot be reached: {_text(error)}")
 

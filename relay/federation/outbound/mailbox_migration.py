@@ -120,9 +120,9 @@ class MovedMail:
         self._moves: dict[int, asyncio.Task[None]] = {}
         self._due: dict[int, float] = {}
         """The event loop time of the next migration check, by twin id."""
-        self._asked: Lru[int, float] = Lru(TWINS_MAX)
+        self._looked_up_at: Lru[int, float] = Lru(TWINS_MAX)
         """The time of the last registry lookup, for each twin whose mailbox was found."""
-        self._stirred = asyncio.Event()
+        self._wakeup = asyncio.Event()
 
     def settled(self, twin: Twin) -> bool:
         """Return whether a remote twin's migration is complete, so that new envelopes can be queued directly."""
@@ -132,37 +132,37 @@ class MovedMail:
     def changed(self, twin: Twin) -> None:
         """Handle a changed registry record: schedule a migration if the twin uses only other relays."""
         if is_foreign(twin, self._domains) and not self.settled(twin):
-            self._look_soon(twin.id)
+            self._schedule_check(twin.id)
 
     def found(self, twin_id: int) -> None:
         """Schedule a migration check for a twin with a local mailbox; it may have moved while this relay was down."""
         known, now = self._lookup.peek(twin_id), asyncio.get_running_loop().time()
         if isinstance(known, Twin):
             if is_foreign(known, self._domains):
-                self._look_soon(twin_id)
-        elif now - (self._asked.get(twin_id) or -ASK_AGAIN_S) >= ASK_AGAIN_S:
-            self._asked.put(twin_id, now)
-            self._look_soon(twin_id)
+                self._schedule_check(twin_id)
+        elif now - (self._looked_up_at.get(twin_id) or -ASK_AGAIN_S) >= ASK_AGAIN_S:
+            self._looked_up_at.put(twin_id, now)
+            self._schedule_check(twin_id)
 
-    def _look_soon(self, twin_id: int) -> None:
+    def _schedule_check(self, twin_id: int) -> None:
         if len(self._due) < TWINS_MAX:
             self._due[twin_id] = 0.0
-            self._stirred.set()
+            self._wakeup.set()
 
     async def run(self) -> None:
         """Run the migration checks that `changed` and `found` schedule, until cancelled."""
         clock = asyncio.get_running_loop().time
         while True:
-            self._stirred.clear()
+            self._wakeup.clear()
             due = [twin_id for twin_id, due_s in self._due.items() if due_s <= clock()][:LOOKS_MAX]
             if due:
                 for twin_id in due:
                     del self._due[twin_id]
-                await asyncio.gather(*map(self._look, due))
+                await asyncio.gather(*map(self._check, due))
                 continue
             try:
                 async with asyncio.timeout_at(min(self._due.values(), default=None)):
-                    await self._stirred.wait()
+                    await self._wakeup.wait()
             except TimeoutError:
                 continue
 
@@ -170,7 +170,7 @@ class MovedMail:
         """Cancel the migrations in progress. Idempotent."""
         await end_tasks(list(self._moves.values()))
 
-    async def _look(self, twin_id: int) -> None:
+    async def _check(self, twin_id: int) -> None:
         """Look up a twin, and migrate its mailboxes if it uses only other relays."""
         known = self._lookup.peek(twin_id)
         try:
@@ -179,12 +179,12 @@ class MovedMail:
                 self._settled.drop(twin_id)
                 await self.leave(twin)
         except PlaceRefused as error:
-            event(_LOG, logging.INFO, "mail of a twin cannot follow it", twin=twin_id, reason=str(error))
+            event(_LOG, logging.INFO, "cannot migrate the mailbox of a twin", twin=twin_id, reason=str(error))
         except (RegistryUnavailable, OutboxFailed) as error:
-            event(_LOG, logging.DEBUG, "mail of a twin stays for the moment", twin=twin_id, reason=str(error))
-            self._look_again(twin_id, FAILED_S)
+            event(_LOG, logging.DEBUG, "mailbox migration postponed", twin=twin_id, reason=str(error))
+            self._schedule_recheck(twin_id, FAILED_S)
 
-    def _look_again(self, twin_id: int, pause_s: float) -> None:
+    def _schedule_recheck(self, twin_id: int, pause_s: float) -> None:
         self._due.setdefault(twin_id, asyncio.get_running_loop().time() + pause_s)
 
     async def leave(self, twin: Twin) -> None:
@@ -196,20 +196,20 @@ class MovedMail:
         """
         moving = self._moves.get(twin.id)
         if moving is None:
-            moving = self._moves[twin.id] = asyncio.create_task(self._leave(twin), name=f"mail of twin {twin.id}")
-            moving.add_done_callback(partial(self._has_left, twin.id))
+            moving = self._moves[twin.id] = asyncio.create_task(self._migrate(twin), name=f"mail of twin {twin.id}")
+            moving.add_done_callback(partial(self._on_migrated, twin.id))
         try:
             async with asyncio.timeout(MOVE_S_MAX):
                 await asyncio.shield(moving)  # shared with other callers
         except TimeoutError:
             raise OutboxFailed(f"older messages for twin {twin.id} have not left yet") from None
 
-    def _has_left(self, twin_id: int, moving: "asyncio.Task[None]") -> None:
+    def _on_migrated(self, twin_id: int, moving: "asyncio.Task[None]") -> None:
         del self._moves[twin_id]
         if not moving.cancelled():
             moving.exception()  # mark as retrieved; remaining waiters still get it
 
-    async def _leave(self, twin: Twin) -> None:
+    async def _migrate(self, twin: Twin) -> None:
         lease = self._lease(f"mail:{twin.id}")
         moved = 0
         try:
@@ -227,14 +227,14 @@ class MovedMail:
                 if not found:
                     await asyncio.sleep(_PAUSE_S)
         except (MailboxFailed, *STORE_ERRORS) as error:
-            raise OutboxFailed(f"the store does not answer ({type(error).__name__})") from error
+            raise OutboxFailed(f"Redis does not respond ({type(error).__name__})") from error
         finally:
             await lease.release()
         if moved:
-            event(_LOG, logging.INFO, "mail has followed its twin", twin=twin.id, relays=sorted(twin.relays))
+            event(_LOG, logging.INFO, "migrated the mailbox of a twin", twin=twin.id, relays=sorted(twin.relays))
         self._settled.put(twin.id, twin)
         if stays:
-            self._look_again(twin.id, CONNECTED_S)
+            self._schedule_recheck(twin.id, CONNECTED_S)
 
     async def _move_page(self, owner: Address, twin: Twin, lease: Lease) -> int:
         """Move the oldest page of a mailbox to an outbox; return the number of entries handled, 0 if it is empty."""

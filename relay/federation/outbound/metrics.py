@@ -30,15 +30,15 @@ def federation_families(
     def gauge(name: str, text: str, values: Iterable[tuple[str, int]]) -> Family:
         return name, "gauge", text, _samples(values)
 
-    yield "federation_message_success", "counter", "Envelopes that a relay has taken.", _samples(success.items())
-    yield "federation_message_error", "counter", "Attempts that a relay failed or refused.", _samples(error.items())
-    yield gauge("relay_federation_waiting", "Envelopes that wait for a relay.", ((r.name, r.count) for r in waiting))
+    yield "federation_message_success", "counter", "Envelopes accepted by a relay.", _samples(success.items())
+    yield "federation_message_error", "counter", "Attempts that a relay failed or rejected.", _samples(error.items())
+    yield gauge("relay_federation_waiting", "Envelopes queued for a relay.", ((r.name, r.count) for r in waiting))
     sizes = ((remote.name, remote.size_bytes) for remote in waiting)
-    yield gauge("relay_federation_waiting_bytes", "Their bytes.", sizes)
+    yield gauge("relay_federation_waiting_bytes", "Bytes queued for a relay.", sizes)
     ages = [(r.name, max(0, int(now_s - r.oldest_at_s)) if r.count else 0) for r in waiting][:LABELS_MAX]
-    yield gauge("relay_federation_oldest_seconds", "Age of the oldest of them.", ages)
+    yield gauge("relay_federation_oldest_seconds", "Age of the oldest envelope queued for a relay.", ages)
     open_ = ((remote.name, int(remote.state is not BreakerState.CLOSED)) for remote in waiting[:LABELS_MAX])
-    yield gauge("relay_federation_open", "1 while only probes are sent to a relay.", open_)
+    yield gauge("relay_federation_open", "1 while a relay's circuit breaker is open or half-open.", open_)
     errors = [
         ({"relay": remote.name, "reason": _label(remote.health.reason)}, int(remote.health.failed_at_s))
         for remote in sorted(known, key=lambda remote: -remote.health.failed_at_s)[:LABELS_MAX]

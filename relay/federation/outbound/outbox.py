@@ -244,7 +244,7 @@ class Outboxes:
         self._client: Any = client  # the standalone and cluster clients have incompatible type hints
         self._calls = script_calls(client)
         self._cluster = is_cluster(client)
-        self._news = news
+        self._make_subscriber = news
         self._process = process
         self._entries_max = entries_max
         self._bytes_max = bytes_max
@@ -278,7 +278,7 @@ class Outboxes:
             async with asyncio.timeout(patience_s):
                 await self._puts.idle()
         except TimeoutError:
-            event(_LOG, logging.ERROR, "the store does not answer, closing without it")
+            event(_LOG, logging.ERROR, "Redis does not respond; closing the outboxes with puts pending")
         self._closing.set()
         await self._calls.close()
 
@@ -396,9 +396,9 @@ class Outboxes:
         send = partial(
             self._send, name, items, f"{ids};{self._process};{self._batch_number}", marker, _MOVED_MARKER_S, strict=True
         )
-        await _told(self._client.set(moved_key(mailbox), name, ex=_MOVED_MARKER_S))
+        await _wrap_errors(self._client.set(moved_key(mailbox), name, ex=_MOVED_MARKER_S))
         give_up_at = asyncio.get_running_loop().time() + self._put_s_max
-        answer: bytes = await _told(persist(send, give_up_at, _LOG, (RETRY_S, RETRY_S)))
+        answer: bytes = await _wrap_errors(persist(send, give_up_at, _LOG, (RETRY_S, RETRY_S)))
         return len(_ids_moved(answer))
 
     async def moved(self, mailbox: str) -> frozenset[str]:
@@ -406,10 +406,10 @@ class Outboxes:
 
         After a crash they may still be in the mailbox.
         """
-        name: bytes | None = await _told(self._client.get(moved_key(mailbox)))
+        name: bytes | None = await _wrap_errors(self._client.get(moved_key(mailbox)))
         if name is None:
             return frozenset()
-        return frozenset(_ids_moved(await _told(self._client.get(_moved_marker(name.decode(), mailbox))) or b""))
+        return frozenset(_ids_moved(await _wrap_errors(self._client.get(_moved_marker(name.decode(), mailbox))) or b""))
 
     # --- consuming ----------------------------------------------------------------------------------------------------
 
@@ -422,7 +422,7 @@ class Outboxes:
         if lone is not None and until == NEWEST and _position(lone.id) > _position(after):
             return OutboxPage([lone], lone.id, [], complete=True)
         limits = [PAGE_ENTRIES_MAX, PAGE_BYTES_MAX]
-        complete, raw = await _told(self._calls.run(_READ, [outbox_key(name)], [after, *limits, until]))
+        complete, raw = await _wrap_errors(self._calls.run(_READ, [outbox_key(name)], [after, *limits, until]))
         entries, damaged = [], []
         for id_bytes, values in raw:
             entry_id = id_bytes.decode()
@@ -438,7 +438,7 @@ class Outboxes:
 
     async def newest(self, name: str) -> str:
         """Return the id of the newest entry in a relay's outbox, or `START` if it is empty."""
-        found: Any = await _told(self._client.xrevrange(outbox_key(name), count=1))
+        found: Any = await _wrap_errors(self._client.xrevrange(outbox_key(name), count=1))
         return found[0][0].decode() if found else START
 
     async def remove(self, name: str, ids: Sequence[str]) -> None:
@@ -446,15 +446,15 @@ class Outboxes:
         if ids:
             self._lone.pop(name, None)
             keys = _keys(name) if self._cluster else [*_keys(name), OUTBOX_SHARES]
-            await _told(self._calls.run(_REMOVE, keys, [_ENTRY_BYTES, *ids]))
+            await _wrap_errors(self._calls.run(_REMOVE, keys, [_ENTRY_BYTES, *ids]))
 
     async def forget_shares(self) -> None:
         """Reset the global per-sender quota counters. Called when all outboxes are empty, to clear any drift."""
-        await _told(self._client.delete(OUTBOX_SHARES))
+        await _wrap_errors(self._client.delete(OUTBOX_SHARES))
 
     async def names(self) -> list[str]:
         """Return the sorted names of the relays that have an outbox, which may be empty."""
-        members: Any = await _told(self._client.smembers(OUTBOXES))
+        members: Any = await _wrap_errors(self._client.smembers(OUTBOXES))
         return sorted(member.decode() for member in members)
 
     async def look(self, names: Sequence[str], *, lease_ms: int = 0) -> list[OutboxView]:
@@ -465,7 +465,7 @@ class Outboxes:
             lease_ms: if above 0, renew this process's leases for this long, and acquire free leases of non-empty
                 outboxes.
         """
-        return await _told(by_group(names, lambda name: name, partial(self._look_at, lease_ms))) if names else []
+        return await _wrap_errors(by_group(names, lambda name: name, partial(self._look_at, lease_ms))) if names else []
 
     async def _look_at(self, lease_ms: int, names: Sequence[str]) -> list[OutboxView]:
         keys = [*_keys(names[0]), outbox_lease_key(names[0])]
@@ -484,41 +484,41 @@ class Outboxes:
 
     async def release(self, name: str) -> None:
         """Release the lease of a relay's outbox, if this process holds it."""
-        await _told(self._calls.run(_RELEASE, [outbox_lease_key(name)], [self._process]))
+        await _wrap_errors(self._calls.run(_RELEASE, [outbox_lease_key(name)], [self._process]))
 
     async def forget(self, name: str) -> None:
         """Remove a relay from `names` if its outbox is empty."""
-        if await _told(self._client.xlen(outbox_key(name))) == 0:
-            await _told(self._client.srem(OUTBOXES, name))
-            if await _told(self._client.xlen(outbox_key(name))) > 0:
-                await _told(self._client.sadd(OUTBOXES, name))
+        if await _wrap_errors(self._client.xlen(outbox_key(name))) == 0:
+            await _wrap_errors(self._client.srem(OUTBOXES, name))
+            if await _wrap_errors(self._client.xlen(outbox_key(name))) > 0:
+                await _wrap_errors(self._client.sadd(OUTBOXES, name))
 
     # --- health and operator commands ---------------------------------------------------------------------------------
 
     async def save(self, name: str, health: bytes) -> None:
         """Store a relay's serialised health in Redis."""
-        await self._note(name, health=health)
+        await self._set_state(name, health=health)
 
     async def order(self, name: str, *, paused: bool | None = None, retry: bool = False, drain: bool = False) -> None:
         """Store an operator command for a relay's outbox, and notify the process that consumes it."""
         orders = {"paused": paused, "retry": retry or None, "drain": drain or None}
-        await self._note(name, **{field: b"%d" % value for field, value in orders.items() if value is not None})
-        await _told(self._client.sadd(OUTBOXES, name))
-        await _told(self._client.publish(OUTBOX_CALLS, name))
+        await self._set_state(name, **{field: b"%d" % value for field, value in orders.items() if value is not None})
+        await _wrap_errors(self._client.sadd(OUTBOXES, name))
+        await _wrap_errors(self._client.publish(OUTBOX_CALLS, name))
 
     async def obeyed(self, name: str) -> None:
         """Clear the `retry` and `drain` commands of a relay's outbox after they have been executed."""
-        await self._note(name, retry=b"", drain=b"")
+        await self._set_state(name, retry=b"", drain=b"")
 
-    async def _note(self, name: str, **values: bytes) -> None:
+    async def _set_state(self, name: str, **values: bytes) -> None:
         """Set fields in an outbox's state hash; an empty value deletes the field."""
         words = [word for field in values.items() for word in field]
-        await _told(self._calls.run(_NOTE, [outbox_state_key(name)], [KEYS_S_MAX, *words]))
+        await _wrap_errors(self._calls.run(_NOTE, [outbox_state_key(name)], [KEYS_S_MAX, *words]))
 
     async def calls(self) -> AsyncIterator[str]:
         """Yield, forever, the names of relays whose outboxes another process has changed. Notifications may be lost."""
         while True:
-            client = self._client if self._news is None else self._news()
+            client = self._client if self._make_subscriber is None else self._make_subscriber()
             listener = client.pubsub()
             try:
                 await listener.subscribe(OUTBOX_CALLS)
@@ -529,7 +529,7 @@ class Outboxes:
                         self._lone.pop(name, None)  # the cached envelope may no longer be the only one
                         yield name
             except STORE_ERRORS as error:
-                event(_LOG, logging.DEBUG, "the store's channel is lost", reason=type(error).__name__)
+                event(_LOG, logging.DEBUG, "lost the subscription to outbox notifications", reason=type(error).__name__)
             finally:
                 await listener.aclose()
                 if client is not self._client:
@@ -559,7 +559,7 @@ def _ids_moved(answer: bytes) -> list[str]:
     return [entry_id.decode() for entry_id, _ in zip(ids.split(b","), moved, strict=False)]
 
 
-async def _told(answer: Any) -> Any:
+async def _wrap_errors(answer: Any) -> Any:
     try:
         return await answer
     except STORE_ERRORS as error:
@@ -570,7 +570,7 @@ def _failed(error: Exception) -> OutboxFailed:
     """Convert a Redis error into `OutboxFailed`, keeping the server's message but not its address."""
     if says_no(error):
         return OutboxFailed(f"redis error: {error}")
-    return OutboxFailed(f"the store does not answer ({type(error).__name__})")
+    return OutboxFailed(f"Redis does not respond ({type(error).__name__})")
 
 
 def _number(text: bytes | None) -> int:

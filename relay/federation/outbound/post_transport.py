@@ -91,20 +91,20 @@ class PostSpeaker(Speaker):
         self._requests = requests
         self._now_s = now_s
         self._failures = 0
-        self._trouble: TryAgain | None = None
+        self._relay_failure: TryAgain | None = None
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         try:
             url = self._places.url(self._name)
         except PlaceRefused as error:
             return [Rejected("forbidden", REJECTED + str(error))] * len(batch)
-        self._failures, self._trouble = 0, None
+        self._failures, self._relay_failure = 0, None
         outcomes: dict[str, PostResult] = {}
         lanes = iter(_lanes(batch))
         async with asyncio.TaskGroup() as tasks:
             for _ in range(self._parallel):
                 tasks.create_task(self._work(url, lanes, outcomes))
-        later = self._trouble or TryAgain("failing", f"relay {self._name} did not take what came before")
+        later = self._relay_failure or TryAgain("failing", f"relay {self._name} did not accept an earlier message")
         return [outcomes.get(queued.id, later) for queued in batch]
 
     async def close(self) -> None:
@@ -113,25 +113,25 @@ class PostSpeaker(Speaker):
     async def _work(self, url: str, lanes: Any, outcomes: dict[str, PostResult]) -> None:
         for lane in lanes:
             for queued in lane:
-                if self._trouble is not None:
+                if self._relay_failure is not None:
                     return
                 if self._requests is not None:
                     await self._requests.note(queued.data, queued.expires_at_s)
                 outcome = await self._post(url, queued.data)
                 outcomes[queued.id] = outcome
                 if isinstance(outcome, TryAgain):
-                    self._blame(outcome)
+                    self._record_failure(outcome)
                     break
                 self._failures = 0
 
-    def _blame(self, outcome: TryAgain) -> None:
+    def _record_failure(self, outcome: TryAgain) -> None:
         """Count a failed post, and stop the batch if the whole relay is failing.
 
         An error response may affect one destination only. A timeout, a connection error or "busy" affects the relay.
         """
         self._failures += 1
         if outcome.reason not in ("failing", "garbage") or self._failures >= FAILURES_MAX:
-            self._trouble = outcome
+            self._relay_failure = outcome
 
     async def _post(self, url: str, data: bytes) -> PostResult:
         headers = dict(self._sign(self._name, data)) if self._sign else {}

@@ -31,25 +31,25 @@ def outcome_of(name: str, answer: Answer, now_s: float) -> PostResult:
     status = answer.status
     if status == _ACCEPTED:
         return Accepted()
-    said = one_line(answer.body) if answer.by_relay else ""
-    told = f"answered {status}{f': {said}' if said else ''}"
+    body_text = one_line(answer.body) if answer.by_relay else ""
+    summary = f"answered {status}{f': {body_text}' if body_text else ''}"
     after_s = wait_s(answer.headers.get("retry-after"), now_s)
     if status in _AGAIN:
-        return TryAgain(_AGAIN[status], f"relay {name} {told}", after_s)
+        return TryAgain(_AGAIN[status], f"relay {name} {summary}", after_s)
     if 400 <= status < 500:
         if answer.by_relay or status == _TOO_LARGE:  # a proxy's size limit also applies to a retry
-            return _refused(status, said, f"{name} {told}")
-        return TryAgain("failing", f"a web server in place of relay {name} {told}", after_s)
+            return _refused(status, body_text, f"{name} {summary}")
+        return TryAgain("failing", f"a web server in place of relay {name} {summary}", after_s)
     reason = "busy" if status == _UNAVAILABLE else "failing" if status >= 500 else "garbage"
-    return TryAgain(reason, f"relay {name} {told}", after_s)
+    return TryAgain(reason, f"relay {name} {summary}", after_s)
 
 
-def _refused(status: int, said: str, told: str) -> Rejected:
-    if status == _NOT_FOUND and said == OFFLINE.text:
+def _refused(status: int, body_text: str, summary: str) -> Rejected:
+    if status == _NOT_FOUND and body_text == OFFLINE.text:
         return Rejected("offline", REJECTED + OFFLINE.text)
-    if UNKNOWN_TWIN.text in said:
-        return Rejected("unknown", REJECTED + told)
-    return Rejected("too_large" if status == _TOO_LARGE else "refused", REJECTED + told)
+    if UNKNOWN_TWIN.text in body_text:
+        return Rejected("unknown", REJECTED + summary)
+    return Rejected("too_large" if status == _TOO_LARGE else "refused", REJECTED + summary)
 
 
 def wait_s(header: str | None, now_s: float) -> float:

@@ -87,14 +87,14 @@ class RelaySender:
         self._random = random
         self._now_s = now_s
         self._orders = OperatorFlags()
-        self._obeyed_s = -math.inf
+        self._executed_at_s = -math.inf
         self._cursor = START
         self._all_read = False
         self._swept = START
         self._expires_at_s = math.inf
-        self._trouble: TryAgain | None = None
+        self._last_failure: TryAgain | None = None
         if health.failures:
-            self._trouble = TryAgain(health.reason, health.error)
+            self._last_failure = TryAgain(health.reason, health.error)
         self._held: dict[int, float] = {}
         """The end of the backoff of each failing destination, by twin id."""
         self._strikes: Lru[int, int] = Lru(HELD_MAX)
@@ -113,7 +113,7 @@ class RelaySender:
             orders: the commands as read from Redis.
             asked_s: the event loop time of that read; `retry` and `drain` are ignored if executed since then.
         """
-        if asked_s < self._obeyed_s:
+        if asked_s < self._executed_at_s:
             orders = OperatorFlags(paused=orders.paused)
         if orders != self._orders:
             self._orders = orders
@@ -134,15 +134,15 @@ class RelaySender:
                 try:
                     await self._step()
                 except OutboxFailed as error:
-                    event(_LOG, logging.WARNING, "cannot work on an outbox", relay=self.name, reason=str(error))
-                    self._from_start()  # entries already read may be unprocessed
+                    event(_LOG, logging.WARNING, "cannot process an outbox", relay=self.name, reason=str(error))
+                    self._rewind()  # entries already read may be unprocessed
                     await asyncio.sleep(STORE_RETRY_S)
         finally:
             await self._speaker.close()
 
     async def _step(self) -> None:
         """Run one iteration: execute operator commands, then send a batch or sleep."""
-        await self._obey()
+        await self._execute_commands()
         now_s = self._now_s()
         await self._set_health(self.health.corrected(now_s))
         if not self._leased():
@@ -150,11 +150,11 @@ class RelaySender:
         elif self._orders.paused:
             await self._wait(math.inf, None)
         elif now_s < self.health.retry_at_s:
-            await self._wait(self.health.retry_at_s, self._trouble)
+            await self._wait(self.health.retry_at_s, self._last_failure)
         else:
             await self._send(now_s)
 
-    async def _obey(self) -> None:
+    async def _execute_commands(self) -> None:
         orders = self._orders
         if not (orders.retry or orders.drain):
             return
@@ -163,9 +163,9 @@ class RelaySender:
         if orders.retry:
             self._held.clear()
             await self._set_health(self.health.at_once())
-        self._from_start()
+        self._rewind()
         await self._outboxes.obeyed(self.name)
-        self._obeyed_s = asyncio.get_running_loop().time()
+        self._executed_at_s = asyncio.get_running_loop().time()
         if self._orders == orders:
             self._orders = OperatorFlags(paused=orders.paused)
 
@@ -174,7 +174,7 @@ class RelaySender:
     async def _send(self, now_s: float) -> None:
         self._end_holds(now_s)
         if now_s >= self._expires_at_s:
-            self._from_start()
+            self._rewind()
         page = None if self._all_read else await self._outboxes.read(self.name, self._cursor)
         if page is None or page.last == self._cursor:
             await self._sleep(min(self._expires_at_s, self._next_hold_s()))
@@ -198,9 +198,9 @@ class RelaySender:
         if not batch:
             return
         if self._leased():
-            await self._conclude(batch, await self._speaker.deliver(batch))
+            await self._handle_results(batch, await self._speaker.deliver(batch))
         else:
-            self._from_start()
+            self._rewind()
 
     def _end_holds(self, now_s: float) -> None:
         """Release the destinations whose backoff has ended, and rewind the outbox to retry them."""
@@ -209,7 +209,7 @@ class RelaySender:
         for twin in over:
             del self._held[twin]
         if over:
-            self._from_start()
+            self._rewind()
 
     def _probes(self, batch: list[QueuedEnvelope]) -> list[QueuedEnvelope]:
         """Select probes from a batch: the oldest envelope of up to `PROBES` random destinations.
@@ -221,7 +221,7 @@ class RelaySender:
         ids = {queued.id for queued in chosen}
         return [queued for queued in batch if queued.id in ids]
 
-    async def _conclude(self, batch: Sequence[QueuedEnvelope], outcomes: Sequence[PostResult]) -> None:
+    async def _handle_results(self, batch: Sequence[QueuedEnvelope], outcomes: Sequence[PostResult]) -> None:
         gone: list[str] = []
         troubles: list[tuple[QueuedEnvelope, TryAgain]] = []
         accepted = refused = 0
@@ -256,14 +256,14 @@ class RelaySender:
 
     async def _fail(self, trouble: TryAgain) -> None:
         """Record a failure of the whole relay, start its backoff, and rewind the outbox."""
-        self._trouble = trouble
+        self._last_failure = trouble
         now_s = self._now_s()
         before = self.health
         health = before.failed(now_s, trouble.reason, trouble.text, self._pause, self._random, trouble.after_s)
         if before.failures == 0:
             event(_LOG, logging.WARNING, "relay fails", relay=self.name, reason=trouble.text)
         await self._set_health(health)
-        self._from_start()
+        self._rewind()
 
     async def _hold(self, queued: QueuedEnvelope, trouble: TryAgain) -> None:
         """Handle one destination's failure: fail its envelope over to another relay, or back off that destination."""
@@ -288,7 +288,7 @@ class RelaySender:
     async def _wait(self, until_s: float, trouble: TryAgain | None) -> None:
         """Drop expired envelopes and fail the others over if possible, then sleep until `until_s` at the latest."""
         if self._now_s() >= self._expires_at_s:
-            self._from_start()
+            self._rewind()
         while True:
             page = await self._outboxes.read(self.name, self._swept)
             if page.last == self._swept:
@@ -323,7 +323,7 @@ class RelaySender:
 
     # --- helpers ------------------------------------------------------------------------------------------------------
 
-    def _from_start(self) -> None:
+    def _rewind(self) -> None:
         """Rewind the cursors, so that the outbox is read from its beginning again."""
         self._cursor = self._swept = START
         self._all_read = False
@@ -334,7 +334,7 @@ class RelaySender:
             return
         if self.health.failures and not health.failures:
             event(_LOG, logging.INFO, "relay works again", relay=self.name)
-            self._trouble = None
+            self._last_failure = None
         self.health = health
         self._relays.health_changed(self.name, health)
         await self._outboxes.save(self.name, health.text())

@@ -60,12 +60,12 @@ class SenderPool:
         self._senders: dict[str, tuple[RelaySender, asyncio.Task[None]]] = {}
         self._leased_until: dict[str, float] = {}
         self._idle_since: dict[str, float] = {}
-        self._look_now = asyncio.Event()
+        self._poll_now = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     async def run(self) -> None:
         """Poll all outboxes, renew leases, and start and stop senders, until cancelled."""
-        self._tasks = [asyncio.create_task(self._keep_looking()), asyncio.create_task(self._listen())]
+        self._tasks = [asyncio.create_task(self._poll_forever()), asyncio.create_task(self._listen())]
         try:
             await asyncio.gather(*self._tasks)
         finally:
@@ -93,18 +93,18 @@ class SenderPool:
         if running is not None:
             running[0].wake()
         else:
-            self._look_now.set()
+            self._poll_now.set()
 
-    async def _keep_looking(self) -> None:
+    async def _poll_forever(self) -> None:
         while True:
-            self._look_now.clear()
+            self._poll_now.clear()
             try:
-                await self._look()
+                await self._poll()
             except OutboxFailed as error:
-                event(_LOG, logging.WARNING, "cannot look at outboxes", reason=str(error))
+                event(_LOG, logging.WARNING, "cannot poll the outboxes", reason=str(error))
             try:
                 async with asyncio.timeout(self._settings.look_s):
-                    await self._look_now.wait()
+                    await self._poll_now.wait()
             except TimeoutError:
                 continue
 
@@ -112,7 +112,7 @@ class SenderPool:
         async for name in self._outboxes.calls():
             self.wake(name)
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         clock = asyncio.get_running_loop().time
         names = (await self._outboxes.names())[: 2 * self._settings.remotes_max]
         asked_s = clock()

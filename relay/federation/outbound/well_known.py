@@ -67,9 +67,9 @@ class WellKnown:
         except PlaceRefused as error:
             raise KeyUnknown(str(error), final=True) from None
         except TimeoutError:
-            raise _later(f"{name} did not answer within {self._answer_s_max:g} s") from None
+            raise _temporary_error(f"{name} did not answer within {self._answer_s_max:g} s") from None
         except (aiohttp.ClientError, OSError, ValueError) as error:  # ValueError: an invalid host name
-            raise _later(f"{name} cannot be asked for its key: {_short(error)}") from None
+            raise _temporary_error(f"{name} cannot be asked for its key: {_describe(error)}") from None
         return _read(name, answer)
 
     async def _get(self, url: str) -> Answer:
@@ -85,7 +85,7 @@ def _read(name: str, answer: Answer) -> Mapping[str, Any]:
     if status == _NOT_FOUND and answer.by_relay:  # a proxy's 404 is temporary: its relay may be restarting
         raise KeyUnknown(f"{name} publishes no /{PATH}", final=True)
     if status != 200:
-        raise _later(f"{name} answered {status} when it was asked for its /{PATH}")
+        raise _temporary_error(f"{name} answered {status} when it was asked for its /{PATH}")
     if len(body) > ANSWER_BYTES_MAX:
         raise KeyUnknown(f"the /{PATH} of {name} is longer than {ANSWER_BYTES_MAX} bytes", final=True)
     try:
@@ -95,11 +95,11 @@ def _read(name: str, answer: Answer) -> Mapping[str, Any]:
     return card if isinstance(card, dict) else {}
 
 
-def _later(text: str) -> KeyUnknown:
+def _temporary_error(text: str) -> KeyUnknown:
     return KeyUnknown(text, final=False, after_s=FAILED_S)
 
 
-def _short(error: Exception) -> str:
+def _describe(error: Exception) -> str:
     """Describe a connection error without revealing the server's response or its resolved address."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
         return "its certificate is not valid for it"

@@ -84,9 +84,7 @@ async def test_the_stored_seed(store: Redis) -> None:
 async def test_a_stored_seed_that_is_none(store: Redis, held: str) -> None:
     """It is left alone, and the error says what to do without repeating it."""
     await store.set(IDENTITY, held)
-    with pytest.raises(
-        IdentityFailed, match=r"^the store's entry relay.identity is not a seed of 64 hex digits"
-    ) as info:
+    with pytest.raises(IdentityFailed, match=r"^the Redis key relay.identity is not a seed of 64 hex digits") as info:
         await identity_in_store(store)
     assert not held or held not in str(info.value)
     assert await store.get(IDENTITY) == held.encode()

@@ -41,8 +41,8 @@ def test_not_signed() -> None:
     assert admit_unsigned("192.0.2.1", None, False) is None
     assert answer_of(unsigned("192.0.2.1")) == PostAnswer(
         401,
-        "this relay takes messages of relays that sign what they post (RMB-Relay); its operator can accept one that "
-        "cannot: rmb-relay --federation-from NAME=192.0.2.1",
+        "this relay accepts messages from relays that sign what they post (RMB-Relay); its operator can accept one "
+        "that cannot: rmb-relay --federation-from NAME=192.0.2.1",
     )
 
 

@@ -113,7 +113,7 @@ def test_what_is_no_name(text: str) -> None:
 )
 def test_what_is_no_network(text: str) -> None:
     """The error shows examples; bits behind the mask are a mistake."""
-    with pytest.raises(ValueError, match=r"is no network: expected for example 192.0.2.7, 10.0.0.0/8 or fd00::/8"):
+    with pytest.raises(ValueError, match=r"is not a network: expected for example 192.0.2.7, 10.0.0.0/8 or fd00::/8"):
         parse_listed(text)
 
 

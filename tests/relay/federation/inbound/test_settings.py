@@ -29,9 +29,9 @@ def test_all_of_them() -> None:
     ("words", "text"),
     [
         ("--federation-from a_b..c", "is not a relay: expected host or host:port"),
-        ("--federation-from a.test=10.0.0.1/8", "is no network: expected for example 192.0.2.7"),
-        ("--federation-rate 0", "'0' is no whole number from 1 to 999999999"),
-        ("--federation-rate 1000000000", "'1000000000' is no whole number from 1 to 999999999"),
+        ("--federation-from a.test=10.0.0.1/8", "is not a network: expected for example 192.0.2.7"),
+        ("--federation-rate 0", "from 1 to 999999999, got '0'"),
+        ("--federation-rate 1000000000", "from 1 to 999999999, got '1000000000'"),
     ],
 )
 def test_mistakes(words: str, text: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -107,7 +107,7 @@ async def test_nobody_signs(pair: Pair) -> None:
         status, text = await pair.post(b"\xff", headers)
         assert (status, text) == (
             401,
-            "this relay takes messages of relays that sign what they post (RMB-Relay); its operator can accept one "
+            "this relay accepts messages from relays that sign what they post (RMB-Relay); its operator can accept one "
             "that cannot: rmb-relay --federation-from NAME=127.0.0.1",
         )
     assert await pair.far.keys() == set()
@@ -216,7 +216,7 @@ async def test_refused_and_shown_again(pair: Pair) -> None:
     headers = pair.sign(body)
     assert await pair.post(body, headers) == (404, "destination offline")
     async with pair.far.client(9):
-        assert await pair.post(body, headers) == (409, "this very post was refused before")
+        assert await pair.post(body, headers) == (409, "this post was already rejected")
         assert await pair.post(body, pair.sign(body, off_s=1)) == (202, "")
 
 

@@ -43,7 +43,7 @@ def test_permitted() -> None:
     ("relays", "why"),
     [
         (("denied.test",), "this relay does not speak to denied.test"),
-        (("no name!",), "'no name!' is no relay"),
+        (("no name!",), "'no name!' is not a valid relay name"),
         (("10.0.0.1",), "10.0.0.1 is at an address that is not public"),
         ((), ""),
     ],

@@ -239,7 +239,10 @@ async def test_fail_fast_does_not_wait_for_a_relay(node: Node, far: RmbRsRelay) 
 
 @pytest.mark.parametrize(
     ("relay", "why"),
-    [("10.0.0.1", "10.0.0.1 is at an address that is not public"), ("no relay!", "'no relay!' is no relay")],
+    [
+        ("10.0.0.1", "10.0.0.1 is at an address that is not public"),
+        ("no relay!", "'no relay!' is not a valid relay name"),
+    ],
 )
 async def test_places_that_are_not_spoken_to(node: Node, relay: str, why: str) -> None:
     """The requester hears why at once, and nothing waits."""

@@ -162,7 +162,7 @@ async def test_what_is_put_off_for_one_twin() -> None:
         far.ends = lambda uid: full if uid == "a" else IS_SAFE
         run = [queued("a", 9), queued("b", 8), queued("c", 9), queued("d", 8)]
         first, *others = await speaker.deliver(run)
-        assert first == TryAgain("failing", "relay far.test takes it later: mailbox full", 5.0)
+        assert first == TryAgain("failing", "relay far.test deferred the message: mailbox full", 5.0)
         assert others == [Accepted(), first, Accepted()]
         assert not speaker.connected
         far.ends = lambda uid: IS_SAFE
@@ -179,7 +179,7 @@ async def test_a_rate_concerns_everything() -> None:
         far.got.clear()
         far.ends = lambda uid: Ended(OutcomeCode.REFUSED, 429, "too fast", 12_000) if uid == "m1" else IS_SAFE
         outcomes = await speaker.deliver([queued(f"m{n}", 9 + n) for n in range(4)])
-        slow = TryAgain("busy", "relay far.test takes it later: too fast", 12.0)
+        slow = TryAgain("busy", "relay far.test deferred the message: too fast", 12.0)
         assert outcomes == [Accepted(), slow, slow, slow]
         assert far.got == ["m0", "m1"]
 

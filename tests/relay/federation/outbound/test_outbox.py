@@ -299,9 +299,9 @@ async def test_a_store_that_is_away(server: tuple[str, Any]) -> None:
         bench = Bench(door.url, process="away", put_s_max=0.5)
         try:
             door.cut()
-            with pytest.raises(OutboxFailed, match=r"^the store does not answer \(\w+\)$"):
+            with pytest.raises(OutboxFailed, match=r"^Redis does not respond \(\w+\)$"):
                 await bench.outboxes.put(B, b"x", 1)
-            with pytest.raises(OutboxFailed, match="the store does not answer"):
+            with pytest.raises(OutboxFailed, match="Redis does not respond"):
                 await bench.outboxes.read(B, START)
             door.down = False
             assert await bench.outboxes.put(B, b"x", 1) == 1
