@@ -84,7 +84,7 @@ class _TooManyLookups(RegistryUnavailable):
 @dataclass(slots=True)
 class _Known:
     twin: Twin
-    heard_at: float
+    confirmed_at: float
     """When the registry last returned this record, by the monotonic clock."""
     fresh_until: float
 
@@ -140,7 +140,7 @@ class CachedRegistry(Registry):
         self._refreshed_at: Lru[int, float] = Lru(entries_max)
         self._lookups: dict[int, asyncio.Task[Twin | _Failed | None]] = {}
         self._overtaken: dict[int, Twin] = {}
-        self._doubts = 0
+        self._expiry_generation = 0
         self._outage = False
         self._warn_at = -math.inf
         self._closed = False
@@ -170,9 +170,9 @@ class CachedRegistry(Registry):
             return found
         old = self._usable(twin_id)
         if old is not None:
-            return await self._look_up_in_a_hurry(old)
+            return await self._look_up_or_use_stale(old)
         if self._kept is not None:
-            return await self._look_up_or_recall(twin_id, self._kept)
+            return await self._look_up_or_use_persisted(twin_id, self._kept)
         return await self._look_up_unless_failed(twin_id)
 
     async def refresh(self, twin_id: int) -> Twin | None:
@@ -214,7 +214,7 @@ class CachedRegistry(Registry):
         The results of queries in flight also count as expired.
         """
         now = self._clock()
-        self._doubts += 1
+        self._expiry_generation += 1
         for twin_id in twin_ids:
             self._absent_until.drop(twin_id)
             known = self._known.get(twin_id)
@@ -279,7 +279,7 @@ class CachedRegistry(Registry):
             await self._kept.close()
         await self._inner.close()
 
-    async def _look_up_in_a_hurry(self, old: _Known) -> Twin | None:
+    async def _look_up_or_use_stale(self, old: _Known) -> Twin | None:
         """Refresh an expired record, but return the stale one if the registry takes longer than `hurry_s`."""
         try:
             async with asyncio.timeout(self._hurry_s):
@@ -291,7 +291,7 @@ class CachedRegistry(Registry):
             self._warn_of_outage(f"no answer within {self._hurry_s:g} s")
             return old.twin
 
-    async def _look_up_or_recall(self, twin_id: int, kept: "KeptTwins") -> Twin | None:
+    async def _look_up_or_use_persisted(self, twin_id: int, kept: "KeptTwins") -> Twin | None:
         """Query an uncached twin; if the registry is slow or unavailable, fall back to the persistent cache."""
         try:
             async with asyncio.timeout(self._hurry_s):
@@ -323,7 +323,7 @@ class CachedRegistry(Registry):
     def _usable(self, twin_id: int) -> _Known | None:
         """Return a twin's cache entry, even if expired, unless it is older than `stale_s`."""
         known = self._known.get(twin_id)
-        return known if known is not None and self._clock() < known.heard_at + self._stale_s else None
+        return known if known is not None and self._clock() < known.confirmed_at + self._stale_s else None
 
     async def _look_up(self, twin_id: int) -> Twin | None:
         lookup = self._lookups.get(twin_id) or self._start_lookup(twin_id)
@@ -345,23 +345,23 @@ class CachedRegistry(Registry):
             raise RegistryUnavailable("the registry was closed")
         if len(self._lookups) >= self._lookups_max:
             raise _TooManyLookups(f"{self._lookups_max} look-ups already wait for the registry: try again later")
-        lookup = asyncio.create_task(self._ask(twin_id), name=f"registry look-up {twin_id}")
+        lookup = asyncio.create_task(self._query(twin_id), name=f"registry look-up {twin_id}")
         self._lookups[twin_id] = lookup
         return lookup
 
-    async def _ask(self, twin_id: int) -> Twin | _Failed | None:
-        doubts = self._doubts
+    async def _query(self, twin_id: int) -> Twin | _Failed | None:
+        doubts = self._expiry_generation
         try:
             twin = await self._inner.get(twin_id)
         except (RegistryUnavailable, RegistryRefused) as error:
-            return self._without_answer(twin_id, error.detail)
+            return self._on_query_failed(twin_id, error.detail)
         finally:
             del self._lookups[twin_id]
             newer = self._overtaken.pop(twin_id, None)
         if self._outage:
             self._outage = False
             event(_LOG, logging.INFO, "the registry answers again")
-        doubtful = newer is None and doubts != self._doubts  # the result may predate an `expire`
+        doubtful = newer is None and doubts != self._expiry_generation  # the result may predate an `expire`
         twin = newer or twin
         if twin is not None:
             self._remember(twin, 0.0 if doubtful else self._fresh_s)
@@ -379,7 +379,7 @@ class CachedRegistry(Registry):
         if self._kept is not None:
             self._kept.note(twin)
 
-    def _without_answer(self, twin_id: int, detail: str) -> Twin | _Failed | None:
+    def _on_query_failed(self, twin_id: int, detail: str) -> Twin | _Failed | None:
         now = self._clock()
         known = self._usable(twin_id)
         if known is not None:
@@ -398,4 +398,4 @@ class CachedRegistry(Registry):
         if not self._outage and now >= self._warn_at:
             self._outage = True
             self._warn_at = now + WARNING_PAUSE_S
-            event(_LOG, logging.WARNING, "the registry gives no answer, using what it said before", reason=reason)
+            event(_LOG, logging.WARNING, "the registry is unavailable; using cached records", reason=reason)

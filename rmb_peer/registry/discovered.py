@@ -69,7 +69,7 @@ async def _offered_by(base: str) -> str:
 def _check_offer(offered: Any, base: str) -> str:
     """Validate and resolve an advertised registry URL. It must be HTTP(S), and must not downgrade from TLS."""
     if not isinstance(offered, str):
-        raise RegistryRefused(f"the relay {base} offers a registry that is no URL: {HOW_TO_CHOOSE}")
+        raise RegistryRefused(f"the relay {base} offers a registry that is not a URL: {HOW_TO_CHOOSE}")
     if offered.startswith("/") and not offered.startswith("//"):
         offered = base + offered
     if scheme_of(offered) in ("ws", "wss"):
@@ -112,9 +112,9 @@ class DiscoveredRegistry(Registry):
         self._clock = clock
         self._opener = opener
         self._inner: Registry | None = None
-        self._untold: list[Callable[[Registry], None]] = []
+        self._deferred_calls: list[Callable[[Registry], None]] = []
         self._failure: RegistryUnavailable | RegistryRefused | None = None
-        self._ask_again_at = 0.0
+        self._retry_at = 0.0
         self._lock = asyncio.Lock()
         self._closed = False
 
@@ -162,11 +162,11 @@ class DiscoveredRegistry(Registry):
         if self._inner is not None:
             await self._inner.close()
 
-    def _once_found(self, tell: Callable[[Registry], None]) -> None:
+    def _once_found(self, apply: Callable[[Registry], None]) -> None:
         if self._inner is None:
-            self._untold.append(tell)
+            self._deferred_calls.append(apply)
         else:
-            tell(self._inner)
+            apply(self._inner)
 
     async def _for_reading(self) -> Registry:
         try:
@@ -181,14 +181,14 @@ class DiscoveredRegistry(Registry):
             if self._inner is None:
                 if self._closed:
                     raise RegistryUnavailable("the registry was closed")
-                if self._failure is None or self._clock() >= self._ask_again_at:
-                    await self._ask()
+                if self._failure is None or self._clock() >= self._retry_at:
+                    await self._discover()
             if self._inner is not None:
                 return self._inner
             assert self._failure is not None
             raise type(self._failure)(self._failure.detail)
 
-    async def _ask(self) -> None:
+    async def _discover(self) -> None:
         refused: RegistryRefused | None = None
         silent: RegistryUnavailable | None = None
         for relay in self._relays:
@@ -196,8 +196,8 @@ class DiscoveredRegistry(Registry):
                 inner = self._opener(await registry_of_relay(relay))
                 if isinstance(inner, RelayHostedRegistry):
                     inner.hosts.offers = [partial(registry_of_relay, one) for one in self._relays]
-                for tell in self._untold:
-                    tell(inner)
+                for apply in self._deferred_calls:
+                    apply(inner)
                 self._inner = inner
                 return
             except RegistryRefused as error:
@@ -206,4 +206,4 @@ class DiscoveredRegistry(Registry):
                 silent = silent or error
         # An unreachable relay may advertise a registry later; a rejection is final only if all have responded.
         self._failure = silent or refused
-        self._ask_again_at = self._clock() + PAUSE_S
+        self._retry_at = self._clock() + PAUSE_S

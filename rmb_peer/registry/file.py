@@ -232,7 +232,7 @@ def _read_entry(entry: Any) -> Twin:
     if not isinstance(account, str):
         raise BadRequest("`account` must be SS58 text such as 5EWp…, or 64 hex digits")
     if not isinstance(relays, (str, list)) or not all(isinstance(relay, str) for relay in relays):
-        raise BadRequest("`relays` must be a list of texts")
+        raise BadRequest("`relays` must be a list of strings")
     names = relay_set(tuple(map(relay_name, several(relays))))
     return with_keys_of_json(Twin(number, decode_account(plain(account)), names, _key(key) if key else None), fields)
 

@@ -27,16 +27,16 @@ class _Host:
         self.url = parse_registry_url(url)
         self.http = JsonClient(self.url.base, connect_s=connect_s, total_s=total_s)
         self._credentials = credentials
-        self._is_closed_to_strangers = False
+        self._needs_credentials = False
 
     async def request(self, method: str, path: str, **options: Any) -> Reply:
         """Send a request to this host. Reads carry credentials only once the host has demanded them."""
-        if self._credentials is None or (method == "GET" and not self._is_closed_to_strangers):
+        if self._credentials is None or (method == "GET" and not self._needs_credentials):
             reply = await self.http.request(method, path, **options)
             for_owner = reply.status == 404 and reply.provisional
             if not (reply.status == STRANGER or for_owner) or self._credentials is None:
                 return reply
-            self._is_closed_to_strangers = True
+            self._needs_credentials = True
         headers = self._credentials.headers(self.url, int(time.time()))
         return await self.http.request(method, path, headers=headers, **options)
 
@@ -82,10 +82,10 @@ class Hosts:
         try:
             reply = await host.request(method, path, **options)
         except RegistryUnavailable:
-            if not await self._leave(host) or method != "GET":
+            if not await self._fail_over(host) or method != "GET":
                 raise
         else:
-            if reply.status < 500 or not await self._leave(host) or method != "GET":
+            if reply.status < 500 or not await self._fail_over(host) or method != "GET":
                 return reply
         return await self._host.request(method, path, **options)
 
@@ -95,7 +95,7 @@ class Hosts:
         for host in (self._first, *self._others.values()):
             await host.http.close()
 
-    async def _leave(self, failed: _Host) -> bool:
+    async def _fail_over(self, failed: _Host) -> bool:
         """Try to fail over from `failed` to another replica; return whether the current host is a different one."""
         if not self.feed.startswith(SHARED_FEED_PREFIX):
             return False
@@ -105,21 +105,21 @@ class Hosts:
                 if self._host is failed:
                     self._search_at_s = time.monotonic() + SEARCH_PAUSE_S
                 else:
-                    event(_LOG, logging.INFO, "the registry is asked at another relay", registry=self.base)
+                    event(_LOG, logging.INFO, "the registry failed over to another relay", registry=self.base)
         return self._host is not failed
 
     async def _search(self) -> _Host | None:
         """Return the first other host that serves the same registry and reaches a quorum, or `None`."""
-        asking = [asyncio.create_task(self._stands_in(*offer)) for offer in enumerate(self.offers)]
+        probes = [asyncio.create_task(self._probe(*offer)) for offer in enumerate(self.offers)]
         try:
-            for answer in asyncio.as_completed(asking):
+            for answer in asyncio.as_completed(probes):
                 if (host := await answer) is not None:
                     return host
             return None
         finally:
-            await end_tasks(asking)
+            await end_tasks(probes)
 
-    async def _stands_in(self, place: int, offer: Callable[[], Awaitable[str]]) -> _Host | None:
+    async def _probe(self, place: int, offer: Callable[[], Awaitable[str]]) -> _Host | None:
         with suppress(RegistryUnavailable, RegistryRefused):
             host = self._others[place] = self._others.get(place) or _Host(await offer(), *self._options)
             if host.url.base != self.base:

@@ -91,7 +91,7 @@ class KnownTwins:
         self._flags = flags
         self._records = records
         self._contradicted: set[int] = set()
-        self._told = False
+        self._warned = False
 
     @classmethod
     def in_redis(cls, call: Call) -> "KnownTwins":
@@ -142,12 +142,17 @@ class KnownTwins:
             async with asyncio.timeout(STORE_S_MAX):
                 found = await self._pins.get(fields)
         except NoPermissionError as error:
-            if not self._told:
-                self._told = True
-                event(_LOG, logging.WARNING, "the store does not let us remember who twins are", reason=str(error))
+            if not self._warned:
+                self._warned = True
+                event(
+                    _LOG,
+                    logging.WARNING,
+                    "Redis denied access to the pinned keys; check the user's ACL",
+                    reason=str(error),
+                )
             return {}
         except _FAILURES as error:
-            raise RegistryUnavailable(f"the store does not say who twins were: {error or 'no answer'}") from None
+            raise RegistryUnavailable(f"cannot read the pinned keys: {error or 'no response'}") from None
         pins: dict[int, Pin] = {}
         for twin_id, raw in zip(list(twin_ids) * len(self._names), found, strict=True):
             pin = _decode(raw)
@@ -166,13 +171,13 @@ class KnownTwins:
                     await self._changed.delete(_field(twin.id, self._names[0]))
                     self._contradicted.remove(twin.id)
                 if before is None and await self._pins.count() >= KNOWN_MAX:
-                    event(_LOG, logging.DEBUG, "too many twins to remember another one", twin=twin.id, most=KNOWN_MAX)
+                    event(_LOG, logging.DEBUG, "too many pinned twins to pin another", twin=twin.id, most=KNOWN_MAX)
                     return
                 await self._pins.put(_field(twin.id, self._names[0]), _encode(pin))
         except NoPermissionError:
             return  # `read` has logged it
         except _FAILURES as error:
-            event(_LOG, logging.WARNING, "a twin cannot be remembered", twin=twin.id, reason=str(error))
+            event(_LOG, logging.WARNING, "cannot pin the key of a twin", twin=twin.id, reason=str(error))
 
     async def save_record(self, record: SignedTwin) -> None:
         """Store a verified record. A failure is logged, and does not affect the look-up."""
@@ -209,7 +214,7 @@ class KnownTwins:
             async with asyncio.timeout(STORE_S_MAX):
                 await self._changed.put(_field(twin.id, self._names[0]), _encode(Pin.of(twin)))
         except _FAILURES as error:
-            event(_LOG, logging.WARNING, "a changed twin cannot be noted", twin=twin.id, reason=str(error))
+            event(_LOG, logging.WARNING, "cannot record the changed key of a twin", twin=twin.id, reason=str(error))
 
     async def accept(self, twin_id: int) -> list[Change]:
         """Replace a twin's pins with the contradicting ones that await acceptance, and return the changes.

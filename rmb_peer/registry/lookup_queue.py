@@ -59,13 +59,13 @@ class LookupQueue(Generic[Item]):
         self._release = release
         self._spawn = spawn
         self._lookup_s_max = lookup_s_max
-        self._patience_s = patience_s
+        self._retry_for_s = patience_s
         self._items_max = items_max
         self._bytes_max = bytes_max
         self._lanes: dict[int, list[tuple[Item, int]]] = {}
         self._items = 0
         self._bytes = 0
-        self._roomy: asyncio.Event | None = None
+        self._has_capacity: asyncio.Event | None = None
         """The event that signals free capacity. Created lazily, since there are many queues and few ever fill up."""
 
     @property
@@ -114,14 +114,14 @@ class LookupQueue(Generic[Item]):
     async def room(self) -> None:
         """Wait until the queue is below its message and byte limits."""
         while not self.has_room:
-            if self._roomy is None:
-                self._roomy = asyncio.Event()
-            self._roomy.clear()
-            await self._roomy.wait()
+            if self._has_capacity is None:
+                self._has_capacity = asyncio.Event()
+            self._has_capacity.clear()
+            await self._has_capacity.wait()
 
     async def _run(self, twin_id: int, lane: list[tuple[Item, int]]) -> None:
         clock = asyncio.get_running_loop().time
-        until_s = clock() + self._patience_s
+        until_s = clock() + self._retry_for_s
         outcome = await self._look_up(twin_id)
         while isinstance(outcome, RegistryUnavailable) and clock() < until_s:
             await asyncio.sleep(RETRY_S)
@@ -143,5 +143,5 @@ class LookupQueue(Generic[Item]):
     def _count(self, items: int, size: int) -> None:
         self._items += items
         self._bytes += size
-        if self._roomy is not None and self.has_room:
-            self._roomy.set()
+        if self._has_capacity is not None and self.has_room:
+            self._has_capacity.set()

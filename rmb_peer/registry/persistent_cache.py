@@ -86,7 +86,7 @@ class KeptTwins:
             async with asyncio.timeout(STORE_S_MAX):
                 raw = await self._call("GET", self._key(twin_id))
         except self._failures as error:
-            event(_LOG, logging.DEBUG, "no kept record can be read", twin=twin_id, reason=str(error))
+            event(_LOG, logging.DEBUG, "cannot read a cached twin record from Redis", twin=twin_id, reason=str(error))
             return None
         twin = decode_twin(raw, self._registry)
         if raw is None or twin is None or twin.id != twin_id:
@@ -107,7 +107,7 @@ class KeptTwins:
                 twin_id, record = self._unwritten.popitem()
                 await self._call("SET", self._key(twin_id), record, "EX", int(self._keep_s))
         except self._failures as error:
-            event(_LOG, logging.DEBUG, "records of twins are not kept", reason=str(error))
+            event(_LOG, logging.DEBUG, "cannot cache twin records in Redis", reason=str(error))
             self._unwritten.clear()
             self._written.clear()  # rewritten when the registry next returns them
         finally:

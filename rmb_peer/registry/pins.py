@@ -20,7 +20,7 @@ PINS_MAX = 10_000
 
 def until_restart(twin_id: int) -> str:
     """Return the hint for a changed twin when pins are kept only in memory: restart the program."""
-    return "if the registry was set up anew, restart this program"
+    return "if the registry was recreated, restart this program"
 
 
 class Dishonest(Exception):

@@ -95,10 +95,10 @@ class RelayHostedRegistry(Registry):
         self._pins = Pins()
         self._newer = NewerRecords(self.hosts)
         self._known: KnownTwins | None = None
-        self._ours: dict[bytes, Twin] = {}
+        self._own_records: dict[bytes, Twin] = {}
         """This client's own latest records, by account or working key."""
         self._putting = asyncio.Lock()
-        self._returned: Callable[[], None] = _nothing
+        self._on_recovery: Callable[[], None] = _nothing
 
     async def get(self, twin_id: int) -> Twin | None:
         if not 1 <= twin_id <= TWIN_ID_MAX:
@@ -113,7 +113,7 @@ class RelayHostedRegistry(Registry):
         return await self._checked(record, asked_knowing=knowing)
 
     async def get_by_account(self, account: bytes) -> Twin | None:
-        record = await self._at_host(account)
+        record = await self._fetch_by_account(account)
         return None if record is None else await self._checked(record)
 
     async def put(self, signer: Signer, relays: frozenset[str], public_key: bytes | None) -> Twin:
@@ -137,7 +137,7 @@ class RelayHostedRegistry(Registry):
     async def put_keys(self, record: SignedTwin) -> None:
         reply = await self.hosts.request("PUT", f"/twins/{record.twin.id}", body=record.to_json())
         if reply.status == _CONFLICT:
-            raise RegistryRefused("the record has changed meanwhile: look at it, and try again")
+            raise RegistryRefused("the record has changed meanwhile: check it, and try again")
         self._accepted(reply)
         if self._parse(reply.body).twin != record.twin:
             raise RegistryRefused(f"{self.hosts.base} keeps no working keys: ask its operator to upgrade the relay")
@@ -146,24 +146,24 @@ class RelayHostedRegistry(Registry):
         feed: str | None = None
         after: int | None = None
         pauses = Backoff(min(self._poll_s, RETRY_S_FIRST), POLL_S_MAX, random.random)
-        answers = True
+        available = True
         clock = asyncio.get_running_loop().time
         while True:
             asked_at = clock()
             try:
                 name, following, records = await self._changes(after)
             except RegistryUnavailable as error:
-                if answers:
+                if available:
                     event(_LOG, logging.WARNING, "changes of twins cannot be read", reason=error.detail)
-                answers = False
+                available = False
                 await asyncio.sleep(pauses.next_s())
                 continue
-            anew = feed not in (None, name)
-            if anew or not answers:
-                self._returned()
-            answers = True
+            was_reset = feed not in (None, name)
+            if was_reset or not available:
+                self._on_recovery()
+            available = True
             pauses.reset()
-            if anew:  # the feed was reset: read it from the start
+            if was_reset:  # the feed was reset: read it from the start
                 feed, after = name, 0
                 continue
             first, feed, after = after is None, name, following
@@ -187,14 +187,14 @@ class RelayHostedRegistry(Registry):
 
     def recall(self, twin: Twin) -> None:
         for key in (twin.account, *(key.key for key in twin.keys)):
-            self._ours.setdefault(key, twin)
+            self._own_records.setdefault(key, twin)
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
         self._known = known.under(names or [self.hosts.audience])
         self._pins.advice = known.advice
 
     def on_return(self, call: Callable[[], None]) -> None:
-        self._returned = call
+        self._on_recovery = call
 
     async def close(self) -> None:
         await self.hosts.close()
@@ -206,16 +206,16 @@ class RelayHostedRegistry(Registry):
         under
         the same id if possible, since peers know the twin by its id.
         """
-        record, before = await self._at_host(signer.account), self._ours.get(signer.account)
+        record, before = await self._fetch_by_account(signer.account), self._own_records.get(signer.account)
         now = None if record is None else record.twin
         known = before if now is None or (before and before.id == now.id and before.version > now.version) else now
         if known is not None and known.account != signer.account:
             if record is None or known is not now:
-                record = await self._give_back(known)
+                record = await self._restore(known)
             return await self._with_working_key(record, signer.account, relays)
         same = now is not None and (now.relays, now.public_key) == (relays, public_key)
         if now is not None and same and (known or now).keys == now.keys and now.version >= self._pins.version(now.id):
-            return await self._is_ours(now)
+            return await self._record_as_own(now)
         twin_id = await self._claim(signer) if known is None else known.id
         twin, reply = await self._write(twin_id, known, signer, relays, public_key)
         if now is None and before is not None and reply.status == _NOT_YOURS:  # the id was given to another account
@@ -226,9 +226,9 @@ class RelayHostedRegistry(Registry):
         if reply.provisional:
             text = "this id is provisional: others see the twin once it has connected with --relay-ticket-file"
             event(_LOG, logging.WARNING, text, twin=twin.id)
-        return await self._is_ours(twin)
+        return await self._record_as_own(twin)
 
-    async def _give_back(self, twin: Twin) -> SignedTwin:
+    async def _restore(self, twin: Twin) -> SignedTwin:
         """Upload the saved root-signed record to a host that lost it, since a working key cannot sign a new one."""
         if not twin.signed:
             raise RegistryRefused(f"the registry has lost the keys of twin {twin.id}: run `rmb-peer keys rotate` again")
@@ -237,14 +237,14 @@ class RelayHostedRegistry(Registry):
         return record
 
     async def _with_working_key(self, record: SignedTwin, key: bytes, relays: frozenset[str]) -> Twin:
-        twin = self._ours[key] = _with_copy(record)
+        twin = self._own_records[key] = _with_copy(record)
         await self._checked(record)
         if twin.relays != relays:
             text = "our record lists other relays, and only its root can change that: `rmb-peer twin update`"
             event(_LOG, logging.WARNING, text, twin=twin.id, recorded=sorted(twin.relays), ours=sorted(relays))
         return twin
 
-    async def _at_host(self, account: bytes) -> SignedTwin | None:
+    async def _fetch_by_account(self, account: bytes) -> SignedTwin | None:
         """Fetch and verify the host's current record for an account or working key, without checking the pin."""
         body = await self._read(f"/accounts/{account.hex()}")
         if body is None:
@@ -272,8 +272,8 @@ class RelayHostedRegistry(Registry):
             twin = replace(twin, keys=known.keys, roots=known.roots)
         return twin, await self.hosts.request("PUT", f"/twins/{twin_id}", body=sign_twin(twin, signer).to_json())
 
-    async def _is_ours(self, twin: Twin) -> Twin:
-        self._ours[twin.account] = twin
+    async def _record_as_own(self, twin: Twin) -> Twin:
+        self._own_records[twin.account] = twin
         self._pins.accept(twin)
         if self._known is not None:
             await self._known.note(twin, None)
@@ -350,10 +350,10 @@ class RelayHostedRegistry(Registry):
             await store.note(twin, known)
         if self._pins.pin(twin_id) == Pin.of(record.twin):
             await self._newer.note(record, store)
-        for key, ours in self._ours.items():  # so that a revoked key is never restored after data loss
+        for key, ours in self._own_records.items():  # so that a revoked key is never restored after data loss
             if ours.id == twin_id and ours.version < record.twin.version and (ours.keys or record.twin.keys):
-                self._ours[key] = _with_copy(record)
-                self._returned()
+                self._own_records[key] = _with_copy(record)
+                self._on_recovery()
         return twin
 
     def _dishonest(self, reason: str) -> RegistryUnavailable:

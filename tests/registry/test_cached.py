@@ -171,7 +171,7 @@ async def test_what_was_known_is_used_while_nobody_answers(
     with caplog.at_level(logging.WARNING, "rmb.registry"):
         for _ in range(100):
             assert (await cached.get(1), await cached.get(2)) == (one, two)
-    assert [line.getMessage() for line in caplog.records] == ["the registry gives no answer, using what it said before"]
+    assert [line.getMessage() for line in caplog.records] == ["the registry is unavailable; using cached records"]
     assert cached.peek(1) == one
     assert inner.asked == [1, 2, 1, 2]
     clock.now += 24 * 3600
@@ -215,7 +215,7 @@ async def test_the_end_of_an_outage_is_told(
         await cached.get(1)
         await cached.get(2)
     assert [line.getMessage() for line in caplog.records] == [
-        "the registry gives no answer, using what it said before",
+        "the registry is unavailable; using cached records",
         "the registry answers again",
     ]
 

@@ -139,7 +139,7 @@ async def test_a_relay_cannot_begin_anew_with_another_registry(host: Host, redis
         registry = DiscoveredRegistry(["ws://relay.test"])
         registry.remember(KnownTwins.in_redis(redis.execute_command))
         found = RelayHostedRegistry(url)
-        for tell in registry._untold:  # as when the relay has offered it
+        for tell in registry._deferred_calls:  # as when the relay has offered it
             tell(found)
         try:
             return await found.get(7)
@@ -171,7 +171,7 @@ async def test_a_store_that_does_not_say(host: Host, redis: Redis) -> None:
     """Its silence is no reason to believe a registry."""
     host.says("a")
     await redis.set(KNOWN_TWINS, "not a hash")
-    with pytest.raises(RegistryUnavailable, match="does not say who twins were"):
+    with pytest.raises(RegistryUnavailable, match="cannot read the pinned keys"):
         await look_up(host, redis)
 
 
@@ -186,7 +186,7 @@ async def test_a_store_that_may_not_remember(
         with caplog.at_level(logging.WARNING, "rmb.registry"):
             async with run(host, few) as registry:
                 assert await registry.get(7) == await registry.get(7) is not None
-        assert caplog.text.count("the store does not let us remember who twins are") == 1
+        assert caplog.text.count("Redis denied access to the pinned keys") == 1
     finally:
         await few.aclose()
         await redis.execute_command("ACL", "DELUSER", "few")

@@ -104,8 +104,8 @@ async def test_each_scheme_opens_its_backend(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("url", "says"),
     [
-        ("wss://user:password@tfchain.grid.tf", "--substrate: what was given is no URL of a node"),
-        ("ws://", "is no URL of a node: expected ws://host"),
+        ("wss://user:password@tfchain.grid.tf", "--substrate: what was given is not a node URL"),
+        ("ws://", "is not a node URL: expected ws://host"),
         ("file:", "names no file"),
         ("file://host/x", "on another machine"),
         ("file:a\0b", "names no file"),
@@ -161,7 +161,7 @@ async def test_a_relay_below_a_path(folder: str) -> None:
         ((200, []), "offers no registry"),
         ((404, {"error": "not found"}), "offers no registry"),
         ((404, {"registry": "/registry/v1"}), "offers no registry"),
-        ((200, {"registry": 3}), "no URL"),
+        ((200, {"registry": 3}), "not a URL"),
         ((200, {"registry": "wss://tfchain.grid.tf"}), "uses tfchain: join it with --substrate wss://tfchain.grid.tf"),
         ((200, {"registry": "file:///etc/passwd"}), "offers 'file:///etc/passwd' as registry"),
         ((200, {"registry": "memory:"}), "offers 'memory:'"),

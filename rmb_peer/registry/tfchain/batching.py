@@ -23,7 +23,7 @@ class Batcher(Generic[Value]):
             ask: returns a value for each given id, or raises `RegistryUnavailable`.
             batch_max: the maximum number of ids per call.
         """
-        self._ask = ask
+        self._query = ask
         self._batch_max = batch_max
         self._waiting: dict[int, asyncio.Future[Value]] = {}
         self._task: asyncio.Task[None] | None = None
@@ -55,7 +55,7 @@ class Batcher(Generic[Value]):
             for number in batch:
                 del self._waiting[number]
             try:
-                answers = await self._ask(list(batch))
+                answers = await self._query(list(batch))
             except RegistryUnavailable as error:
                 _fail(batch.values(), error)
                 continue

@@ -71,7 +71,7 @@ class EventReader:
         answer = self._node.request("state_getRuntimeVersion", block.parent)
         version = answer.get("specVersion") if isinstance(answer, dict) else None
         if type(version) is not int:
-            raise NodeFailed("it does not say the version of its runtime")
+            raise NodeFailed("it does not report its runtime version")
         if self._decoder is None or version != self._version:
             self._decoder = _Decoder(self._node.interface(block.hash))
             self._version = version
@@ -87,7 +87,7 @@ class _Decoder:
         try:
             pallet = self._metadata.get_metadata_pallet(PALLET)
             events = {event.value["name"]: event.value["index"] for event in pallet.events}
-            self._marks = [bytes([pallet.value["index"], events[name]]) for name in _KINDS]
+            self._event_indexes = [bytes([pallet.value["index"], events[name]]) for name in _KINDS]
             system = self._metadata.get_metadata_pallet("System")
             self._type = system.get_storage_function("Events").get_value_type_string()
         except (AttributeError, KeyError, TypeError, ValueError) as error:
@@ -95,7 +95,7 @@ class _Decoder:
 
     def may_hold_twins(self, data: bytes) -> bool:
         """Return whether `data` contains the two-byte index of a twin event; a prefilter that skips most blocks."""
-        return any(mark in data for mark in self._marks)
+        return any(mark in data for mark in self._event_indexes)
 
     def twins_in(self, data: bytes) -> Iterator[TwinEvent]:
         """Decode all events of a block, and yield the twin events.
@@ -125,4 +125,4 @@ def _bytes(text: Any) -> bytes:
             return bytes.fromhex(text[2:])
         except ValueError:
             pass
-    raise NodeFailed("it sent events that are no hex text")
+    raise NodeFailed("it sent events that are not hex-encoded")

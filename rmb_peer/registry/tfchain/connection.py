@@ -193,7 +193,7 @@ class ChainConnection:
     def _give_up(self, worker: Worker) -> None:
         if worker is self._worker:
             self._worker = None
-            event(_LOG, logging.DEBUG, "a node is left", node=shown_url(self.url))
+            event(_LOG, logging.DEBUG, "failing over from a node", node=shown_url(self.url))
             self._nodes.leave(self._nodes.current)
         worker.give_up()
 

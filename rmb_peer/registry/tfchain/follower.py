@@ -135,7 +135,7 @@ class ChainFollower:
                 if self._stopping.is_set():
                     return
                 self._nodes.leave(url)
-                self._say_lost(url, failure)
+                self._report_disconnected(url, failure)
             if self._progress:
                 self._pauses.reset()
             self._stopping.wait(self._pauses.next_s())
@@ -170,8 +170,8 @@ class ChainFollower:
         def on_update(value: Any, _subscription: str) -> Literal[True] | None:
             if self._stopping.is_set():
                 return True
-            self._take_over(node, reader, following.on_head(_header(value)))
-            self._say_found(node)
+            self._execute(node, reader, following.on_head(_header(value)))
+            self._report_connected(node)
             self._wait(node)
             return None
 
@@ -187,14 +187,14 @@ class ChainFollower:
     def _wait(self, node: Node) -> None:
         node.limit(max(self._following.patience_s(), 0.0))
 
-    def _take_over(self, node: Node, reader: EventReader, decision: Decision) -> None:
+    def _execute(self, node: Node, reader: EventReader, decision: Decision) -> None:
         while not self._stopping.is_set():
             node.limit(ANSWER_S_MAX)
             if isinstance(decision, Ask):
-                decision = self._ask(node, decision.hash)
+                decision = self._fetch_header(node, decision.hash)
             elif isinstance(decision, Replay):
                 if decision.forget:
-                    self._tell(self._listener.twins_doubtful, decision.forget)
+                    self._notify(self._listener.twins_doubtful, decision.forget)
                 rest = self._replay(node, reader, decision.blocks)
                 if rest is None:
                     return
@@ -204,7 +204,7 @@ class ChainFollower:
                     self._flush(decision)
                 return
 
-    def _ask(self, node: Node, block_hash: str) -> Decision:
+    def _fetch_header(self, node: Node, block_hash: str) -> Decision:
         try:
             value = node.request("chain_getHeader", block_hash)
         except NodeRefused:
@@ -222,38 +222,38 @@ class ChainFollower:
                 return self._following.on_missing()
             except EventsUnreadable as error:
                 event(_LOG, logging.WARNING, "events cannot be read", block=block.number, reason=str(error))
-                self._tell(self._listener.failed, "decode")
+                self._notify(self._listener.failed, "decode")
                 return self._following.on_unreadable()
             for one in news:
-                self._tell(self._listener.twin_changed, one)
+                self._notify(self._listener.twin_changed, one)
             self._following.on_replayed(block, frozenset(one.twin.id for one in news))
             self._done(block)
         return None
 
     def _flush(self, decision: Flush) -> None:
-        event(_LOG, logging.INFO, "remembered twins are doubtful", reason=decision.reason, block=decision.at.number)
-        self._tell(self._listener.all_doubtful)
+        event(_LOG, logging.INFO, "cached twins may be stale", reason=decision.reason, block=decision.at.number)
+        self._notify(self._listener.all_doubtful)
         self._done(decision.at)
 
     def _done(self, block: Header) -> None:
         self._progress = True
-        self._tell(self._listener.block_done, block.number)
+        self._notify(self._listener.block_done, block.number)
 
-    def _say_lost(self, url: str, failure: Exception) -> None:
+    def _report_disconnected(self, url: str, failure: Exception) -> None:
         level = logging.DEBUG if self._warned and not self._progress else logging.WARNING
         event(_LOG, level, "the chain cannot be followed", node=shown_url(url), reason=str(failure))
         self._warned = self._lost = True
-        self._tell(self._listener.reconnecting, True)
+        self._notify(self._listener.reconnecting, True)
 
-    def _say_found(self, node: Node) -> None:
+    def _report_connected(self, node: Node) -> None:
         if self._lost:
             self._lost = False
-            self._tell(self._listener.reconnecting, False)
+            self._notify(self._listener.reconnecting, False)
         if self._warned and self._progress:
             self._warned = False
             event(_LOG, logging.INFO, "the chain is followed again", node=shown_url(node.url))
 
-    def _tell(self, listener: Callable[..., None], *news: Any) -> None:
+    def _notify(self, listener: Callable[..., None], *news: Any) -> None:
         """Schedule a listener callback in the event loop, preserving order."""
         assert self._loop is not None
         with self._lock:

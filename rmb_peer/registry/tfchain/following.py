@@ -98,8 +98,8 @@ class Following:
         self._stall_s = stall_s
         self._clock = clock
         self._done: deque[_Done] = deque(maxlen=max(remembered_blocks, 1))
-        self._way: list[Header] = []
-        self._news_at = clock()
+        self._pending: list[Header] = []
+        self._progress_at = clock()
 
     @property
     def last(self) -> Header | None:
@@ -108,12 +108,12 @@ class Following:
 
     def connected(self) -> None:
         """Handle a new connection: restart the stall timer and drop the headers collected so far."""
-        self._way = []
-        self._news_at = self._clock()
+        self._pending = []
+        self._progress_at = self._clock()
 
     def patience_s(self) -> float:
         """Return the seconds left to wait for the next head; 0 or less means that the node has stalled."""
-        return self._news_at + self._stall_s - self._clock()
+        return self._progress_at + self._stall_s - self._clock()
 
     def on_head(self, head: Header) -> Decision:
         """Handle a node's new best block, and return the next action."""
@@ -124,58 +124,58 @@ class Following:
             return Rest()  # a duplicate, or from a lagging node
         if head.number - last.number > self._catchup_blocks_max:
             return self._flush(head, "too many blocks were missed")
-        self._way = [head]
+        self._pending = [head]
         return self._go_back()
 
     def on_header(self, header: Header) -> Decision:
         """Handle the header that an `Ask` decision requested, and return the next action."""
-        assert self._way, "no header was asked for"
-        child = self._way[-1]
+        assert self._pending, "no header was asked for"
+        child = self._pending[-1]
         if header.hash != child.parent or header.number != child.number - 1:
-            return self._no_way("the node's headers do not fit together")
-        self._way.append(header)
+            return self._flush_at_head("the node's headers do not fit together")
+        self._pending.append(header)
         return self._go_back()
 
     def on_missing(self) -> Decision:
         """Return a `Flush`, because the node lacks a requested header or the events of a block to replay."""
-        return self._no_way("the node does not keep what was missed")
+        return self._flush_at_head("the node does not keep what was missed")
 
     def on_unreadable(self) -> Decision:
         """Return a `Flush`, because the events of a block to replay cannot be decoded."""
-        return self._no_way("the events of a block cannot be read")
+        return self._flush_at_head("the events of a block cannot be read")
 
     def on_replayed(self, block: Header, twins: frozenset[int]) -> None:
         """Record that the next block of a `Replay` was applied, and that its events changed `twins`."""
-        assert self._way, "nothing is being replayed"
-        assert block == self._way[-1], "blocks are replayed in order"
-        self._way.pop()
+        assert self._pending, "nothing is being replayed"
+        assert block == self._pending[-1], "blocks are replayed in order"
+        self._pending.pop()
         self._done.append(_Done(block, twins))
-        self._news_at = self._clock()
+        self._progress_at = self._clock()
 
     def _go_back(self) -> Decision:
         """Return `Replay` if the collected headers reach a known block, `Flush` if they cannot, else `Ask`."""
-        oldest = self._way[-1]
+        oldest = self._pending[-1]
         known = self._position_of(oldest.parent)
         if known is not None:
             return self._replay(known)
         if oldest.number <= self._done[0].header.number + 1:
-            return self._no_way("the chain was reorganised too deep")
+            return self._flush_at_head("the chain was reorganised too deep")
         return Ask(oldest.parent)
 
     def _replay(self, known: int) -> Replay:
         forget: frozenset[int] = frozenset()
         while len(self._done) > known + 1:
             forget |= self._done.pop().twins
-        return Replay(tuple(reversed(self._way)), forget)
+        return Replay(tuple(reversed(self._pending)), forget)
 
-    def _no_way(self, reason: str) -> Flush:
-        return self._flush(self._way[0], reason)
+    def _flush_at_head(self, reason: str) -> Flush:
+        return self._flush(self._pending[0], reason)
 
     def _flush(self, at: Header, reason: str) -> Flush:
-        self._way = []
+        self._pending = []
         self._done.clear()
         self._done.append(_Done(at))
-        self._news_at = self._clock()
+        self._progress_at = self._clock()
         return Flush(at, reason)
 
     def _position_of(self, block_hash: str) -> int | None:

@@ -38,12 +38,12 @@ def read_header(value: Any) -> Header:
         BadHeader: the header is malformed.
     """
     if not isinstance(value, dict) or not isinstance(value.get("digest"), dict):
-        raise BadHeader("it is no object with a digest")
+        raise BadHeader("it is not an object with a digest")
     parent, state, extrinsics = (_hash(value.get(name)) for name in ("parentHash", "stateRoot", "extrinsicsRoot"))
     number = _number(value.get("number"))
     logs = value["digest"].get("logs")
     if not isinstance(logs, list) or len(logs) > _LOGS_MAX:
-        raise BadHeader("its digest is no list")
+        raise BadHeader("its digest is not a list")
     digest = _compact(len(logs)) + b"".join(map(_hex, logs))
     raw = parent + _compact(number) + state + extrinsics + digest
     return Header(number, "0x" + hashlib.blake2b(raw, digest_size=32).hexdigest(), "0x" + parent.hex())
@@ -52,13 +52,13 @@ def read_header(value: Any) -> Header:
 def _number(text: Any) -> int:
     raw = _hex("0x" + text[2:].zfill(8)) if isinstance(text, str) and text.startswith("0x") and len(text) > 2 else b""
     if not raw or int.from_bytes(raw) > _NUMBER_MAX:
-        raise BadHeader("its number is none")
+        raise BadHeader("its number is invalid")
     return int.from_bytes(raw)
 
 
 def _hash(text: Any) -> bytes:
     if not isinstance(text, str) or len(text) != _HASH_CHARS:
-        raise BadHeader("one of its hashes is none")
+        raise BadHeader("one of its hashes is invalid")
     return _hex(text)
 
 
@@ -68,7 +68,7 @@ def _hex(text: Any) -> bytes:
             return bytes.fromhex(text[2:])
         except ValueError:
             pass
-    raise BadHeader("a part of it is no hex text")
+    raise BadHeader("a part of it is not hex-encoded")
 
 
 def _compact(number: int) -> bytes:

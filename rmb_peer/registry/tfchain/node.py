@@ -105,7 +105,7 @@ class Node:
         answer = self.request("state_getRuntimeVersion")
         version = answer.get("specVersion") if isinstance(answer, dict) else None
         if type(version) is not int:
-            raise NodeFailed("it does not say the version of its runtime")
+            raise NodeFailed("it does not report its runtime version")
         return version
 
     def interface(self, block_hash: str | None = None) -> "SubstrateInterface":
@@ -154,9 +154,9 @@ def library_failures() -> Iterator[None]:
         raise NodeFailed(f"it sent an answer that cannot be used ({type(error).__name__})") from error
 
 
-def _refusal(said: Any) -> NodeRefused:
-    if not isinstance(said, dict):
-        return NodeRefused(0, str(said)[:500])
-    code = said.get("code")
-    texts = [str(said[name]) for name in ("message", "data") if said.get(name)]
+def _refusal(payload: Any) -> NodeRefused:
+    if not isinstance(payload, dict):
+        return NodeRefused(0, str(payload)[:500])
+    code = payload.get("code")
+    texts = [str(payload[name]) for name in ("message", "data") if payload.get(name)]
     return NodeRefused(code if type(code) is int else 0, ": ".join(texts)[:500])

@@ -100,9 +100,9 @@ class NodeSocket:
             raise NodeFailed(f"connection lost: {_reason(error)}") from None
         self._bytes_left -= len(message)
         if self._bytes_left < 0:
-            raise NodeFailed(f"it sent more than {WORK_BYTES_MAX} bytes for one question")
+            raise NodeFailed(f"it sent more than {WORK_BYTES_MAX} bytes for one request")
         if not isinstance(message, str) or not message.lstrip().startswith("{"):
-            raise NodeFailed("it sent something that is no JSON object")
+            raise NodeFailed("it sent something that is not a JSON object")
         return message
 
     def close(self) -> None:

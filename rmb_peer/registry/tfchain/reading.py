@@ -136,7 +136,7 @@ def read_best_hash(node: Node) -> str:
     """
     found = node.request("chain_getBlockHash")
     if not isinstance(found, str):
-        raise NodeFailed("it does not say which block is its best")
+        raise NodeFailed("it does not report its best block")
     return found
 
 
@@ -156,7 +156,7 @@ def _number(value: bytes | None) -> int | None:
     try:
         return decode_twin_id(value)
     except BadScale as error:
-        raise NodeFailed(f"a twin id that it serves is none: {error}") from None
+        raise NodeFailed(f"it served an invalid twin id: {error}") from None
 
 
 def _bytes(value: Any) -> bytes | None:

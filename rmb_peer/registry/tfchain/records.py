@@ -39,7 +39,7 @@ def decode_twin(data: bytes) -> Twin:
     pk = reader.optional_text(PK_BYTES_MAX)
     reader.end()
     if twin_id == 0:
-        raise BadScale("the id is 0, which is nobody")
+        raise BadScale("the id is 0, which is not a valid twin id")
     return Twin(twin_id, account, _relays(relay), _public_key(pk))
 
 

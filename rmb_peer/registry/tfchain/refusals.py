@@ -41,7 +41,7 @@ def refused_by_pool(error: NodeRefused, free_units: int) -> RegistryRefused | Re
             f"{FEE_UNITS_MAX / UNITS_PER_TFT:.4f}: send it some TFT ({error})"
         )
     if error.code in LATER or (error.code == INVALID_TRANSACTION and any(word in words for word in _OUTDATED)):
-        return ChainUnavailable(f"another transaction of this account is under way: try again in a minute ({error})")
+        return ChainUnavailable(f"another transaction of this account is pending: try again in a minute ({error})")
     if error.code == POOL_FULL:
         return ChainUnavailable(f"the node has too many transactions at the moment: try again in a minute ({error})")
     return TransactionRefused(f"the node refused the transaction: {error}")

@@ -25,9 +25,7 @@ def check_node_urls(urls: tuple[str, ...]) -> tuple[str, ...]:
             usable = False
         if not usable:
             shown = repr(url[:80]) if "@" not in url else "what was given"  # it may hold a password
-            raise BadRequest(
-                f"--substrate: {shown} is no URL of a node: expected ws://host[:port] or wss://host[:port]"
-            )
+            raise BadRequest(f"--substrate: {shown} is not a node URL: expected ws://host[:port] or wss://host[:port]")
     return tuple(dict.fromkeys(urls))
 
 

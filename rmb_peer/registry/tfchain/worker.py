@@ -145,7 +145,7 @@ class Worker:
                 self._doing, self.deadline = None, math.inf
             with self._lock:
                 self._unfinished.pop(job, None)
-        self._hang_up()
+        self._disconnect()
 
     def _finish(self, job: NodeJob) -> None:
         try:
@@ -171,7 +171,7 @@ class Worker:
                 failures[url] = failure
                 if self._given_up:
                     break
-                self._hang_up()
+                self._disconnect()
                 self._nodes.leave(url)
                 if job.begun and not job.repeat:
                     break
@@ -191,7 +191,7 @@ class Worker:
             self._node = node
         return node
 
-    def _hang_up(self) -> None:
+    def _disconnect(self) -> None:
         with self._lock:
             node, self._node = self._node, None
         if node is not None:

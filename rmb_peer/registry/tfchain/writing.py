@@ -197,7 +197,7 @@ def _error_in_block(node: Node, block_hash: str, data: str) -> str | None:
                 return None
             if event["event_id"] == "ExtrinsicFailed":
                 return _error_name(interface.metadata, event["attributes"]["dispatch_error"])
-    raise NodeFailed("it does not say how the transaction ended")
+    raise NodeFailed("it does not report the outcome of the transaction")
 
 
 def _error_name(metadata: Any, error: Any) -> str:
@@ -210,6 +210,6 @@ def _error_name(metadata: Any, error: Any) -> str:
 
 def _unknown(reason: object) -> OutcomeUnknown:
     return OutcomeUnknown(
-        f"the transaction was sent, but how it ended could not be learnt ({reason}): it may still take effect within "
-        f"{ERA_BLOCKS} blocks; look at the record before trying again"
+        f"the transaction was sent, but its outcome is unknown ({reason}): it may still take effect within "
+        f"{ERA_BLOCKS} blocks; check the record before trying again"
     )
