@@ -50,10 +50,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = list(sys.argv[1:] if argv is None else argv)
     notes = Notes(os.path.basename(sys.argv[0]) or "remaphore")  # noqa: PTH119 - text, not a path
     command = _COMMANDS.get(arguments[0]) if arguments else None
-    return run_command(lambda: _carry_out(command, arguments, notes))
+    return run_command(lambda: _dispatch(command, arguments, notes))
 
 
-def _carry_out(command: "Callable[[Sequence[str], Notes], int] | None", arguments: Sequence[str], notes: Notes) -> int:
+def _dispatch(command: "Callable[[Sequence[str], Notes], int] | None", arguments: Sequence[str], notes: Notes) -> int:
     try:
         return command(arguments[1:], notes) if command else _main(arguments, notes)
     except _Exit as end:
@@ -80,7 +80,7 @@ def _stderr(text: str) -> None:
     sys.stderr.buffer.flush()
 
 
-def _person() -> bool:
+def _stderr_is_terminal() -> bool:
     """Return whether stderr is a terminal."""
     return sys.stderr is not None and sys.stderr.isatty()
 
@@ -90,7 +90,7 @@ def _usage_error(notes: Notes, text: str) -> NoReturn:
     raise _Exit(BAD_USAGE)
 
 
-def _settings(path: str, notes: Notes, tell_doubts: bool) -> tuple[Settings, list[str]]:
+def _settings(path: str, notes: Notes, print_warnings: bool) -> tuple[Settings, list[str]]:
     """Read the configuration and print its warnings; return the settings and the content warnings. Exit if invalid.
 
     Content warnings are printed only on request or if stderr is a terminal, so that a sender in a shell loop does not
@@ -101,8 +101,8 @@ def _settings(path: str, notes: Notes, tell_doubts: bool) -> tuple[Settings, lis
     except configuration.BadConfig as error:
         notes.error(str(error))
         raise _Exit(BAD_USAGE) from None
-    told = exposure + (doubts if tell_doubts or _person() else [])
-    for text in told:
+    warnings = exposure + (doubts if print_warnings or _stderr_is_terminal() else [])
+    for text in warnings:
         notes.say(f"WARNING: {text}")
     return settings, doubts
 
@@ -147,8 +147,8 @@ def _main(argv: Sequence[str], notes: Notes) -> int:
         chosen = options.main_options(flags)
     except options.BadOptions as error:
         _usage_error(notes, str(error))
-    settings, _ = _settings(flags.text("c"), notes, tell_doubts=not chosen.sends)
-    if chosen.sends and len(chosen.verbs) > 1 and _person():
+    settings, _ = _settings(flags.text("c"), notes, print_warnings=not chosen.sends)
+    if chosen.sends and len(chosen.verbs) > 1 and _stderr_is_terminal():
         notes.say("WARNING: only the first verb of -v is sent")
     return _send(chosen, settings, notes) if chosen.sends else _receive(chosen, settings, notes)
 
@@ -225,7 +225,7 @@ def _wait(argv: Sequence[str], notes: Notes) -> int:
         _usage_error(notes, str(error))
     except ValueError:
         _usage_error(notes, "--count takes a number from 1 on, all, or any")
-    settings, _ = _settings(flags.text("c"), notes, tell_doubts=True)
+    settings, _ = _settings(flags.text("c"), notes, print_warnings=True)
     passing = options.wait_filter(flags, settings)
     members = group(settings, flags.text("peers").encode("utf-8", "surrogateescape"), passing.verbs)
     try:
@@ -257,7 +257,7 @@ def _lock(argv: Sequence[str], notes: Notes) -> int:
     lease_s, rest = divmod(flags.number("lease"), durations.NS_PER_S)
     if rest or not lease.LEASE_S_MIN <= lease_s <= lease.LEASE_S_MAX:
         _usage_error(notes, f"--lease takes whole seconds, from {lease.LEASE_S_MIN}s to {lease.LEASE_S_MAX}s")
-    settings, _ = _settings(flags.text("c"), notes, tell_doubts=False)
+    settings, _ = _settings(flags.text("c"), notes, print_warnings=False)
 
     def start(urls: list[str]) -> Coroutine[Any, Any, int]:
         from rmb_peer.remaphore.links import Dialer
@@ -280,7 +280,7 @@ def _keys(argv: Sequence[str], notes: Notes) -> int:
     flags = _flags(options.KEYS, argv[1:], " keys new")
     destination = flags.text("D")
     if flags.arguments or not destination or any(character.isspace() or character == "#" for character in destination):
-        _usage_error(notes, "keys new takes no arguments, and a destination without blanks and #")
+        _usage_error(notes, "keys new takes no arguments, and a destination without whitespace or #")
     identity = configuration.new_identity(secrets.token_bytes(_SEED_BYTES), options.verb_list(flags.text("v").lower()))
     print("# for [ Identities ] of the new node; the second word is its private key")
     print(configuration.identity_line(identity))

@@ -110,7 +110,7 @@ class Connection:
             error_cb=self._on_error,
             closed_cb=self._on_closed,
         )
-        await _apart(connecting)
+        await _in_own_task(connecting)
         self._up = True
 
     async def _on_error(self, error: Exception) -> None:
@@ -146,7 +146,7 @@ class Connection:
             Lost: the connection was lost.
         """
         try:
-            await _apart(self.client.publish(subject, payload))
+            await _in_own_task(self.client.publish(subject, payload))
         except nats.errors.MaxPayloadError as error:
             raise LinkError(str(error)) from None
         except (nats.errors.ConnectionClosedError, nats.errors.OutboundBufferLimitError, OSError):
@@ -164,7 +164,7 @@ class Connection:
             handle(message.data)
 
         try:
-            await _apart(self.client.subscribe(subject, cb=on_message))
+            await _in_own_task(self.client.subscribe(subject, cb=on_message))
         except nats.errors.BadSubjectError as error:
             raise LinkError(str(error)) from None
         except (nats.errors.ConnectionClosedError, OSError):
@@ -213,7 +213,7 @@ class Connection:
         """Write pending messages and close the connection. Idempotent."""
         try:
             async with asyncio.timeout(CLOSE_S):
-                await _apart(self.client.close())
+                await _in_own_task(self.client.close())
         except (OSError, TimeoutError, nats.errors.Error):
             return  # the connection is gone either way
 
@@ -235,7 +235,7 @@ async def _at_one_address(url: str) -> tuple[str, str | None]:
     return parts._replace(netloc=f"{login}{at}{host}:{parts.port}").geturl(), parts.hostname
 
 
-async def _apart(call: Coroutine[Any, Any, T]) -> T:
+async def _in_own_task(call: Coroutine[Any, Any, T]) -> T:
     """Await a nats-py call in its own task, because the library swallows cancellations that must reach the caller."""
     task = asyncio.ensure_future(call)
     try:
@@ -280,7 +280,7 @@ class _Login:
             pair = nkeys.from_seed(bytearray(self._read().seed.encode()))
             return base64.b64encode(pair.sign(nonce.encode()))
         except (nkeys.NkeysError, CryptoError, ValueError, TypeError):
-            raise LinkError(f"credentials: {self._path}: the seed is none") from None
+            raise LinkError(f"credentials: {self._path}: the seed is invalid") from None
 
 
 class Dialer:

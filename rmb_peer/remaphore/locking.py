@@ -73,10 +73,10 @@ class Lock:
         self._dialer = dialer
         self._notes = notes
         self._key = subjects.lock_key(what.name)
-        self._mark = secrets.token_hex(16)
+        self._holder_id = secrets.token_hex(16)
         self._connection: Connection | None = None
         self._bucket: KeyValue | None = None
-        self._told = False
+        self._holder_reported = False
         self.revision = 0
 
     # --- the bucket --------------------------------------------------------------------------------------------------
@@ -106,7 +106,11 @@ class Lock:
             await connection.close()
 
     def _value(self) -> bytes:
-        holder = {"mark": self._mark, "name": to_text(self._what.settings.destination), "host": socket.gethostname()}
+        holder = {
+            "mark": self._holder_id,
+            "name": to_text(self._what.settings.destination),
+            "host": socket.gethostname(),
+        }
         return json.dumps(holder | {"pid": os.getpid(), "lease_s": self._what.lease_s}).encode()
 
     async def _holder(self, connection: Connection, bucket: KeyValue) -> tuple[bool, int, str]:
@@ -121,9 +125,9 @@ class Lock:
         try:
             holder = json.loads((entry.value or b"")[:HOLDER_BYTES_MAX])
             shown = f"{holder['name']} on {holder['host']}, process {holder['pid']}"
-            return holder["mark"] == self._mark, entry.revision or 0, shown[:200]
+            return holder["mark"] == self._holder_id, entry.revision or 0, shown[:200]
         except (ValueError, KeyError, TypeError):
-            return False, 0, "somebody whose entry cannot be read"
+            return False, 0, "an unknown holder (its entry cannot be read)"
 
     # --- acquiring ---------------------------------------------------------------------------------------------------
 
@@ -173,8 +177,8 @@ class Lock:
             with suppress(Taken):
                 self.revision = await self._renew_once(connection, bucket)
                 return True
-        elif holder and not self._told:
-            self._told = True
+        elif holder and not self._holder_reported:
+            self._holder_reported = True
             self._notes.say(f"lock {self._what.name} is held by {holder}")
         return False
 
@@ -248,11 +252,11 @@ async def lock(what: Locking, dialer: Dialer, notes: Notes) -> int:
     if program is None:
         notes.error(f"{what.command[0]}: command not found")
         return EXIT_NOT_FOUND
-    patience = Patience(what.timeout_ns)
+    deadlines = Patience(what.timeout_ns)
     held = Lock(what, dialer, notes)
     try:
         try:
-            async with asyncio.timeout_at(patience.connect_s):
+            async with asyncio.timeout_at(deadlines.connect_s):
                 lease = await held.acquire()
         except TimeoutError:
             why = f" ({dialer.last_failure})" if dialer.last_failure else ""

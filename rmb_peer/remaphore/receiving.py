@@ -61,10 +61,10 @@ class Receiver:
         self._command = [os.fsencode(word) for word in what.command]
         self._waiting: asyncio.Queue[tuple[Message, bytes]] = asyncio.Queue(WAITING_MAX)
         self._waiting_bytes = 0
-        self._answering: set[asyncio.Task[None]] = set()
+        self._reply_tasks: set[asyncio.Task[None]] = set()
         self.handled = 0
         self.stop = asyncio.Event()
-        intake = Intake(what.settings, what.passing, notes, self._accept, self._tell_time)
+        intake = Intake(what.settings, what.passing, notes, self._accept, self._reply_with_time)
         self.listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
 
     def _accept(self, message: Message, encoded: bytes) -> None:
@@ -74,11 +74,11 @@ class Receiver:
         self._waiting_bytes += len(encoded)
         self._waiting.put_nowait((message, encoded))
 
-    def _tell_time(self, message: Message, encoded: bytes) -> None:
-        if len(self._answering) < WAITING_MAX:
+    def _reply_with_time(self, message: Message, encoded: bytes) -> None:
+        if len(self._reply_tasks) < WAITING_MAX:
             task = asyncio.ensure_future(self._reply(encoded, CLOCK_ANSWER))
-            self._answering.add(task)
-            task.add_done_callback(self._answering.discard)
+            self._reply_tasks.add(task)
+            task.add_done_callback(self._reply_tasks.discard)
 
     async def work(self) -> None:
         """Handle queued messages until `stop` is set, or after the first one if `once` is set."""
@@ -87,7 +87,7 @@ class Receiver:
             if taken is None:
                 return
             message, encoded = taken
-            if await self._ours(encoded):
+            if await self._claim(encoded):
                 await self._handle(message, encoded)
                 if self._what.once:
                     return
@@ -105,7 +105,7 @@ class Receiver:
         self._waiting_bytes -= len(taken[1])
         return taken
 
-    async def _ours(self, encoded: bytes) -> bool:
+    async def _claim(self, encoded: bytes) -> bool:
         """Return whether to handle a message. A long-running durable receiver claims it first, to skip duplicates."""
         if self._what.retention_ns is None or self._what.once:
             return True  # a rendezvous value is a latch: every receiver sees it
@@ -179,15 +179,15 @@ async def receive(what: Receiving, dialer: Dialer, notes: Notes) -> int:
     Raises:
         LinkError: a fatal NATS error.
     """
-    patience = Patience(what.timeout_ns)
+    deadlines = Patience(what.timeout_ns)
     receiver = Receiver(what, dialer, notes)
     listening = asyncio.ensure_future(receiver.listener.run())
     working = asyncio.ensure_future(receiver.work())
     try:
-        if not await until_ready(receiver.listener, listening, patience.connect_s):
+        if not await until_ready(receiver.listener, listening, deadlines.connect_s):
             notes.say(f"no server was reached in time ({dialer.last_failure})")
             return 1
-        left_s = None if patience.end_s is None else max(0.0, patience.end_s - asyncio.get_running_loop().time())
+        left_s = None if deadlines.end_s is None else max(0.0, deadlines.end_s - asyncio.get_running_loop().time())
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if listening.done() and not working.done():
             listening.result()

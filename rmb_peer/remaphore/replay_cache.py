@@ -28,7 +28,7 @@ def file_of_user() -> Path:
     state = os.environ.get("XDG_STATE_HOME")
     home = Path("~").expanduser()
     if not state and not home.is_absolute():
-        raise OSError("no home folder")
+        raise OSError("no home directory")
     return (Path(state) if state else home / ".local" / "state") / "remaphore" / "seen"
 
 
@@ -43,7 +43,7 @@ class EarlierRuns:
             tell: called once with a warning if the file is unusable; the cache is then disabled.
         """
         self._path = path
-        self._tell = tell
+        self._warn = tell
         self._broken = False
 
     def handled(self, key: bytes, before_ns: int, now_ns: int) -> bool:
@@ -82,7 +82,7 @@ class EarlierRuns:
                 os.close(file)
         except OSError as error:
             self._broken = True
-            self._tell(f"replays are recognised within this run only: {error}")
+            self._warn(f"replays are recognised within this run only: {error}")
             return False
 
 

@@ -80,7 +80,7 @@ class Answers:
         peer = self._settings.peer(message.sender)
         assert peer is not None  # open_reply looked it up
         if peer.binds_answers and message.uuid != self.question:
-            self._notes.log("Message error: the answer belongs to another question")
+            self._notes.log("Message error: the reply belongs to another request")
             return
         try:
             self._printer.reply(peer.destination, message.payload)
@@ -104,19 +104,19 @@ async def request(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, expected:
         LinkError: the request could not be published.
         BrokenPipeError: stdout was closed by its reader.
     """
-    patience = Patience(timeout_ns)
+    deadlines = Patience(timeout_ns)
     sending, printer = Sending(outgoing, notes), Printer()
     answers = Answers(outgoing.settings, expected, printer, notes)
-    telling = asyncio.ensure_future(_tell(answers, notes)) if patience.end_s is None else None
+    reporting = asyncio.ensure_future(_report_missing(answers, notes)) if deadlines.end_s is None else None
     try:
         while not answers.complete.is_set():
-            limit_s = patience.end_s if sending.published else patience.publish_s
+            limit_s = deadlines.end_s if sending.published else deadlines.publish_s
             connection = None
             try:
                 async with asyncio.timeout_at(limit_s) as limit:
                     connection = await dialer.dial()
-                    await _ask(sending, connection, answers, outgoing.settings)
-                    limit.reschedule(patience.end_s)
+                    await _subscribe_and_publish(sending, connection, answers, outgoing.settings)
+                    limit.reschedule(deadlines.end_s)
                     await _wait(connection, answers)
             except Lost as error:
                 notes.log(f"Connection lost: {error}")
@@ -126,8 +126,8 @@ async def request(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, expected:
                 if connection is not None:
                     await connection.close()
     finally:
-        if telling is not None:
-            telling.cancel()
+        if reporting is not None:
+            reporting.cancel()
     if answers.failure is not None:
         raise answers.failure
     if not sending.published:
@@ -135,7 +135,9 @@ async def request(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, expected:
     return 0 if printer.count else 1
 
 
-async def _ask(sending: Sending, connection: Connection, answers: Answers, settings: Settings) -> None:
+async def _subscribe_and_publish(
+    sending: Sending, connection: Connection, answers: Answers, settings: Settings
+) -> None:
     encoded = sending.encoded or sending.sign()
     answers.question = wire.name_of_question(encoded)
     await connection.subscribe(subjects.reply_subject(settings.subject, encoded), answers.arrived)
@@ -156,7 +158,7 @@ async def _wait(connection: Connection, answers: Answers) -> None:
         raise Lost(connection.why_lost)
 
 
-async def _tell(answers: Answers, notes: Notes) -> None:
+async def _report_missing(answers: Answers, notes: Notes) -> None:
     await asyncio.sleep(TELL_AFTER_S)
     names = ", ".join(to_text(peer.destination) for peer in answers.expected)
     notes.say(f"waiting without a limit (no -t) for: {names}")

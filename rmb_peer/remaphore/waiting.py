@@ -38,7 +38,7 @@ async def wait(what: Waiting, dialer: Dialer, notes: Notes) -> int:
         LinkError: a fatal NATS error.
         BrokenPipeError: stdout was closed by its reader.
     """
-    patience = Patience(what.timeout_ns)
+    deadlines = Patience(what.timeout_ns)
     printer, quorum = Printer(), what.quorum
     reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -58,10 +58,10 @@ async def wait(what: Waiting, dialer: Dialer, notes: Notes) -> int:
     listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
     listening = asyncio.ensure_future(listener.run())
     try:
-        if not await until_ready(listener, listening, patience.connect_s):
+        if not await until_ready(listener, listening, deadlines.connect_s):
             notes.say(f"no server was reached in time ({dialer.last_failure})")
             return 1
-        left_s = None if patience.end_s is None else max(0.0, patience.end_s - asyncio.get_running_loop().time())
+        left_s = None if deadlines.end_s is None else max(0.0, deadlines.end_s - asyncio.get_running_loop().time())
         await asyncio.wait({reached, listening}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if listening.done() and not reached.done():
             listening.result()

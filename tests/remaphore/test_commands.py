@@ -194,7 +194,7 @@ def test_new_keys_are_lines_that_can_be_pasted(run: Run) -> None:
     ("arguments", "text"),
     [
         (["keys"], "keys knows one command"),
-        (["keys", "new", "-D", "a b"], "without blanks"),
+        (["keys", "new", "-D", "a b"], "without whitespace"),
         (["wait"], "wait needs -u"),
         (["wait", "-u", "x", "y"], "no arguments"),
         (["wait", "-u", "x", "--count", "0"], "--count takes"),

@@ -102,7 +102,7 @@ async def test_a_credentials_file(tmp_path: Path) -> None:
         for path, text in (
             (NO_FILE, "open /nonexistent/nats.creds: no such file"),
             (str(empty), "no block `NATS USER JWT`"),
-            (str(bad_seed), "the seed is none"),
+            (str(bad_seed), "the seed is invalid"),
         ):
             with pytest.raises(LinkError, match=text):
                 await dial(server.url, path)

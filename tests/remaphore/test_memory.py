@@ -163,7 +163,7 @@ async def a_key_that_somebody_takes_away(tmp_path: Path) -> None:
         assert (await bucket.get("n.L")).value == b"mine"
         refused = await run(nodes, "a", "lock", "L", "-t", "1s", "--", "true")
         assert refused.code == 1
-        assert "whose entry cannot be read" in refused.err
+        assert "an unknown holder" in refused.err
         await client.close()
 
 

@@ -62,7 +62,7 @@ async def test_an_old_answer_is_none_to_a_new_question(tmp_path: Path) -> None:
         await answer(question, wire.name_of_question(question), b"0,new")
         ended = await asking.end()
         assert (ended.code, ended.out) == (0, f"{B},0,new\n".encode())
-        assert "the answer belongs to another question" in ended.err
+        assert "the reply belongs to another request" in ended.err
         await client.close()
 
 

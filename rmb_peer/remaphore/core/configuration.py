@@ -31,7 +31,7 @@ EXAMPLE_SKEW_NS = 5_000_000_000  # what `-C` prints
 _SECRET_CHARS_MIN = 16
 """Minimum length of a word that is masked in messages, because it could be (part of) a private key."""
 
-_BLANKS = re.compile(r"[ \t]+")
+_WHITESPACE = re.compile(r"[ \t]+")
 
 
 class BadConfig(ValueError):
@@ -71,7 +71,7 @@ def parse(raw: bytes) -> tuple[Settings, list[str]]:
         else:
             read(draft, line, number)
     settings = _finish(draft)
-    return settings, draft.warnings + _doubts(settings)
+    return settings, draft.warnings + _warnings(settings)
 
 
 def _section(
@@ -112,7 +112,7 @@ def _general_line(draft: _Draft, line: str, number: int) -> None:
 
 
 def _identity_line(draft: _Draft, line: str, number: int) -> None:
-    fields = _BLANKS.split(line, maxsplit=2)
+    fields = _WHITESPACE.split(line, maxsplit=2)
     if len(fields) < 3:
         if len(fields) == 2 and len(fields[1]) >= _SECRET_CHARS_MIN:
             raise BadConfig("not valid permissions: ")
@@ -129,7 +129,7 @@ def _identity_line(draft: _Draft, line: str, number: int) -> None:
 
 
 def _peer_line(draft: _Draft, line: str, number: int) -> None:
-    fields = _BLANKS.split(line, maxsplit=2)
+    fields = _WHITESPACE.split(line, maxsplit=2)
     if len(fields) < 3:
         raise BadConfig(f'bad format: "{_masked(line, PUBLIC_CHARS_MAX + 1)}"')
     public = base58.decode(to_bytes(fields[1]), PUBLIC_CHARS_MAX)
@@ -177,7 +177,7 @@ def _finish(draft: _Draft) -> Settings:
     )
 
 
-def _doubts(settings: Settings) -> list[str]:
+def _warnings(settings: Settings) -> list[str]:
     doubts = []
     if settings.identity(settings.default_identity) is None:
         doubts.append("default_identity is not among the identities: nothing can be signed with it")

@@ -64,8 +64,8 @@ def without_controls(raw: bytes, keep: str = "") -> bytes:
     text = to_text(raw)
     if text.isprintable():
         return raw
-    return to_bytes("".join(c if c in keep or not _steers(c) else _quoted(c) for c in text))
+    return to_bytes("".join(c if c in keep or not _is_control(c) else _quoted(c) for c in text))
 
 
-def _steers(character: str) -> bool:
+def _is_control(character: str) -> bool:
     return unicodedata.category(character) in ("Cc", "Cf", "Cs", "Zl", "Zp")
