@@ -1,44 +1,17 @@
-"""The `Registry` interface and its errors."""
+"""The `Registry` interface. It also re-exports the errors of `errors`."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.errors import EntryToEdit, NotAdmitted, RegistryRefused, RegistryUnavailable, TwinChanged
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.known_twins import KnownTwins  # imports redis
 
-
-class RegistryUnavailable(OtherError):
-    """The registry did not respond, or its response was unusable. A later retry may succeed."""
-
-
-class TwinChanged(RegistryUnavailable):
-    """A twin's record contradicts its pinned account or version. The message explains how to accept the change."""
-
-
-class NotAdmitted(RegistryUnavailable):
-    """The registry does not admit this client (HTTP 401). A ticket or an allowlist entry may fix that later."""
-
-
-class RegistryRefused(OtherError):
-    """The registry rejected the request permanently. The message explains what to do."""
-
-
-class EntryToEdit(RegistryRefused):
-    """The registry is a hand-edited file, so the operator must make the change.
-
-    Attributes:
-        entry: the text to put into the file.
-    """
-
-    def __init__(self, detail: str, entry: str) -> None:
-        """Create the error; `detail` explains where `entry` belongs."""
-        super().__init__(detail)
-        self.entry = entry
+__all__ = ["EntryToEdit", "NotAdmitted", "Registry", "RegistryRefused", "RegistryUnavailable", "TwinChanged"]
 
 
 class Registry(Protocol):

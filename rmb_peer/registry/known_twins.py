@@ -24,7 +24,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
+from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.registry.pin_tables import FilePinTable, PinTable, RedisPinTable
 from rmb_peer.registry.pins import Pin, another_account

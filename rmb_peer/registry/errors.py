@@ -1,0 +1,32 @@
+"""The errors that registries raise. `base` re-exports them."""
+
+from rmb_peer.protocol.errors import OtherError
+
+
+class RegistryUnavailable(OtherError):
+    """The registry did not respond, or its response was unusable. A later retry may succeed."""
+
+
+class TwinChanged(RegistryUnavailable):
+    """A twin's record contradicts its pinned account or version. The message explains how to accept the change."""
+
+
+class NotAdmitted(RegistryUnavailable):
+    """The registry does not admit this client (HTTP 401). A ticket or an allowlist entry may fix that later."""
+
+
+class RegistryRefused(OtherError):
+    """The registry rejected the request permanently. The message explains what to do."""
+
+
+class EntryToEdit(RegistryRefused):
+    """The registry is a hand-edited file, so the operator must make the change.
+
+    Attributes:
+        entry: the text to put into the file.
+    """
+
+    def __init__(self, detail: str, entry: str) -> None:
+        """Create the error; `detail` explains where `entry` belongs."""
+        super().__init__(detail)
+        self.entry = entry
