@@ -102,7 +102,7 @@ class DirectClient(Asker):
             ticket: the admission ticket, sent to all of these relays.
             known_twins: a Redis URL (such as a gateway's) or a directory in which to pin the keys of other twins.
                 Without it, each new client trusts the registry again. Ignored if `registry` is already open.
-            any_schema: accept requests whose content type is invalid, see docs/guides/run-a-gateway.md.
+            any_schema: accept requests whose content type is invalid, see docs/operations/access-control.md.
             least_format: 2 disables sending and accepting format 1, see docs/operations/key-management.md.
 
         Raises:

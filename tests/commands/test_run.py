@@ -51,7 +51,7 @@ def run(
         (["-m", SEED, "-k", "rsa"], "key-type must be one of"),
         (["-m", SEED, "--relay", "http://x"], "is not a relay URL"),
         (["-m", SEED, *(word for n in range(5) for word in ("--relay", f"ws://r{n}"))], "should not exceed 4"),
-        (["-m", SEED, "-s", "https://tfchain.example.org"], "is no URL of a node"),
+        (["-m", SEED, "-s", "https://tfchain.example.org"], "is not a node URL"),
         (["-m", SEED, "-s", "wss://a", "--registry", "http://b"], "give either --substrate or --registry, not both"),
         (["-m", SEED, "--config", "missing.toml"], "cannot read the configuration"),
         (["-m", SEED, "--registry", "ftp://x"], "is not a registry"),

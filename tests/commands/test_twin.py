@@ -88,7 +88,7 @@ def test_a_missing_file_is_a_silent_registry(tmp_path: Path, capsys: pytest.Capt
         (["show", "7", "--account", ACCOUNT], "not allowed with"),
         (["show", "--account", ACCOUNT[:-1] + "Y"], "checksum"),
         (["show", "7", "--registry", "ftp://x"], "is not a registry"),
-        (["show", "7", "--substrate", "http://x"], "is no URL of a node"),
+        (["show", "7", "--substrate", "http://x"], "is not a node URL"),
         (["show", "7", "--substrate", "ws://x", "--registry", "memory:"], "not allowed with"),
         (["list"], "only tfchain can list"),
         (["create", "--accept-terms", "link"], "expected 2 arguments"),

@@ -70,7 +70,7 @@ def test_the_flags_of_the_chain() -> None:
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["--substrate", "a", "b"], "'a' is no URL of a node: expected ws://host[:port] or wss://host[:port]"),
+        (["--substrate", "a", "b"], "'a' is not a node URL: expected ws://host[:port] or wss://host[:port]"),
         (["-s", "wss://tfchain.grid.tf:443", "--registry", "none"], "give either --substrate or --registry, not both"),
         (["-s", "ws://a", "--registry", "hosted"], "give either --substrate or --registry, not both"),
         (["--catchup-threshold", "100001"], "from 0 to 100000, got '100001'"),
