@@ -1,1 +1,1 @@
-"""A WebSocket as a session of rmb.1 or rmb.2."""
+"""WebSocket connections of clients and other relays, and the rmb.1 and rmb.2 protocols that run on them."""

@@ -1,7 +1,7 @@
-"""One accepted WebSocket from handshake to end: it is read, pinged, and ended in order.
+"""Lifecycle of one accepted WebSocket: reading frames, sending pings and closing gracefully.
 
-The connection is the same for clients and for other relays, and for both protocols; see `parts` for what differs.
-Whatever ends first ends everything; `End` says why.
+The same class serves clients and other relays, over both protocols; `interfaces` defines the parts that differ. The
+first failure or close request ends the whole connection, and an `End` records the reason.
 """
 
 import asyncio
@@ -36,24 +36,27 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.transport.tcp import arriving_at
 
 TURN_FRAMES = 64
-"""Frames of one client that are handled before others get their turn. Estimate: a few milliseconds."""
+"""Frames of one client that are handled before yielding to other tasks. Estimate: a few milliseconds of work."""
 
 FAR_S, TOGETHER_S = 1.0, 0.25
-"""Timers that are further away than the first go off at multiples of the second, so that thousands of idle clients wake
-us four times a second. Estimates: of 10,000 that are pinged every 20 s it makes 125 at a time, a few milliseconds."""
+"""Timer coalescing: a timer more than `FAR_S` away is rounded up to a multiple of `TOGETHER_S`.
+
+Thousands of idle clients then wake the event loop only four times a second. Estimates: 10,000 clients pinged every 20 s
+make 125 timers per wakeup, a few milliseconds of work.
+"""
 
 CLOSE_TEXT_BYTES_MAX = 123
-"""Reason in a Close frame (RFC 6455, 5.5)."""
+"""Maximum size of the reason in a Close frame (RFC 6455, 5.5)."""
 
 
 class Connection:
-    """One connection. Call `enter`, then `run` once.
+    """One accepted WebSocket connection, with its reader task and heartbeat. Call `enter`, then `run` once.
 
     Attributes:
         socket: the WebSocket.
-        peer: who is connected.
-        heartbeat: its pings, and the mailbox entries that a pong confirms.
-        reading_paused: while we do not read, the other side cannot be blamed for a pong that we do not see.
+        peer: the connected client or relay.
+        heartbeat: tracks pings, and the mailbox entries that a pong acknowledges.
+        reading_paused: whether backpressure has paused reading; a missing pong then does not count as a timeout.
     """
 
     def __init__(
@@ -65,14 +68,14 @@ class Connection:
         rhythm: Rhythm,
         metrics: Metrics,
     ) -> None:
-        """Take over a WebSocket that was just accepted.
+        """Wrap a WebSocket that was just accepted.
 
         Args:
-            socket: it.
-            peer: who the other side is.
-            speak: makes the protocol for this connection.
-            rhythm: pings.
-            metrics: counts.
+            socket: the WebSocket.
+            peer: the connected client or relay.
+            speak: creates the protocol handler for this connection.
+            rhythm: ping intervals and timeouts.
+            metrics: the counters to update.
         """
         self.socket = socket
         self.peer = peer
@@ -81,49 +84,52 @@ class Connection:
         self.heartbeat: Heartbeat[EntryId] = Heartbeat(self._loop.time(), rhythm)
         self._metrics = metrics
         self._refused: tuple[int, Refusal] | None = None
-        """Close code and reason, for a connection that is not served."""
+        """Close code and reason, if the connection is rejected."""
         self._ended: asyncio.Future[End] = self._loop.create_future()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._may_go_on = SingleWaiterEvent()
         self._helpers: list[asyncio.Task[None]] = []
-        """What runs beside the reader."""
+        """Tasks that run alongside the reader."""
         self._tasks: asyncio.TaskGroup
         self._protocol = speak(self)
 
-    # --- from the beginning to the end --------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     @property
     def http_protocol(self) -> RequestHandler:
-        """The web server's, of the connection."""
+        """The aiohttp protocol object of this connection."""
         return self.socket.protocol
 
     @property
     def ending(self) -> bool:
-        """Whether something has ended the connection."""
+        """Whether the connection is closing or closed."""
         return self._ended.done()
 
     def enter(self) -> None:
-        """The handshake has just been answered: take the place of an older session before its client hears more."""
+        """Register the peer, superseding any older session. Call immediately after the handshake response."""
         refusal = self.peer.enter(self.supersede)
         if refusal is not None:
             self._refused = WSCloseCode.TRY_AGAIN_LATER, refusal
 
     def turn_away(self) -> None:
-        """Instead of `enter`: the relay began to stop during the handshake. A session that has left must not come back
-        now, or newer envelopes would overtake those that were left to their senders (see `Routing`)."""
+        """Reject the connection because shutdown began during the handshake. Call instead of `enter`.
+
+        A session that has left must not return now, or newer envelopes would overtake those that were left
+        unacknowledged for their senders to resend (see `Routing`).
+        """
         self._refused = WSCloseCode.GOING_AWAY, Refusal("shutting_down", SHUTDOWN.reason)
 
     def go_on(self) -> None:
-        """The web server has done with the request that began the connection: it may be read and written."""
+        """Allow reading and writing; called once aiohttp has finished with the upgrade request."""
         self._may_go_on.set()
 
     def stop(self) -> None:
-        """End the connection because the relay stops."""
+        """End the connection because the relay is shutting down."""
         self.end(SHUTDOWN)
 
     def supersede(self) -> None:
-        """End the connection because a newer one has taken its place, just now."""
+        """End the connection because a newer one has just replaced it."""
         self._protocol.left()
         self.end(SUPERSEDED)
 
@@ -133,11 +139,11 @@ class Connection:
             self._ended.set_result(end)
 
     def abort(self) -> None:
-        """Cut the connection."""
+        """Abort the connection without a closing handshake."""
         self.socket.abort()
 
     async def run(self) -> None:
-        """Serve the connection until it ends. Look-ups that its last envelopes wait for are finished first."""
+        """Serve the connection until it ends, and finish the registry lookups that its last envelopes wait for."""
         end = LOST
         try:
             if self._refused is not None:
@@ -181,11 +187,11 @@ class Connection:
         return end
 
     def spawn(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
-        """Run something that has to end even if the connection ends first."""
+        """Start a task that runs to completion even if the connection ends first."""
         return self._tasks.create_task(work)
 
     def help(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
-        """Run something beside the reader, until it or the connection ends."""
+        """Start a helper task that is cancelled when the connection ends."""
         helper = self._tasks.create_task(work)
         self._helpers.append(helper)
         return helper
@@ -230,28 +236,28 @@ class Connection:
                 return
 
     async def pong(self, payload: bytes) -> None:
-        """Answer a ping."""
+        """Send a pong; end the connection if the write fails."""
         try:
             await self.socket.pong(payload)
         except ConnectionError:
             self.end(LOST)
 
-    # --- pings of ours ------------------------------------------------------------------------------------------------
+    # --- outgoing pings -----------------------------------------------------------------------------------------------
 
     async def ping(self, payload: bytes) -> None:
-        """Write a ping that `heartbeat` has made."""
+        """Send a ping whose payload `heartbeat` created; end the connection if the write fails."""
         try:
             await self.socket.ping(payload)
         except ConnectionError:
             self.end(LOST)
 
     def due_ping(self) -> bytes | None:
-        """Ask the heartbeat what is due; a dead link ends the connection."""
+        """Return the payload of the ping that is due, or `None`. End the connection if the heartbeat has timed out."""
         if self._ended.done():
             return None
         now = self._loop.time()
         try:
-            # What has arrived matters while a ping is on its way; to ask the system costs more than all else here.
+            # The last receive time needs a costly system call, and matters only while a ping is outstanding.
             arriving_at_s = self._arriving_at(now) if self.heartbeat.waiting else now
             return self.heartbeat.expire(now, self.socket.drained_bytes, arriving_at_s)
         except LinkDead:
@@ -264,7 +270,7 @@ class Connection:
         return arriving_at(now, self.heartbeat.heard_at, self.socket.silent_s())
 
     def answered(self) -> None:
-        """A ping was answered: the timer that was to look after it need not go off."""
+        """Reschedule the ping timer after a pong, cancelling the timeout check if no entry is unacknowledged."""
         if self._timer is not None and not self.heartbeat.unconfirmed:
             self._timer.cancel()
             self._timer = None
@@ -281,11 +287,14 @@ class Connection:
             if self._timer_at <= deadline:
                 return
             self._timer.cancel()
-        self._timer_at = deadline  # uvloop's handles do not always tell theirs
+        self._timer_at = deadline  # uvloop's handles do not always report their deadline
         self._timer = self._loop.call_at(deadline, self._on_timer)
 
     def _on_timer(self) -> None:
-        """Never waits: a client that takes nothing must not stop us from noticing."""
+        """Send a due ping and re-arm the timer.
+
+        Never blocks, so that a client that stopped reading is still detected.
+        """
         self._timer = None
         payload = self.due_ping()
         if payload is not None:

@@ -1,4 +1,4 @@
-"""Why and how a connection ends."""
+"""Reasons for ending a connection, with their close codes."""
 
 from dataclasses import dataclass
 
@@ -12,14 +12,14 @@ from relay.monitoring.metrics import Eviction
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """Why and how a connection ends.
+    """The reason why a connection ends, and how to close it.
 
     Attributes:
-        reason: for the log.
-        eviction: for the metrics.
-        code: our Close code; `None` when there is nobody to say it to, or the client said Close first.
-        flush: whether the client gets a moment to confirm what it has read.
-        listen: whether frames that the client sent before it hears our Close still count.
+        reason: the text for the log and the Close frame.
+        eviction: the label for the eviction metric.
+        code: the close code to send; `None` if the client is unreachable or sent Close first.
+        flush: whether to wait briefly for the client to acknowledge what it has read.
+        listen: whether to process frames that the client sent before it received the Close frame.
     """
 
     reason: str
@@ -42,14 +42,14 @@ NO_ENVELOPE = End("frame is no envelope", "closed", WSCloseCode.INVALID_TEXT)
 
 
 def rules_broken(text: str) -> End:
-    """The client does not keep to the rules of the acknowledged link."""
+    """Return the `End` for a peer that violated the rmb.2 link protocol."""
     return End(f"rules of the link broken: {text}", "closed", WSCloseCode.PROTOCOL_ERROR)
 
 
 def how_it_ended(first: int, text: bytes) -> End:
-    """The end that was heard in place of a frame (`websocket.Heard`)."""
+    """Return the `End` for a Close frame, protocol error or lost connection (a `websocket.Heard` value)."""
     if first == CLOSE:
         return CLIENT_CLOSED
     if first == BROKEN:
-        return End(f"WebSocket rules broken: {text.decode()}", "closed")  # the client has been told
+        return End(f"WebSocket rules broken: {text.decode()}", "closed")  # the Close frame was already sent
     return LOST

@@ -1,7 +1,7 @@
-"""Reads what is not plain: messages in fragments, texts, Close, and what breaks the rules.
+"""Fallback WebSocket parser for fragmented messages, text messages, Close frames and protocol violations.
 
-`websockets` does it (its Sans-I/O `ServerProtocol`); this puts the result in the terms of `splitter`, and answers
-nothing. Few sessions ever need a judge.
+Wraps the Sans-I/O `ServerProtocol` of `websockets`, returns results in the format of `splitter`, and sends nothing. Few
+sessions ever need it.
 """
 
 from dataclasses import dataclass
@@ -14,16 +14,16 @@ from websockets.server import ServerProtocol
 from relay.connections.splitter import BINARY
 
 TEXT, CLOSE = 0x81, 0x88
-"""First bytes of a text and of a Close, as if they had come in one frame."""
+"""First bytes that identify a text message (as if unfragmented) and a Close frame."""
 
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """A rule of RFC 6455 that the client did not keep, or a message that is too large.
+    """A client's violation of RFC 6455, or an oversized message.
 
     Attributes:
-        code: of the Close that is due (7.4.1).
-        reason: for people; names what was wrong.
+        code: the close code to send (RFC 6455, 7.4.1).
+        reason: a human-readable description of the violation.
     """
 
     code: int
@@ -31,15 +31,18 @@ class Broken:
 
 
 class Judge:
-    """One connection.
+    """Parser for the frames of one connection that the fast `Splitter` does not handle.
 
     Attributes:
-        broken: what was wrong; from then on nothing more is read.
-        closed: whether a Close has come; from then on nothing more is read.
+        broken: the protocol violation, if any; later input is ignored.
+        closed: whether a Close frame has arrived; later input is ignored.
     """
 
     def __init__(self, message_bytes_max: int) -> None:
-        """Begin between two frames; larger messages are refused when their headers have come."""
+        """Start parsing at a frame boundary.
+
+        Messages over `message_bytes_max` are rejected when their header arrives.
+        """
         self.broken: Broken | None = None
         self.closed = False
         self._protocol = ServerProtocol(state=State.OPEN, max_size=message_bytes_max)
@@ -47,11 +50,7 @@ class Judge:
         self._kind = BINARY
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
-        """Take what the splitter passes on.
-
-        Returns:
-            whole messages and the Close, in order.
-        """
+        """Parse raw bytes from the splitter, and return the complete messages and any Close frame, in order."""
         if self.broken is not None or self.closed:
             return []
         self._protocol.receive_data(data)
@@ -59,7 +58,7 @@ class Judge:
         for event in self._protocol.events_received():
             if isinstance(event, Frame):
                 self._take(event, found)
-        self._protocol.data_to_send()  # what it would answer
+        self._protocol.data_to_send()  # discard the automatic replies
         error = self._protocol.parser_exc
         if error is not None and self.broken is None:
             code = self._protocol.close_sent.code if self._protocol.close_sent else CloseCode.PROTOCOL_ERROR
@@ -89,5 +88,5 @@ class Judge:
 
 
 def close_payload(code: int, reason: str) -> bytes:
-    """What a Close frame holds (RFC 6455, 5.5.1)."""
+    """Return the serialised payload of a Close frame (RFC 6455, 5.5.1)."""
     return Close(code, reason).serialize()

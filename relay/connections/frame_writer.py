@@ -1,7 +1,7 @@
-"""Writes WebSocket frames; those that a task sends at once leave in one write.
+"""WebSocket frame writer that coalesces consecutive frames into one write.
 
-A write that wakes another process costs more than making the frame, and with TLS each is a record of its own. The task
-says that more follows; a timer would cost each lone frame one more turn of the event loop.
+A write that wakes another process costs more than building the frame, and with TLS each write is a separate record. The
+caller signals that more frames follow; a timer would delay each single frame by one event loop iteration.
 """
 
 import asyncio
@@ -10,19 +10,21 @@ from struct import Struct
 from relay.connections.splitter import BINARY
 
 GATHERED_BYTES_MAX = 64 * 1024
-"""More is written at once: the transport has to know, to say when it is too much.
-Its own high-water mark by default."""
+"""Buffer size at which frames are flushed, so that the transport can apply flow control.
+
+Equal to the transport's default high-water mark.
+"""
 
 _SMALL, _MEDIUM = 126, 65_536
 _HEAD_16, _HEAD_64 = Struct("!BBH"), Struct("!BBQ")
 
 
 def frame_of(first: int, payload: bytes) -> bytes:
-    """A whole frame (RFC 6455, 5.2).
+    """Return a complete WebSocket frame: header and payload (RFC 6455, 5.2).
 
     Args:
-        first: its first byte, of `splitter`.
-        payload: control frames hold 125 bytes at most.
+        first: the first byte of the frame, a constant from `splitter`.
+        payload: at most 125 bytes for a control frame.
     """
     size_bytes = len(payload)
     if size_bytes < _SMALL:
@@ -35,28 +37,27 @@ def frame_of(first: int, payload: bytes) -> bytes:
 
 
 class FrameWriter:
-    """Gathers the frames of one connection."""
+    """Write buffer that coalesces the outgoing WebSocket frames of one connection."""
 
     __slots__ = ("_frames", "_size_bytes", "_transport")
 
     def __init__(self, transport: asyncio.Transport) -> None:
-        """Write to this transport."""
         self._transport = transport
         self._frames: list[bytes] = []
         self._size_bytes = 0
 
     @property
     def size_bytes(self) -> int:
-        """Bytes that the transport has not been given."""
+        """The number of buffered bytes not yet written to the transport."""
         return self._size_bytes
 
     def add(self, payload: bytes, first: int = BINARY, *, more: bool = False) -> None:
-        """Send a frame, behind those that wait.
+        """Send or buffer a frame, after the frames already buffered.
 
         Args:
-            payload: what it holds.
-            first: its first byte, of `splitter`.
-            more: the same task sends another one, or flushes, before it waits for anything.
+            payload: the frame's payload.
+            first: the first byte of the frame, a constant from `splitter`.
+            more: buffer the frame; the calling task must send another one, or flush, before it awaits anything.
         """
         frame = frame_of(first, payload)
         if not more and not self._frames:
@@ -69,7 +70,7 @@ class FrameWriter:
             self.flush()
 
     def flush(self) -> None:
-        """Send now what waits."""
+        """Write all buffered frames to the transport."""
         if self._frames:
             frames, self._frames, self._size_bytes = self._frames, [], 0
             if not self._transport.is_closing():

@@ -1,7 +1,7 @@
-"""Our end of one acknowledged link (protocol/link, DESIGN.md).
+"""The relay's end of one acknowledged rmb.2 link (see protocol/link/DESIGN.md).
 
-What came waits here for its turn. All that there is to say at one turn of the event loop leaves in as few frames as
-possible.
+Received envelopes are queued here under backpressure. All output of one event loop iteration is batched into as few
+frames as possible.
 """
 
 import asyncio
@@ -17,94 +17,97 @@ from rmb_peer.protocol.link.outcomes import LinkBroken, LinkOutcome, OutcomeCode
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 WINDOW = Window(4096, 8 * 1024 * 1024 + MESSAGE_BYTES_MAX)
-"""What the other side may have on its way here. Estimate: 50,000 envelopes a second at 80 ms until the far gateway has
-settled them, beside one of the largest, which others go past."""
+"""Receive window: the unacknowledged envelopes and bytes that the peer may have in flight to the relay.
+
+Estimate: 50,000 envelopes a second with 80 ms until the receiving gateway acknowledges them, plus one envelope of the
+maximum size, which smaller ones can overtake.
+"""
 
 FLUSH_S_MAX = 1.0
-"""At an orderly end, how long the last endings are waited for. Estimate."""
+"""Maximum wait for the last acknowledgements during a graceful close. Estimate."""
 
 Entry = TypeVar("Entry")
 
 
 def frame_bytes_max(message_bytes_max: int) -> int:
-    """Largest frame that may come."""
+    """Return the maximum size of an incoming frame for the given message size limit."""
     return max(message_bytes_max, FRAME_BYTES_MAX) + FRAME_OVERHEAD_BYTES
 
 
 class Intake(Protocol):
-    """Takes envelopes, and decides where they go (`routing/rmb2_intake`)."""
+    """Consumer that routes the envelopes received on a link (implemented in `routing/rmb2_intake`)."""
 
     @property
     def has_room(self) -> bool:
-        """Whether `room` would not wait."""
+        """Whether the intake can accept envelopes now, so that `room` would not wait."""
         ...
 
     async def room(self, held_since_s: float | None = None) -> None:
-        """Wait while more is held than may be.
+        """Wait until the intake can accept more envelopes (backpressure).
 
         Args:
-            held_since_s: since when what comes next has been waiting, by the event loop's clock.
+            held_since_s: the event loop time since which the next envelopes have been queued.
         """
         ...
 
     def take(self, envelopes: list[tuple[int, bytes]]) -> None:
-        """Take what one frame held: numbers and bytes. Each is settled or refused once, in any order."""
+        """Route the (number, bytes) envelopes of one frame. Each is acknowledged or rejected once, in any order."""
         ...
 
 
 class Frames(Generic[Entry]):
-    """The frames of one connection; `Entry` is what we know an envelope of ours by.
+    """Frame reader and writer for one rmb.2 connection. `Entry` is the type that identifies an outgoing envelope.
 
     Attributes:
-        link: the rules.
-        wake: there may be something to say.
-        handled: envelopes and endings that came since this was last set to 0.
+        link: the protocol state machine.
+        wake: set when there may be output to write.
+        handled: the number of envelopes and outcomes received since the caller last reset it to 0.
     """
 
     def __init__(self, link: Link[Entry], metrics: Metrics, send: Callable[[bytes], Awaitable[None]]) -> None:
-        """Begin with a connection that was just made.
+        """Create the frame handler for a new connection.
 
         Args:
-            link: the rules.
-            metrics: counts.
+            link: the protocol state machine.
+            metrics: the counters to update.
             send: writes a frame, or raises `ConnectionError`.
         """
         self.link = link
-        self.wake = SingleWaiterEvent(rung=True)  # the first frame says our window
+        self.wake = SingleWaiterEvent(rung=True)  # the first frame advertises the receive window
         self.handled = 0
         self._settle_on_link = link.settle
         self._left = 0
-        """Envelopes that came and are not going to end here."""
+        """Number of received envelopes that will not be acknowledged on this connection."""
         self._metrics = metrics
         self._send = send
         self._inbox: list[tuple[float, list[tuple[int, bytes]]]] = []
-        """Frames whose envelopes wait, and since when; bounded by the window."""
+        """Envelopes of queued frames, with their arrival time; bounded by the window."""
         self._inbox_filled = SingleWaiterEvent()
         self._working = False
         self._patient = True
-        """Whether acknowledgements may wait for envelopes that take them along."""
+        """Whether acknowledgements may be delayed to piggyback on outgoing envelopes."""
         self._timer: asyncio.TimerHandle | None = None
-        """Not moved when what it was for has left earlier: that would cost more than a turn in vain now and then."""
+        """Delayed-acknowledgement timer. Not cancelled after an early send: an occasional idle wakeup is cheaper."""
         self._quiet = SingleWaiterEvent()
-        """Set by the writer when nothing is on its way in either direction."""
+        """Set by the writer when no envelope is in flight in either direction."""
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
-        """An envelope that came has ended."""
+        """Acknowledge a received envelope with the given outcome."""
         self._settle_on_link(number, outcome)
         self._metrics.endings[outcome.ending] += 1
         self.wake.set()
 
     def refuse(self, number: int, refusal: Refusal) -> None:
-        """An envelope that came goes nowhere."""
+        """Reject a received envelope with the given reason."""
         self.settle(number, LinkOutcome(OutcomeCode.REFUSED, refusal.code, refusal.text, refusal.retry_after_ms))
 
     def leave(self, count: int = 1) -> None:
-        """So many envelopes are the other side's again: it sends them on its next connection, here or elsewhere."""
+        """Leave `count` received envelopes unacknowledged; the peer resends them on its next connection."""
         self._left += count
         self.wake.set()
 
     def received(self, data: bytes) -> Heard[Entry] | End:
-        """Read a frame; says why the connection has to end, if it breaks the rules."""
+        """Decode a received frame and return its contents, or an `End` if it violates the protocol."""
         self._metrics.link_frames_in += 1
         try:
             heard = self.link.received(data)
@@ -120,12 +123,12 @@ class Frames(Generic[Entry]):
         intake: Intake,
         help_out: Callable[[Coroutine[None, None, None]], object],
     ) -> None:
-        """Pass on what a frame held; if there is no room, a worker does it later.
+        """Pass the envelopes of one frame to the intake, or queue them for a worker task if the intake is full.
 
         Args:
-            envelopes: numbers and bytes.
-            intake: decides where they go.
-            help_out: runs the worker until the connection ends; called once, when it is needed first.
+            envelopes: pairs of sequence number and serialised envelope.
+            intake: routes the envelopes.
+            help_out: runs the worker until the connection ends; called once, on first need.
         """
         if self._inbox or not intake.has_room:
             self._inbox.append((asyncio.get_running_loop().time(), envelopes))
@@ -137,7 +140,7 @@ class Frames(Generic[Entry]):
             intake.take(envelopes)
 
     async def _work(self, intake: Intake) -> None:
-        """Pass on what had to wait, for the store or for a look-up, until cancelled."""
+        """Pass queued envelopes to the intake as it gains capacity, until cancelled."""
         while True:
             await self._inbox_filled.wait()
             self._inbox_filled.clear()
@@ -147,13 +150,13 @@ class Frames(Generic[Entry]):
                 await asyncio.sleep(0)
 
     async def write(self, pump: Callable[[], None] | None = None) -> None:
-        """Write what there is to say, until cancelled.
+        """Write pending envelopes and acknowledgements, until cancelled.
 
         Args:
-            pump: puts envelopes on the link, as far as its window goes.
+            pump: puts envelopes on the link, up to its window.
 
         Raises:
-            ConnectionError: the connection is gone.
+            ConnectionError: the connection is lost.
         """
         link, metrics, loop = self.link, self._metrics, asyncio.get_running_loop()
         try:
@@ -171,7 +174,7 @@ class Frames(Generic[Entry]):
                     await self._send(frame)
                     metrics.link_frames_out += 1
                     if link.outgoing.in_parts:
-                        await asyncio.sleep(0)  # so that others get there between two parts
+                        await asyncio.sleep(0)  # let other envelopes in between two fragments
                         if pump is not None:
                             pump()
                 if not link.unended and link.unsettled == self._left:
@@ -187,7 +190,7 @@ class Frames(Generic[Entry]):
         self.wake.set()
 
     async def flush(self, reader: "asyncio.Task[None]") -> bool:
-        """Wait a moment until everything has ended, while `reader` and `write` still run; whether it has."""
+        """Wait briefly until nothing is in flight, while `reader` and `write` still run; return false on timeout."""
         reader.add_done_callback(lambda _: self._quiet.set())
         self._patient = False
         self.wake.set()

@@ -1,4 +1,4 @@
-"""The two parts that a connection is given: the protocol that is spoken on it, and who the other side is.
+"""Interfaces of the two pluggable parts of a connection: the protocol handler and the peer.
 
 | Part | Implementations |
 |---|---|
@@ -16,77 +16,77 @@ from relay.routing_rules import Refusal
 
 
 class LinkProtocol(Protocol):
-    """What frames mean. Made with its connection; nothing is written before `begin`."""
+    """Protocol handler that interprets the frames of one connection. It writes nothing before `begin`."""
 
     @property
     @abstractmethod
     def has_room(self) -> bool:
-        """Whether `room` would not wait: asked before each frame, since a coroutine costs more than the answer."""
+        """Whether the next frame can be read without waiting; a cheap check that avoids awaiting `room`."""
 
     @abstractmethod
     async def room(self) -> None:
-        """Wait before the next frame is read."""
+        """Wait until the next frame may be read (backpressure)."""
 
     @property
     @abstractmethod
     def unconfirmed(self) -> int:
-        """Envelopes that the other side has not confirmed."""
+        """The number of sent envelopes that the peer has not acknowledged."""
 
     @abstractmethod
     def begin(self) -> Sequence[Coroutine[None, None, None]]:
-        """Begin; returns what runs beside the reader until the connection ends."""
+        """Start the protocol, and return the coroutines to run alongside the reader until the connection ends."""
 
     @abstractmethod
     def frame(self, data: bytes) -> End | None:
-        """A binary frame came; says why the connection has to end, if it has to."""
+        """Handle a binary frame. Return an `End` if the connection must be closed."""
 
     @abstractmethod
     async def late_frame(self, data: bytes) -> None:
-        """A binary frame came that the other side sent before it heard our Close."""
+        """Handle a binary frame that the peer sent before it received the relay's Close frame."""
 
     @abstractmethod
     async def on_ping(self, payload: bytes) -> None:
-        """A WebSocket ping came."""
+        """Handle a WebSocket ping."""
 
     @abstractmethod
     def on_pong(self, payload: bytes) -> None:
-        """A WebSocket pong came."""
+        """Handle a WebSocket pong."""
 
     @abstractmethod
     def left(self) -> None:
-        """The peer is no longer entered: nothing more is handed to it. May be called twice."""
+        """Stop delivering to the peer, which has been deregistered. Idempotent."""
 
     @abstractmethod
     async def wind_up(self, end: End, reader: "asyncio.Task[None]", helpers: "list[asyncio.Task[None]]") -> None:
-        """End the helpers; if `end.flush`, first give the other side a moment to confirm what it has."""
+        """Cancel the helper tasks. If `end.flush` is set, wait briefly for the peer's last acknowledgements."""
 
 
 class Peer(Protocol):
-    """Who is connected: what the relay keeps about it while it is."""
+    """The client or relay at the other end of a connection, with the state that the relay keeps for it."""
 
     name: str
-    """For the log."""
+    """The peer's name in log messages."""
 
     @abstractmethod
     def enter(self, supersede: Callable[[], None]) -> Refusal | None:
-        """Take its place, if there is room.
+        """Register the peer. Return a `Refusal` if a connection limit is reached, otherwise `None`.
 
         Args:
-            supersede: to be called when a newer connection takes this place.
+            supersede: called when a newer connection replaces this one.
         """
 
     @abstractmethod
     def opened(self) -> None:
-        """The connection begins."""
+        """Record that the connection has been opened."""
 
     @abstractmethod
     async def ready(self, ended: "asyncio.Future[End]") -> None:
-        """Wait until the connection may be served; not longer than until it has ended."""
+        """Wait until the connection may be served, or until `ended` completes."""
 
     @abstractmethod
     def leave(self) -> None:
-        """Give the place up. May be called twice."""
+        """Deregister the peer. Idempotent."""
 
     @abstractmethod
     def closed(self, end: End, unconfirmed: int) -> None:
-        """The connection is over, however it went; called once, also for a peer that had no place."""
+        """Record that the connection has closed, for any reason. Called once, even if the peer was never registered."""

@@ -1,13 +1,13 @@
-"""The protocol rmb.1: one envelope in each binary message, in both directions.
+"""The rmb.1 protocol: one envelope per binary message, in both directions.
 
-Beside the reader (frames go to the intake, pongs to the heartbeat) run the writer (the feed's entries, in order) and,
-once they are needed, the replier (envelopes for this connection alone) and the writer of pongs that had to wait.
+The reader passes frames to the intake and pongs to the heartbeat. Alongside it run the writer (the feed's entries, in
+order) and, on demand, one task for replies (envelopes for this connection only) and one for delayed pongs.
 
-An entry leaves the mailbox only when the client has provably read it: it has answered the message, or a ping that came
-after it (see `heartbeat`). Some clients log an error for each ping, so pings are rare as long as little is unconfirmed.
-What was written and not confirmed when the link breaks is delivered again. In the other direction a ping of the client
-is answered when what came before it is stored. So a gateway of ours, which sends again what no pong confirms, loses
-nothing when the relay is killed. For other clients that only delays pongs a little.
+An entry is deleted from the mailbox only when the client has provably read it: the client has responded to the message,
+or to a later ping (see `heartbeat`). Some clients log an error for each ping, so pings are rare while few entries are
+unacknowledged. Entries that are unacknowledged when the link breaks are redelivered. In the other direction, a client's
+ping gets its pong once all earlier envelopes are stored. An rmb-peer gateway resends whatever no pong has acknowledged,
+so it loses nothing when the relay is killed. Other clients only see slightly delayed pongs.
 """
 
 import asyncio
@@ -28,54 +28,53 @@ from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import end_tasks
 
 UNCONFIRMED_MAX = 4096
-"""Entries written and not confirmed, beyond which nothing more is written. Estimate: well below what a mailbox holds,
-and with a confirmation every 100 ms still 40,000 a second."""
+"""Number of unacknowledged entries at which writing pauses.
+
+Estimate: well below the capacity of a mailbox, and still 40,000 a second with one acknowledgement every 100 ms.
+"""
 
 FLUSH_S_MAX = 1.0
-"""At an orderly end, how long the last pong is waited for. Estimate."""
+"""Maximum wait for the last pong during a graceful close. Estimate."""
 
 PING_EVERY_ENTRIES = 64
 PING_EVERY_BYTES = 256 * 1024
-"""Within a long run of entries, how often a ping is due, so that a client that never stays long makes progress, too.
-Estimates."""
+"""Entries or bytes after which a long batch checks for a due ping, so that short-lived clients make progress.
+
+Estimates.
+"""
 
 REPLIES_MAX = 256
 REPLIES_BYTES_MAX = 1024 * 1024
-"""Envelopes for this connection alone that wait to be written; with more, it is not read. Estimates."""
+"""Queued replies (count and bytes) at which reading from the connection pauses. Estimates."""
 
 REPLIES_HELD_MAX = 16_384
-"""Errors about a failing store come later than what they are about; this many are held. Estimate: about 4 MB."""
+"""Hard limit on queued replies; Redis errors can still arrive after reading has paused. Estimate: about 4 MB."""
 
 PONG_HELD_S_MAX = 30.0
-"""A ping is answered after this time in any case: clients give a connection up after 40 s (spec rmb 5.7). Only a
-registry that is down makes an envelope wait for so long."""
+"""Maximum delay of a pong: clients drop a connection after 40 s without one (spec rmb 5.7).
+
+Only a registry outage delays an envelope for this long.
+"""
 
 REFUSED_AS_NO_ENVELOPE = "no_envelope"
 _ANSWERS = ("response", "error")
 _UID_TAG = Envelope.DESCRIPTOR.fields_by_name["uid"].number << 3 | 2
-"""How protobuf begins a text field."""
+"""The protobuf tag byte of the envelope's `uid` field (length-delimited)."""
 
 _LOG = get_logger("relay")
 
 
 class Rmb1(LinkProtocol):
-    """For one client."""
+    """Handler of the rmb.1 protocol for one client connection."""
 
     def __init__(self, connection: Connection, session: ClientSession, common: Common) -> None:
-        """Prepare to speak.
-
-        Args:
-            connection: carries the frames.
-            session: whose mailbox is delivered.
-            common: what every connection gets.
-        """
         self._connection = connection
         self._session = session
         self._mailboxes = common.mailboxes
         self._exchange = common.exchange
         self._intake = Rmb1Intake(session.owner, common.exchange, self._reply, connection.spawn, self._dealt_with)
         self._written_ids: dict[bytes, EntryId] = {}
-        """Entries that are not confirmed, by the uid of their envelope; of several with one uid the first."""
+        """IDs of unacknowledged entries by envelope uid; the first entry wins if uids collide."""
         self._written_uids: dict[EntryId, bytes] = {}
         self._ponged = SingleWaiterEvent()
         self._replies: list[bytes] = []
@@ -87,19 +86,19 @@ class Rmb1(LinkProtocol):
         self._pong_soon = SingleWaiterEvent()
         self._ponging = False
         self._holds: list[asyncio.TimerHandle] = []
-        """As many as pings may be held: a client that floods us with pings must not cost a timer for each."""
+        """Timers of delayed pongs, at most `PINGS_HELD_MAX`, so that a ping flood does not cost one timer per ping."""
 
     @property
     def unconfirmed(self) -> int:
-        """Entries that no pong has confirmed."""
+        """The number of written entries that the client has not acknowledged."""
         return self._connection.heartbeat.unconfirmed
 
     def begin(self) -> Sequence[Coroutine[None, None, None]]:
-        """Write what the mailbox has."""
+        """Return the coroutine that writes mailbox entries to the client."""
         return [self._write()]
 
     def left(self) -> None:
-        """What was not confirmed is still in the mailbox."""
+        """Cancel the timers of delayed pongs. Unacknowledged entries stay in the mailbox."""
         while self._holds:
             self._holds.pop(0).cancel()
 
@@ -107,7 +106,7 @@ class Rmb1(LinkProtocol):
 
     @property
     def has_room(self) -> bool:
-        """Neither too much for others waits, nor too much for the client itself."""
+        """Whether the next frame can be read: there is no backpressure, and the reply queue is below its limits."""
         return (
             self._intake.backpressure.reads_on()
             and self._replies_bytes < REPLIES_BYTES_MAX
@@ -115,14 +114,17 @@ class Rmb1(LinkProtocol):
         )
 
     async def room(self) -> None:
-        """Wait for others first, and for the client then."""
+        """Wait until backpressure from routing has cleared, then until the reply queue has capacity."""
         self._connection.reading_paused = True
         await self._intake.backpressure.room()
         self._connection.reading_paused = False
-        await self._replies_room()  # for this the client itself is to blame
+        await self._replies_room()  # caused by the client, so the ping timeout keeps running
 
     def frame(self, data: bytes) -> End | None:
-        """Bytes that are no envelope end the connection."""
+        """Route the envelope in a frame; a response also acknowledges its request.
+
+        Return an `End` if it is malformed.
+        """
         try:
             envelope = self._intake.frame(data)
         except InvalidPayloadData:
@@ -134,12 +136,15 @@ class Rmb1(LinkProtocol):
         return None
 
     async def late_frame(self, data: bytes) -> None:
-        """It counts like any other."""
+        """Route an envelope that arrived during the closing handshake, like any other."""
         await self._intake.backpressure.room()
         self.frame(data)
 
     async def on_ping(self, payload: bytes) -> None:
-        """Answer it when everything that came before is stored. Who pings does not mind a ping of ours."""
+        """Send the pong once all earlier envelopes are stored.
+
+        Also ping sooner: a client that pings tolerates pings.
+        """
         self._connection.heartbeat.hurry()
         self._connection.arm()
         before = self._intake.frames
@@ -164,11 +169,11 @@ class Rmb1(LinkProtocol):
     def _answer_soon(self) -> None:
         self._pong_soon.set()
         if not self._ponging and not self._connection.ending:
-            self._ponging = True  # most clients never get that far: tasks are what a session costs
+            self._ponging = True  # started lazily: tasks dominate the memory cost of a session
             self._connection.help(self._write_pongs())
 
     def on_pong(self, payload: bytes) -> None:
-        """Delete what it confirms."""
+        """Delete the mailbox entries that this pong acknowledges."""
         self._confirm(self._connection.heartbeat.pong(payload))
 
     def _confirm(self, confirmed: list[EntryId]) -> None:
@@ -215,7 +220,7 @@ class Rmb1(LinkProtocol):
             await self._ping_if_due()
 
     async def _send(self, data: bytes, *, more: bool) -> bool:
-        """Write an envelope; false when the connection is gone. See `ClientSocket.send` for `more`."""
+        """Write an envelope; return false if the connection is lost. See `ClientSocket.send` for `more`."""
         try:
             await self._connection.socket.send(data, more=more)
         except ConnectionError:
@@ -226,7 +231,7 @@ class Rmb1(LinkProtocol):
         return True
 
     def _reply(self, data: bytes) -> None:
-        """Queue an envelope for this connection alone."""
+        """Queue an envelope for this connection only, bypassing the mailbox; drop it if the queue is full."""
         if self._connection.ending or len(self._replies) >= REPLIES_HELD_MAX:
             self._exchange.metrics.replies_dropped += 1
             return
@@ -270,16 +275,16 @@ class Rmb1(LinkProtocol):
             self._connection.socket.flush()
         self._connection.arm()
 
-    # --- the end ------------------------------------------------------------------------------------------------------
+    # --- closing ------------------------------------------------------------------------------------------------------
 
     async def wind_up(self, end: End, reader: "asyncio.Task[None]", helpers: "list[asyncio.Task[None]]") -> None:
-        """Stop writing; the last pong confirms what was written."""
+        """Stop writing and, if `end.flush` is set, wait briefly for the pong that acknowledges the written entries."""
         await end_tasks(helpers)
         if end.flush:
             await self._flush(reader)
 
     async def _flush(self, reader: "asyncio.Task[None]") -> None:
-        """Wait a moment for the pong that confirms what has been written; the reader is still running."""
+        """Ping the client and wait briefly until all written entries are acknowledged. The reader must be running."""
         reader.add_done_callback(lambda _: self._ponged.set())
         try:
             async with asyncio.timeout(FLUSH_S_MAX):
@@ -293,5 +298,5 @@ class Rmb1(LinkProtocol):
 
 
 def _uid_of(data: bytes) -> bytes:
-    """The uid of a serialised envelope, if it stands first and is short, as it always does."""
+    """Return the uid of a serialised envelope if it is the first field and under 128 bytes, otherwise `b""`."""
     return data[2 : 2 + data[1]] if len(data) > 1 and data[0] == _UID_TAG and data[1] < 128 else b""

@@ -1,12 +1,11 @@
-"""The protocol rmb.2: frames of envelopes, each of which ends (protocol/link, DESIGN.md).
+"""The rmb.2 protocol: frames of envelopes, each acknowledged with an outcome (see protocol/link/DESIGN.md).
 
-Beside the reader runs the writer: everything that there is to say at one turn of the event loop leaves together. For
-clients the puller puts the feed's entries on the link, as far as its window goes. A worker is started when envelopes
-that came have to wait, for the store or for a look-up; what the other side says about what it got never waits behind
-them. WebSocket pings are for liveness only.
+A writer task runs alongside the reader and batches all output of one event loop iteration. For clients, a puller task
+puts the feed's entries on the link, up to its window. A worker task starts when received envelopes must wait for Redis
+or a registry lookup; the peer's acknowledgements never queue behind them. WebSocket pings only check liveness.
 
-What has not ended when the connection does: the other side's envelopes are its own again, entries are still in the
-mailbox, and what was handed over from memory is stored (see `handover`).
+When the connection ends, the peer remains responsible for its unacknowledged envelopes, mailbox entries stay in the
+mailbox, and envelopes delivered directly from memory are stored (see `handover`).
 """
 
 import asyncio
@@ -29,28 +28,30 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 IN_FLIGHT = Window(4096, 8 * 1024 * 1024 + MESSAGE_BYTES_MAX)
-"""What is on its way to a client at most, however much it would take; bounds our memory. Estimate: with one of the
-largest on its way there is room for others."""
+"""Upper bound on the send window to a client, whatever it advertises; limits the relay's memory.
+
+Estimate: leaves capacity for other envelopes while one of the maximum size is in flight.
+"""
 
 TURN_ENVELOPES = 512
-"""Envelopes of one connection that are handled before others get their turn. Estimate: some milliseconds."""
+"""Envelopes of one connection that are handled before yielding to other tasks. Estimate: a few milliseconds."""
 
 _LOG = get_logger("relay")
 
 
 class Rmb2(LinkProtocol):
-    """For one client, or for another relay, which only sends."""
+    """Handler of the rmb.2 protocol for one connection, from a client or from another relay (which only sends)."""
 
     def __init__(
         self, connection: Connection, frames: Frames[OnLink], intake: Rmb2Intake, handover: Handover | None = None
     ) -> None:
-        """Prepare to speak; `for_client` makes the parts for a client.
+        """Create the handler; `for_client` builds the arguments for a client.
 
         Args:
             connection: carries the frames.
-            frames: our end of the link.
-            intake: takes what comes.
-            handover: what goes to the other side; `None` for nothing.
+            frames: the relay's end of the link.
+            intake: routes received envelopes.
+            handover: supplies the envelopes to send; `None` if the peer only sends.
         """
         self._connection = connection
         self._frames = frames
@@ -61,7 +62,7 @@ class Rmb2(LinkProtocol):
 
     @classmethod
     def for_client(cls, connection: Connection, session: ClientSession, common: Common) -> "Rmb2":
-        """Prepare to speak with a client that signed in; its session gets a handover."""
+        """Create the handler for an authenticated client, and attach a `Handover` to its session."""
         exchange = common.exchange
         link: Link[OnLink] = Link(
             WINDOW, source_twin, envelope_bytes_max=frame_bytes_max(common.message_bytes_max), keeps_body=True
@@ -90,15 +91,15 @@ class Rmb2(LinkProtocol):
 
     @property
     def unconfirmed(self) -> int:
-        """Envelopes that the other side has not ended."""
+        """The number of sent envelopes that the peer has not acknowledged."""
         return self._frames.link.unended
 
     def begin(self) -> Sequence[Coroutine[None, None, None]]:
-        """Write, and deliver the mailbox of a client."""
+        """Return the writer coroutine and, for a client, the coroutine that delivers its mailbox."""
         return [self._write()] if self._handover is None else [self._write(), self._pull(self._handover)]
 
     def left(self) -> None:
-        """Nothing more is handed over; what is in memory alone is stored."""
+        """Stop direct delivery, and store the envelopes that are held only in memory."""
         if self._handover is not None:
             self._handover.close()
 
@@ -106,16 +107,16 @@ class Rmb2(LinkProtocol):
 
     @property
     def has_room(self) -> bool:
-        """Whether others need not have their turn."""
+        """Whether the reader may continue without yielding to other connections."""
         return self._frames.handled < TURN_ENVELOPES
 
     async def room(self) -> None:
-        """Give others their turn. Envelopes that have to wait are held within the window; see `Frames.take`."""
+        """Yield to other tasks. Backpressure is applied through the window instead; see `Frames.take`."""
         self._frames.handled = 0
         await asyncio.sleep(0)
 
     def frame(self, data: bytes) -> End | None:
-        """Hand on what has ended, and what came."""
+        """Process the acknowledgements and envelopes in a frame. Return an `End` if it violates the protocol."""
         heard = self._frames.received(data)
         if isinstance(heard, End):
             return heard
@@ -140,17 +141,17 @@ class Rmb2(LinkProtocol):
         self._frames.wake.set()
 
     async def late_frame(self, data: bytes) -> None:
-        """What the other side says about what it got counts; what it sends comes again on its next connection."""
+        """Process only the acknowledgements in a frame received while closing; the peer resends its envelopes later."""
         heard = self._frames.received(data)
         if self._handover is not None and not isinstance(heard, End):
             self._handover.settled(heard.ended)
 
     async def on_ping(self, payload: bytes) -> None:
-        """Answer it at once."""
+        """Send the pong immediately."""
         await self._connection.pong(payload)
 
     def on_pong(self, payload: bytes) -> None:
-        """The other side lives."""
+        """Record that the peer is alive."""
         self._connection.heartbeat.pong(payload)
         self._connection.answered()
 
@@ -168,11 +169,14 @@ class Rmb2(LinkProtocol):
             handover.add(await feed.take())
             await handover.entries_gone.wait()
 
-    # --- the end ------------------------------------------------------------------------------------------------------
+    # --- closing ------------------------------------------------------------------------------------------------------
 
     async def wind_up(self, end: End, reader: "asyncio.Task[None]", helpers: "list[asyncio.Task[None]]") -> None:
-        """What was taken ends, both ways. What comes from now on is the other side's own: it sends it again elsewhere,
-        so taken without an ending it would come twice."""
+        """Stop accepting envelopes, wait briefly for outstanding outcomes if `end.flush` is set, and cancel the
+        helpers.
+
+        The peer resends later envelopes elsewhere, so accepting them without an outcome would duplicate them.
+        """
         self._closing = True
         if end.flush and not await self._frames.flush(reader):
             event(_LOG, logging.DEBUG, "not everything has ended", peer=self._connection.peer.name)

@@ -1,4 +1,4 @@
-"""A client that signed in: its place among the sessions, its mailbox, its limits, its lines in the log."""
+"""State of an authenticated client: its session registration, mailbox feed, rate limits and log lines."""
 
 import asyncio
 import logging
@@ -24,26 +24,26 @@ from rmb_peer.protocol.heartbeat import Rhythm
 from rmb_peer.runtime.logs import event, get_logger
 
 READ_RETRY_S_FIRST, READ_RETRY_S_MAX = 0.05, 2.0
-"""Pauses between attempts to read the mailbox while the store fails. Estimates."""
+"""Initial and maximum backoff between attempts to read the mailbox while Redis fails. Estimates."""
 
 ENTER_S_MAX = 2.0
-"""A new session waits this long until the store knows of it; then it is served, as far as that goes. Estimate."""
+"""Maximum wait for Redis to record a new session's presence; then the session is served anyway. Estimate."""
 
 _LOG = get_logger("relay")
 
 
 @dataclass(frozen=True, slots=True)
 class Common:
-    """What every connection of this process gets.
+    """Dependencies and settings shared by all connections of this process.
 
     Attributes:
-        exchange: what all connections share.
-        sessions: who is connected.
-        mailboxes: the store.
-        rhythm: pings.
-        message_bytes_max: largest envelope.
-        direct_s_max: see `RelayConfig`.
-        session_log: says who comes and goes.
+        exchange: the routing dependencies.
+        sessions: the table of connected sessions.
+        mailboxes: the mailbox store.
+        rhythm: ping intervals and timeouts.
+        message_bytes_max: the maximum envelope size.
+        direct_s_max: how long an envelope may be held only in memory before it is stored.
+        session_log: logs opened and closed sessions.
     """
 
     exchange: Exchange
@@ -56,17 +56,17 @@ class Common:
 
 
 class ClientSession(Peer):
-    """One signed-in client; see `Peer`.
+    """The `Peer` implementation for an authenticated client.
 
     Attributes:
-        owner: who signed in.
-        name: the same, for the log.
-        feed: what it is to be sent from its mailbox.
-        handover: what it is sent from memory; `None` over rmb.1.
+        owner: the client's twin and session id.
+        name: the printable form of `owner`, for the log.
+        feed: the mailbox entries to send to the client.
+        handover: direct delivery from memory; `None` over rmb.1.
     """
 
     def __init__(self, owner: Address, common: Common) -> None:
-        """Prepare for a client whose token was in order; `closed` has to follow."""
+        """Create the session of a client with a valid token. The caller must call `closed` later."""
         exchange = common.exchange
         self.owner = owner
         self.name = printable(owner)
@@ -82,13 +82,13 @@ class ClientSession(Peer):
             exchange.rates.connect(owner.twin)
 
     def since(self) -> int:
-        """When it came, as `SenderEpochs` counts."""
+        """Return this session's sender epoch (see `SenderEpochs`), or `UNKNOWN` if it has none yet."""
         return UNKNOWN if self._session is None else self._session.since
 
     # --- `Peer` -------------------------------------------------------------------------------------------------------
 
     def enter(self, supersede: Callable[[], None]) -> Refusal | None:
-        """The newest connection of an identity takes the place of an older one."""
+        """Register the session, replacing an older one with the same address. Return a `Refusal` if at a limit."""
         try:
             session = self._common.sessions.register(self.owner, self.feed, supersede, self.handover)
         except RelayFull as full:
@@ -98,25 +98,25 @@ class ClientSession(Peer):
         return None
 
     def opened(self) -> None:
-        """Count it, and say so."""
+        """Count and log the new session."""
         assert self._session is not None
         self._exchange.metrics.signins += 1
         self._common.session_log.opened(self._is_probe, session=self.name, generation=self._session.generation)
 
     async def ready(self, ended: "asyncio.Future[End]") -> None:
-        """The store should know where the session is before its mailbox is read."""
+        """Wait, for at most `ENTER_S_MAX`, until Redis has recorded the session's presence."""
         if not self._entering.done():
             await asyncio.wait((self._entering, ended), timeout=ENTER_S_MAX, return_when=asyncio.FIRST_COMPLETED)
 
     def leave(self) -> None:
-        """A newer session that has taken the place keeps it."""
+        """Deregister the session, unless a newer one has already replaced it."""
         if self._session is not None and self._common.sessions.unregister(self._session):
             self._exchange.presence.leave(self._session)
             if self._exchange.delivery.draining:
                 self._exchange.delivery.gone.add(self.owner)
 
     def closed(self, end: End, unconfirmed: int) -> None:
-        """Its counters outlive it for a while."""
+        """Count and log the end of the session, and release its rate limit counters, which persist for a while."""
         exchange, session = self._exchange, self._session
         if exchange.limiter is not None:
             exchange.limiter.disconnect(self.owner.twin)
@@ -137,7 +137,7 @@ class ClientSession(Peer):
         return self.owner.twin == PROBE_TWIN
 
     async def _read_page(self, after: EntryId) -> Page:
-        """A page of the mailbox. A store that fails is asked again until it answers; the session stays."""
+        """Read the mailbox page after the given id, retrying with backoff until Redis responds."""
         if not self._entering.done():
             await asyncio.wait((self._entering,))
         if self.handover is not None:

@@ -1,7 +1,7 @@
-"""Log lines about sessions that come and go: each of them on a quiet relay, a sum a minute on a busy one.
+"""Rate-limited logging of opened and closed sessions: a line each on a quiet relay, a summary per minute on a busy one.
 
-Thousands of gateways reconnect now and then; a line for each would bury what matters. With `--debug` there is a line
-for each, always.
+Thousands of gateways reconnect from time to time, and a line for each would hide important messages. With `--debug`
+every session is logged.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from typing import Any
 from rmb_peer.runtime.logs import event, get_logger
 
 LINES_MAX = 60
-"""Lines at info in one period; then only the sum. A guess: one a second can still be read."""
+"""Maximum session lines at info level per period; the rest are summarised. Estimate: one a second is readable."""
 
 PERIOD_S = 60.0
 
@@ -20,15 +20,15 @@ _LOG = get_logger("relay")
 
 
 class SessionLog:
-    """Says which sessions were opened and closed."""
+    """Rate-limited logger of opened and closed sessions."""
 
     def __init__(self, connected: Callable[[], int], *, lines_max: int = LINES_MAX, period_s: float = PERIOD_S) -> None:
-        """Begin a period with the first line.
+        """Create the logger; a period starts with its first line.
 
         Args:
-            connected: tells how many are connected.
-            lines_max: lines at info in one period.
-            period_s: its length.
+            connected: returns the number of connected sessions.
+            lines_max: the maximum number of info lines per period.
+            period_s: the length of a period.
         """
         self._connected = connected
         self._lines_max = lines_max
@@ -39,27 +39,27 @@ class SessionLog:
         self._timer: asyncio.TimerHandle | None = None
 
     def opened(self, quiet: bool, **fields: Any) -> None:
-        """A session has begun; a quiet one is nobody's business but that of `--debug`."""
+        """Log an opened session; only at debug level if `quiet` is set."""
         if quiet:
             event(_LOG, logging.DEBUG, "session opened", **fields)
         else:
             self._opened += not self._say("session opened", fields)
 
     def closed(self, quiet: bool, **fields: Any) -> None:
-        """A session has ended; see `opened`."""
+        """Log a closed session; only at debug level if `quiet` is set."""
         if quiet:
             event(_LOG, logging.DEBUG, "session closed", **fields)
         else:
             self._closed += not self._say("session closed", fields)
 
     def end(self) -> None:
-        """Say what has not been said, and end the period."""
+        """End the current period and log its summary, if any."""
         if self._timer is not None:
             self._timer.cancel()
             self._on_period()
 
     def _say(self, text: str, fields: dict[str, Any]) -> bool:
-        """Whether it was said at info."""
+        """Log at info level, or at debug level once the period's limit is reached. Return whether info was used."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._period_s, self._on_period)
         at_info = self._lines < self._lines_max

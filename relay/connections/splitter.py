@@ -1,8 +1,8 @@
-"""Finds the plain frames in the bytes of a WebSocket client (RFC 6455, 5.2). Pure.
+"""Fast Sans-I/O parser for the plain frames of a WebSocket client (RFC 6455, 5.2).
 
-Plain are whole binary messages, pings and pongs: all that an open connection has to say. Fragments, texts, Close, and
-bytes that break the rules are passed on as they came, as `RAW`: `fallback_parser.py` has them read by `websockets`.
-From a frame that is too large or not allowed everything is passed on, and nothing of the announced size is held.
+Plain frames are unfragmented binary messages, pings and pongs: all that an open connection normally sends. Fragments,
+text, Close and invalid bytes are passed through unchanged as `RAW`, for `fallback_parser.py`. After an oversized or
+invalid frame all input is passed through, and no memory is allocated for the announced size.
 """
 
 from struct import Struct
@@ -13,13 +13,13 @@ except ImportError:  # on machines for which `websockets` has no wheel
     from websockets.utils import apply_mask
 
 RAW = 0
-"""In place of the first byte of a frame: bytes to be passed on."""
+"""Marker, in place of a frame's first byte, for unparsed bytes that go to the fallback parser."""
 
 BINARY, PING, PONG = 0x82, 0x89, 0x8A
-"""First bytes of plain frames: FIN is set, and no bit of an extension."""
+"""First bytes of unfragmented binary, ping and pong frames: FIN is set, and no extension bit."""
 
 CONTROL_BYTES_MAX = 125
-"""RFC 6455, 5.5."""
+"""Maximum payload size of a control frame (RFC 6455, 5.5)."""
 
 _FIN, _OPCODE, _CONTINUATION, _TEXT, _BINARY, _CLOSE = 0x80, 0x0F, 0x0, 0x1, 0x2, 0x88
 _MASKED, _LENGTH = 0x80, 0x7F
@@ -32,45 +32,44 @@ _PLAIN = frozenset((BINARY, PING, PONG))
 
 
 class Splitter:
-    """One direction of one connection."""
+    """Incremental parser that splits the bytes received on one connection into plain frames and `RAW` bytes."""
 
     __slots__ = ("_first", "_fragments", "_head", "_key", "_left", "_max", "_over", "_payload", "_raw_left")
 
     def __init__(self, message_bytes_max: int) -> None:
-        """Begin at the first byte after the handshake.
+        """Start at the first byte after the handshake.
 
-        Args:
-            message_bytes_max: longer messages are not plain.
+        Messages over `message_bytes_max` are passed through as `RAW`.
         """
         self._max = message_bytes_max
         self._head = b""
-        """The beginning of a header whose end has not come."""
+        """Bytes of an incomplete frame header."""
         self._payload: bytearray | None = None
-        """Of a plain frame that has come in part."""
+        """Payload received so far of an incomplete plain frame."""
         self._left = 0
         self._first = 0
         self._key = b""
         self._raw_left = 0
-        """What is still to come of a frame that is passed on."""
+        """Remaining bytes of a frame that is passed through as `RAW`."""
         self._fragments = False
         self._over = False
 
     @property
     def held_bytes(self) -> int:
-        """Bytes of an unfinished plain frame; never more than have come."""
+        """The number of buffered bytes of an incomplete plain frame; never more than were received."""
         return len(self._head) + (0 if self._payload is None else len(self._payload))
 
     def pass_all_on(self) -> None:
-        """From now on nothing is plain: the connection is ending, and further data goes to the closing code."""
+        """Stop parsing and pass all further input through as `RAW`, because the connection is closing."""
         self._over = True
         self._payload = None
         self._head = b""
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
-        """Take what came.
+        """Parse received bytes.
 
         Returns:
-            in order: the first byte of each plain frame with its payload, or `RAW` with bytes to pass on.
+            in order: (first byte, payload) for each plain frame, and (`RAW`, bytes) for data to pass through.
         """
         if self._over:
             return [(RAW, data)]
@@ -99,7 +98,10 @@ class Splitter:
         return found
 
     def _split(self, data: bytes, at: int, found: list[tuple[int, bytes]]) -> None:
-        """Read frames from here; the same operations for every frame, and therefore in one place."""
+        """Parse the frames in `data` from offset `at` and append them to `found`.
+
+        One loop, because this is the hot path.
+        """
         end = len(data)
         while at < end:
             if end - at < 2:
@@ -140,7 +142,7 @@ class Splitter:
             at = stop
 
     def _begun(self, head: bytes, found: list[tuple[int, bytes]]) -> None:
-        """Of a header there is not yet the length. It is waited for, unless what there is breaks a rule already."""
+        """Buffer a header whose length field is incomplete, or pass it through as `RAW` if it is already invalid."""
         if head[1] & _MASKED and head[0] & _OPCODE in _OPCODES:
             self._head = head
         else:
@@ -148,7 +150,7 @@ class Splitter:
             found.append((RAW, head))
 
     def _allowed(self, first: int, second: int, size_bytes: int) -> bool:
-        """Whether a frame that is not plain has an end worth looking for. Notes where a message in fragments is."""
+        """Return whether a non-plain frame is a valid text frame or fragment, and update the fragmentation state."""
         opcode = first & _OPCODE
         if not second & _MASKED or first & _RESERVED or size_bytes > self._max or first == _CLOSE:
             return False

@@ -1,15 +1,15 @@
-"""The end of a request whose connection lives on: aiohttp's tasks and request objects go, the WebSocket stays.
+"""Detaches an upgraded WebSocket from its HTTP request, so that aiohttp's tasks and request objects are freed.
 
-aiohttp serves a WebSocket from within the handler of the request that asked for it. A session lasts for days; its
-request, with two tasks, a parser and the headers, would take more memory than the session itself. So the handler ends
-when the handshake has been answered, and the session runs in a task of ours.
+aiohttp serves a WebSocket inside the handler of the upgrade request. A session lasts for days, and its request (two
+tasks, a parser and the headers) would use more memory than the session itself. So the handler returns after the
+handshake, and the session runs in a separate task.
 
-aiohttp closes a connection after such a response unless it is gone already, so for that moment its protocol does not
-see it. It goes on to feed what arrives to the WebSocket, and to hear of the connection's end.
+aiohttp closes the connection after such a response unless it is already lost, so the transport is briefly hidden from
+aiohttp's protocol object. That object still feeds received bytes to the WebSocket and reports the connection's end.
 
-This file uses attributes of aiohttp that are not documented; no other file does. It works with releases 3.12 to 3.14,
-and `pyproject.toml` allows no others: before you allow a new release, run `tests/relay/connections` with it. The reason
-is memory: an idle session takes 15 KiB, and 24 or more with its request.
+Only this file uses undocumented aiohttp attributes. It works with releases 3.12 to 3.14, and `pyproject.toml` allows no
+others: before you allow a new release, run `tests/relay/connections` with it. The reason is memory: an idle session
+uses 15 KiB, and 24 KiB or more with its request.
 """
 
 from asyncio import Task, Transport
@@ -20,49 +20,49 @@ from aiohttp.abc import AbstractStreamWriter
 from aiohttp.web import BaseRequest, RequestHandler, StreamResponse
 
 _HTTP_PARSER = "_parser" if hasattr(RequestHandler, "_parser") else "_request_parser"
-"""The latter up to release 3.13."""
+"""Name of aiohttp's HTTP parser attribute: `_request_parser` up to release 3.13, `_parser` afterwards."""
 
 AtEnd = Callable[[], None]
 
 
 def read_on(protocol: RequestHandler, reader: object) -> None:
-    """What comes behind the handshake goes to `reader.feed_data`, and the end to `reader.feed_eof`.
+    """Route all bytes after the handshake to `reader.feed_data`, and the end of the stream to `reader.feed_eof`.
 
-    That is how aiohttp's own WebSocket gets its bytes.
+    aiohttp's own WebSocket receives its bytes the same way.
     """
     protocol.set_parser(reader)  # type: ignore[arg-type]  # any object with these two methods
     protocol.keep_alive(False)
 
 
 def takes_no_more(protocol: RequestHandler) -> bool:
-    """Whether more waits to be written than the transport wants."""
+    """Return whether writing is paused because the transport's buffer is above its high-water mark."""
     return protocol._paused
 
 
 async def drained(protocol: RequestHandler) -> None:
-    """Wait until the transport takes more.
+    """Wait until the transport accepts more data.
 
     Raises:
-        ConnectionError: the connection is gone.
+        ConnectionError: the connection is lost.
     """
     await protocol._drain_helper()
 
 
 class Upgraded(StreamResponse):
-    """The answer of a handler that has answered the handshake itself."""
+    """Placeholder response, returned by a handler that has sent the WebSocket handshake response itself."""
 
     def __init__(self, protocol: RequestHandler, go_on: Callable[[], None]) -> None:
-        """The answer to one request.
+        """Create the response for one upgrade request.
 
         Args:
-            protocol: aiohttp's, of the connection.
-            go_on: aiohttp has done with the request: from now on the connection may be read and written.
+            protocol: the aiohttp protocol object of the connection.
+            go_on: called when aiohttp has finished with the request and the connection may be read and written.
         """
         super().__init__(status=101)
         self._protocol = protocol
         self._detached: Transport | None = None
         self.at_end: list[AtEnd] = []
-        """For those who take part in the request, and want to hear when the connection ends."""
+        """Callbacks, for example of middleware, to run when the connection ends."""
         task = protocol._task_handler
         if task is None:
             go_on()  # the connection is lost, and its handler will notice
@@ -70,11 +70,11 @@ class Upgraded(StreamResponse):
             task.add_done_callback(partial(self._done, go_on))
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
-        """Nothing is left to be said."""
+        """Send nothing: the handshake response has already been written."""
         return None
 
     async def write_eof(self, data: bytes = b"") -> None:
-        """The last thing that aiohttp calls before it ends its task."""
+        """Hide the transport from aiohttp so that it stays open, and free the HTTP parser. aiohttp calls this last."""
         protocol = self._protocol
         self._detached, protocol.transport = protocol.transport, None
         setattr(protocol, _HTTP_PARSER, None)

@@ -1,11 +1,10 @@
-"""The WebSocket of one client. The handshake is aiohttp's; frames are ours.
+"""Server side of a WebSocket: aiohttp performs the handshake, and this module reads and writes the frames.
 
-aiohttp's own WebSocket needs its request for as long as it lives, which takes more memory than the session
-(`upgrade.py`). Besides, this one
+aiohttp's own WebSocket keeps its request alive, which uses more memory than the session (`upgrade.py`). This one also
 
-- gives the statuses of spec rmb 4.3 for wrong handshakes;
-- hands pings and pongs out;
-- tells how many bytes have left, and whether bytes of an unfinished message keep arriving;
+- returns the statuses of spec rmb 4.3 for invalid handshakes;
+- exposes pings and pongs to the caller;
+- reports how many bytes have been sent, and whether bytes of an unfinished message keep arriving;
 - reads the client's last frames during the closing handshake, also after an oversized message: closing a socket with
   unread bytes would reset it, and the client would never see the reason.
 
@@ -29,50 +28,50 @@ from relay.connections.upgrade import drained, read_on, takes_no_more
 from rmb_peer.transport.tcp import limit_unsent, silent_s
 
 CLOSE_S_MAX = 2.0
-"""How long a client gets to answer our Close before the connection is cut; a guess: two slow round trips."""
+"""Timeout for the closing handshake, after which the connection is aborted. Estimate: two slow round trips."""
 
 CLOSE_TEXT_BYTES_MAX = 123
-"""RFC 6455, 5.5: a control frame holds 125 bytes, two of them the code."""
+"""Maximum size of a Close reason: 125 bytes of control frame payload minus the two-byte code (RFC 6455, 5.5)."""
 
 SUPERSEDED = 4001
-"""Close code of ours: a newer connection has the same twin and session id (RFC 6455, 7.4.2: 4000 and up are free)."""
+"""Private close code: a newer connection has the same twin and session id (RFC 6455, 7.4.2: 4000 and up are free)."""
 
 UNREAD_BYTES_MAX = 64 * 1024
-"""Bytes of frames that wait to be read, beyond which the line is not read. A guess; one read may exceed it."""
+"""Size of the receive queue above which reading from the socket pauses. Estimate; one read may exceed it."""
 
 FRAME_OVERHEAD_BYTES = 100
-"""What a waiting frame costs besides its bytes: those of two objects and a place in a list."""
+"""Memory overhead of a queued frame: two objects and a list slot."""
 
 LOST, BROKEN = -1, -2
-"""In place of the first byte of a frame: the connection is gone; the client broke the rules, and has been told."""
+"""Markers in place of a frame's first byte: the connection is lost; it was closed for a protocol violation."""
 
 _VERSION = "13"
 _KEY_BYTES = 16
 
 Heard = tuple[int, bytes]
-"""The first byte of a frame (`splitter`, `judge`) and what it holds; or `LOST`; or `BROKEN` and how."""
+"""Result of `receive`: a frame's first byte and payload; or `LOST`; or `BROKEN` and the reason."""
 
 
 class BadHandshake(Exception):
-    """An upgrade that is none; the text says what is missing."""
+    """An invalid WebSocket upgrade request; the message names the missing or wrong header."""
 
 
 def wants_websocket(headers: CIMultiDictProxy[str]) -> bool:
-    """Whether a request is an upgrade: token lists, in any case; method and path do not count (spec rmb 4.3)."""
+    """Return whether the headers request a WebSocket upgrade. Case, method and path are ignored (spec rmb 4.3)."""
     return _has_token(headers, hdrs.CONNECTION, "upgrade") and _has_token(headers, hdrs.UPGRADE, "websocket")
 
 
 def offers(headers: CIMultiDictProxy[str], subprotocol: str) -> bool:
-    """Whether the client offers this subprotocol (RFC 6455, 11.3.4: case counts, and several headers are one list)."""
+    """Return whether the client offers this subprotocol (RFC 6455, 11.3.4: case-sensitive, headers are combined)."""
     lists = headers.getall(hdrs.SEC_WEBSOCKET_PROTOCOL, [])
     return any(part.strip() == subprotocol for text in lists for part in text.split(","))
 
 
 def check_handshake(headers: CIMultiDictProxy[str]) -> None:
-    """Row 8 of spec rmb 4.3.
+    """Validate the WebSocket version and key headers (spec rmb 4.3, row 8).
 
     Raises:
-        BadHandshake: key or version is missing or wrong.
+        BadHandshake: the key or version is missing or invalid.
     """
     if headers.get(hdrs.SEC_WEBSOCKET_VERSION, "").strip() != _VERSION:
         raise BadHandshake(f"Sec-WebSocket-Version must be {_VERSION}")
@@ -85,14 +84,14 @@ def check_handshake(headers: CIMultiDictProxy[str]) -> None:
 
 
 async def _drop(heard: Heard) -> None:
-    """What comes after our Close does not count."""
+    """Discard a frame that arrives during the closing handshake."""
 
 
 class ClientSocket:
-    """One accepted WebSocket.
+    """The server side of one accepted WebSocket. Create it with `accept`.
 
     Attributes:
-        protocol: aiohttp's, of the connection.
+        protocol: the aiohttp protocol object of the connection.
     """
 
     __slots__ = (
@@ -116,7 +115,6 @@ class ClientSocket:
     def __init__(
         self, protocol: web.RequestHandler, transport: asyncio.Transport, message_bytes_max: int, told_bytes_max: int
     ) -> None:
-        """Use `accept`."""
         self.protocol = protocol
         self._transport = transport
         self._message_bytes_max = message_bytes_max
@@ -125,7 +123,7 @@ class ClientSocket:
         self._splitter = Splitter(message_bytes_max)
         self._judge: Judge | None = None
         self._heard: list[Heard] = []
-        """No deque: an empty one takes more than everything else here."""
+        """Queue of received frames. A list, because an empty deque is larger than the rest of this object."""
         self._unread_bytes = 0
         self._held_up = False
         self._lost = False
@@ -142,13 +140,13 @@ class ClientSocket:
         subprotocol: str | None = None,
         envelope_bytes_max: int | None = None,
     ) -> "ClientSocket":
-        """Answer 101. Call after `wants_websocket` and `check_handshake`.
+        """Send the 101 response and return the WebSocket. Call after `wants_websocket` and `check_handshake`.
 
         Args:
-            request: the upgrade.
+            request: the upgrade request.
             message_bytes_max: larger messages close the connection with 1009.
-            subprotocol: the one of those offered that is selected (RFC 6455, 4.2.2), if any.
-            envelope_bytes_max: the limit that such a client is told, when it is not that of a message.
+            subprotocol: the selected subprotocol, if any (RFC 6455, 4.2.2).
+            envelope_bytes_max: the limit to report in a 1009 Close frame, if it differs from `message_bytes_max`.
         """
         protocol, transport = request.protocol, request.transport
         if transport is None:
@@ -161,25 +159,28 @@ class ClientSocket:
 
     @property
     def drained_bytes(self) -> int:
-        """Payload bytes that have left our own buffers, about; grows exactly while the client's side takes data."""
+        """Approximate payload bytes that have left the relay's buffers; grows only while the client accepts data."""
         return self._sent_bytes - self._transport.get_write_buffer_size() - self._outgoing.size_bytes
 
     @property
     def blocked(self) -> bool:
-        """Whether written bytes wait for the client's side."""
+        """Whether the transport's write buffer holds unsent bytes."""
         return self._transport.get_write_buffer_size() > 0
 
     def silent_s(self) -> float | None:
-        """How long ago the last byte came from the client's side; `None` where the system does not tell."""
+        """Return the seconds since the last byte from the client, or `None` if the OS does not report it."""
         return silent_s(self._transport)
 
     @property
     def unread(self) -> int:
-        """Frames that `receive` would give at once."""
+        """The number of received frames that `receive` can return without waiting."""
         return len(self._heard)
 
     async def receive(self) -> Heard:
-        """The next frame, pings and pongs included, or how the connection ended. For one task at a time."""
+        """Return the next frame (including pings and pongs), or `LOST` or `BROKEN`.
+
+        Only one task may wait at a time.
+        """
         while not self._heard:
             if self._broken is not None:
                 return await self._tell_broken(self._broken)
@@ -199,20 +200,20 @@ class ClientSocket:
         return heard
 
     async def send(self, data: bytes, *, more: bool = False) -> None:
-        """Write one binary message; waits while the client's side takes no more.
+        """Write one binary message, waiting while the transport's buffer is full.
 
         Args:
             data: the message.
-            more: another one follows at once, or `flush`: they leave together.
+            more: buffer the message, because another `send` or a `flush` follows immediately.
 
         Raises:
-            ConnectionError: the connection is gone.
+            ConnectionError: the connection is lost.
         """
         self._sent_bytes += len(data)
         await self._send_frame(data, BINARY, more=more)
 
     def flush(self) -> None:
-        """No more messages follow at once."""
+        """Write the messages that were buffered with `more=True`."""
         self._outgoing.flush()
 
     async def ping(self, payload: bytes) -> None:
@@ -224,7 +225,7 @@ class ClientSocket:
         await self._send_frame(payload, PING)
 
     async def pong(self, payload: bytes) -> None:
-        """Answer a ping.
+        """Write a pong.
 
         Raises:
             ConnectionError: the connection is gone.
@@ -232,12 +233,12 @@ class ClientSocket:
         await self._send_frame(payload, PONG)
 
     async def close(self, code: int, text: str, on_frame: Callable[[Heard], Awaitable[None]] = _drop) -> None:
-        """Say Close and wait a moment for the client's.
+        """Send a Close frame, wait briefly for the client's Close, and close the socket.
 
         Args:
-            code: RFC 6455, section 7.4.
-            text: for people, at most 123 bytes.
-            on_frame: gets what the client sent before it heard our Close; by default that is thrown away.
+            code: the close code (RFC 6455, 7.4).
+            text: the human-readable reason, at most 123 bytes.
+            on_frame: receives the frames that arrive before the client's Close; by default they are discarded.
         """
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
@@ -249,7 +250,7 @@ class ClientSocket:
         self._finish()
 
     async def answer_close(self) -> None:
-        """The client said Close first: say it back and end."""
+        """Respond to the client's Close frame and close the socket."""
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
                 await self._say_close(WSCloseCode.OK, "")
@@ -258,13 +259,13 @@ class ClientSocket:
         self._finish()
 
     def abort(self) -> None:
-        """Cut the connection; what was not sent is gone."""
+        """Abort the connection, discarding unsent data."""
         self._transport.abort()
 
-    # --- what aiohttp tells us ----------------------------------------------------------------------------------------
+    # --- callbacks from aiohttp ---------------------------------------------------------------------------------------
 
     def feed_data(self, data: bytes) -> tuple[bool, bytes]:
-        """Bytes came. What aiohttp makes of the answer: go on."""
+        """Parse and queue received bytes. Always return `(False, b"")`, which tells aiohttp to keep reading."""
         heard, before = self._heard, len(self._heard)
         for frame in self._splitter.feed(data):
             if frame[0] != RAW:
@@ -281,14 +282,14 @@ class ClientSocket:
         return False, b""
 
     def feed_eof(self) -> None:
-        """The connection is gone."""
+        """Mark the connection as lost and wake the reader."""
         self._lost = True
         self._wake_reader()
 
-    # --- the rest -----------------------------------------------------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------------------------------------
 
     def _pass_on(self, data: bytes) -> bool:
-        """Have it judged; whether nothing more counts."""
+        """Feed raw bytes to the fallback parser. Return true after a Close frame or a protocol violation."""
         if self._judge is None:
             self._judge = Judge(self._message_bytes_max)
         self._heard += self._judge.feed(data)
@@ -315,7 +316,7 @@ class ClientSocket:
         self._closing = True
 
     async def _tell_broken(self, broken: Broken) -> Heard:
-        """Say why, and stay until the client has heard."""
+        """Send a Close frame for a protocol violation, wait briefly for the disconnect, and return `BROKEN`."""
         reason = broken.reason
         if broken.code == WSCloseCode.MESSAGE_TOO_BIG:
             reason = f"message is too large: at most {self._told_bytes_max} bytes are accepted"
@@ -330,14 +331,14 @@ class ClientSocket:
         return BROKEN, reason.encode()
 
     def _finish(self) -> None:
-        """Close the socket behind what is still being sent; a client that takes nothing cannot keep it open."""
+        """Flush and close the socket; abort it after `CLOSE_S_MAX`, so that a stalled client cannot keep it open."""
         self._outgoing.flush()
         self._transport.close()
         asyncio.get_running_loop().call_later(CLOSE_S_MAX, self._transport.abort)
 
 
 class _SwitchingProtocols(web.StreamResponse):
-    """The answer to a handshake (RFC 6455, 4.2.2)."""
+    """The HTTP 101 response to a WebSocket handshake (RFC 6455, 4.2.2)."""
 
     def __init__(self, key: str, subprotocol: str | None) -> None:
         super().__init__(status=101)
@@ -349,7 +350,7 @@ class _SwitchingProtocols(web.StreamResponse):
 
 
 class _Sink(asyncio.Protocol):
-    """Takes a connection over to throw away what still arrives, until the other side ends it."""
+    """asyncio protocol that discards all further input until the peer closes the connection."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self.gone: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -357,8 +358,8 @@ class _Sink(asyncio.Protocol):
         transport.set_protocol(self)
         transport.resume_reading()
         if transport.can_write_eof():  # not with TLS
-            with suppress(OSError):  # it is gone already, and we shall hear of it
-                transport.write_eof()  # many clients wait for our end before they close theirs
+            with suppress(OSError):  # already lost; `connection_lost` follows
+                transport.write_eof()  # many clients close only after the server's EOF
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._predecessor.connection_lost(exc)  # aiohttp keeps a list of its connections
