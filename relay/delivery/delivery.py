@@ -25,14 +25,14 @@ SMALL_BYTES = 4096
 
 
 class Delivery:
-    """The one way into a mailbox.
+    """The single entry point for mailbox appends; it also notifies the feeds of connected sessions.
 
     Attributes:
-        session: finds the live session with exactly this identity, if it is connected to this process. Bound here,
-            because it is called for every envelope.
-        draining: whether the relay is about to stop. Then senders that can send again by another relay keep what would
-            only wait here.
-        gone: sessions that have left since.
+        session: returns the session with exactly this address if it is connected to this process. Pre-bound, because it
+            is called for every envelope.
+        draining: whether the relay is shutting down. Envelopes that would only wait here are then left to senders that
+            can resend through another relay.
+        gone: the sessions that have disconnected since draining began.
     """
 
     def __init__(
@@ -47,17 +47,17 @@ class Delivery:
         payers: Callable[[bytes, Via | None], str] = lambda data, via: "",
         crowded_bytes: int = 0,
     ) -> None:
-        """Join what stores with who is connected.
+        """Connect the mailbox store to the session table.
 
         Args:
-            mailboxes: what stores.
-            sessions: who is connected.
-            metrics: counts.
-            entries_max: entries of one mailbox.
-            presence: where sessions are that are not connected to this process.
-            siblings: other processes that stop when this one does (`--processes`).
-            payers: who is charged for an envelope that has to wait, see `Mailboxes.append`.
-            crowded_bytes: with so much in the store, small envelopes for connected sessions have payers, too.
+            mailboxes: the mailbox store.
+            sessions: the sessions connected to this process.
+            metrics: the counters to update.
+            entries_max: the maximum number of entries per mailbox.
+            presence: locates sessions that are connected to other processes.
+            siblings: the number of other processes that stop together with this one (`--processes`).
+            payers: returns whose sender quotas a stored envelope counts against; see `Mailboxes.append`.
+            crowded_bytes: the stored size from which small envelopes for connected sessions also count against quotas.
         """
         self._crowded_bytes = crowded_bytes
         self._entries_max = entries_max
@@ -72,7 +72,7 @@ class Delivery:
         self.draining = False
         self.gone: set[Address] = set()
         self._under_way: dict[Address, int] = {}
-        """Appends whose result is not known yet, per mailbox; none is 0."""
+        """Number of in-flight appends per mailbox; mailboxes with none are omitted."""
         self._unstored = 0
 
     def connected(self, owner: Address) -> bool:
@@ -85,12 +85,12 @@ class Delivery:
 
     @property
     def stops_serving(self) -> bool:
-        """Whether the relay is about to stop, and no process that goes on serves its mailboxes."""
+        """Whether the relay is shutting down and no remaining process serves its mailboxes."""
         return self.draining and self._presence.others <= self._siblings
 
     @property
     def has_room(self) -> bool:
-        """Whether `room` would not wait."""
+        """Whether more appends can be submitted without backpressure."""
         return self._mailboxes.has_room()
 
     async def room(self) -> None:
@@ -112,9 +112,10 @@ class Delivery:
     def deliver(
         self, owner: Address, data: bytes, lifetime_s: int, via: Via | None = None
     ) -> "asyncio.Future[Receipt]":
-        """Append to a mailbox; if the session is connected, its feed hears of it. See `Mailboxes.append`.
+        """Append an envelope to the owner's mailbox, and notify the feed if the session is connected.
 
-        What the session has been handed without the store is older, so it is appended first.
+        Envelopes for that session that are held only in memory are older, so they are appended first. See
+        `Mailboxes.append`.
         """
         future: asyncio.Future[Receipt] = asyncio.get_running_loop().create_future()
         self.deliver_then(owner, data, lifetime_s, partial(settle, future), via)
@@ -139,14 +140,14 @@ class Delivery:
         self._append(owner, envelope.data, lifetime_s, self._sessions.get(owner), then, envelope.via)
 
     def delete(self, owner: Address, ids: list[EntryId]) -> "asyncio.Future[None]":
-        """Remove entries; see `Mailboxes.delete`."""
+        """Delete entries from the owner's mailbox; see `Mailboxes.delete`."""
         return self._mailboxes.delete(owner, ids)
 
     def _pace_s(self, session: Session | None) -> float:
-        """How long a sender should pause after an envelope for this session.
+        """Return the seconds for which to throttle a sender after an envelope for this session.
 
-        A connected client that is behind is given time, so that a burst does not fill its mailbox while it reads; the
-        further behind, the more. One that does not keep up even so ends with a full mailbox, and senders are told.
+        The delay grows with the mailbox depth, so that a burst does not fill the mailbox of a client that is still
+        reading. If the client cannot keep up even then, its mailbox fills and senders get errors.
         """
         if session is None or session.depth <= self._paced_depth:
             return 0.0

@@ -1,12 +1,12 @@
-"""Sends error replies to requesters whose message was accepted and then dropped: for room, at its expiry, or because
-another relay did not take it.
+"""Error replies for requests that were accepted and later dropped: evicted, expired, or rejected by another relay.
 
 The error has the form of spec rmb 6.3: code 0, no source (section 9, row 18), no signature, no payload. Only requests
-are answered, so there is no error about an error. Where the requester is found here the error names no destination, as
-spec rmb 6.8 has it. Where it travels to another relay it names one, or that relay could not know whom it is for; relays
-accept errors without a signature (`federation/inbound`).
+get an error reply, so an error never causes another. For a local requester the error has no destination (spec rmb 6.8).
+An error that is forwarded has one, because the other relay needs it for routing; relays accept unsigned errors
+(`federation/inbound`).
 
-What is in flight is bounded. An error that does not fit is dropped and counted: it must not hold up what it is about.
+The number and size of in-flight errors are bounded. Excess errors are dropped and counted, so that they never delay
+the operation that caused them.
 """
 
 import asyncio
@@ -32,13 +32,13 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 UNDER_WAY_MAX = 1000
-"""Errors on their way at once. Estimate: more than are dropped by one step of a sweep."""
+"""Maximum number of error replies in flight. Estimate: more than one step of a sweep drops."""
 
 UNDER_WAY_BYTES_MAX = 4 * 1024 * 1024
-"""Their bytes, since requesters choose their uids. Estimate."""
+"""Maximum total size of in-flight error replies; needed because requesters choose their uids. Estimate."""
 
 TEXT_CHARS_MAX = 2000
-"""Texts may hold what another relay said. Estimate: several times the longest text of ours."""
+"""Maximum length of an error text, which may quote another relay. Estimate: several times the longest local text."""
 
 CLOSE_S_MAX = 2.0
 """How long closing waits for errors that are in flight. Estimate."""
@@ -47,14 +47,14 @@ _LOG = get_logger("relay")
 
 
 TellSender = Callable[[Envelope, str], Awaitable[None]]
-"""`ErrorReplies.tell_sender`, for those who only tell."""
+"""Callback that sends an error text to the requester of an envelope; the type of `ErrorReplies.tell_sender`."""
 
 
 class ErrorReplies:
-    """Errors to requesters.
+    """Sender of error replies to the requesters of dropped requests.
 
     Attributes:
-        forward: the way to other relays (`Federation.forward`); `None` while there is none.
+        forward: sends an envelope to another relay (`Federation.forward`); `None` without federation.
     """
 
     def __init__(
@@ -69,17 +69,17 @@ class ErrorReplies:
         under_way_bytes_max: int = UNDER_WAY_BYTES_MAX,
         lookup_s_max: float = LOOKUP_S_MAX,
     ) -> None:
-        """Set up.
+        """Create the sender.
 
         Args:
-            delivery: the way into mailboxes.
-            lookup: who is twin N.
-            domains: the names of this relay, normalised.
-            metrics: `told` counts what became of each error.
-            now_s: Unix seconds.
-            under_way_max: see `UNDER_WAY_MAX`.
-            under_way_bytes_max: see `UNDER_WAY_BYTES_MAX`.
-            lookup_s_max: longest wait for one answer of the registry.
+            delivery: appends to mailboxes.
+            lookup: resolves twin ids to records.
+            domains: the normalised names of this relay.
+            metrics: `told` counts the outcome of each error reply.
+            now_s: returns the Unix time in seconds.
+            under_way_max: the maximum number of error replies in flight.
+            under_way_bytes_max: their maximum total size.
+            lookup_s_max: the timeout of one registry lookup.
         """
         self.forward: Callable[[Envelope, bytes, Twin], Awaitable[None]] | None = None
         self._delivery = delivery
@@ -95,30 +95,30 @@ class ErrorReplies:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def tell_sender(self, envelope: Envelope, text: str) -> None:
-        """Tell the requester; returns when the error is stored, handed over, or dropped. Raises nothing.
+        """Send an error reply to the requester, and wait until it is stored, forwarded or dropped. Never raises.
 
         Args:
-            envelope: what was dropped; only requests are answered (spec rmb 6.3).
-            text: what the requester reads, for example `message has expired` (spec rmb 6.8).
+            envelope: the dropped envelope; only requests get a reply (spec rmb 6.3).
+            text: the error text, for example `message has expired` (spec rmb 6.8).
         """
         if about := self._begin(envelope, text):
             await self._finish(about)
 
     def tell_soon(self, envelope: Envelope, text: str) -> None:
-        """`tell_sender`, for those who cannot wait."""
+        """Send an error reply to the envelope's requester in a background task; see `tell_sender`."""
         if about := self._begin(envelope, text):
             task = asyncio.get_running_loop().create_task(self._finish(about))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """Wait a moment for what was begun by `tell_soon`, then break it off. Closing twice is harmless."""
+        """Wait briefly for the background tasks of `tell_soon`, then cancel them. Idempotent."""
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=CLOSE_S_MAX)
         await end_tasks(self._tasks)
 
     def _begin(self, envelope: Envelope, text: str) -> "_About | None":
-        """Reserve room for an error; `None` when nobody is told. The request itself, which may be large, is let go."""
+        """Reserve capacity for an error reply, or return `None` if none will be sent. The request is not retained."""
         about = _About(envelope.uid, source_of(envelope), text[:TEXT_CHARS_MAX])
         why = None
         if envelope.WhichOneof("message") != "request":
@@ -144,7 +144,7 @@ class ErrorReplies:
             self._ended(about, how)
 
     async def _tell(self, uid: str, source: Address, text: str) -> str:
-        """Returns what became of it, as a label for metrics."""
+        """Deliver or forward an error reply to `source`, and return the outcome as a metric label."""
         if await self._delivery.connected_anywhere(source):
             return await self._deliver(uid, source, text, "session")
         twin = self._lookup.peek(source.twin)
@@ -194,7 +194,7 @@ class ErrorReplies:
 
 @dataclass(frozen=True, slots=True)
 class _About:
-    """What an error needs of a request."""
+    """The data needed for an error reply: the request's uid and source, and the error text."""
 
     uid: str
     source: Address

@@ -1,22 +1,22 @@
-"""What one connected session is to be sent next: its mailbox, oldest first, each entry once.
+"""The ordered stream of mailbox entries for one connected session: oldest first, each entry once.
 
 A feed is in one of two modes.
 
-*Backlog*: it reads pages from the mailbox, after the last entry it knows of. Every feed starts here.
+*Backlog*: it reads pages from the mailbox, after the last known entry. Every feed starts in this mode.
 
-*Live*: it has everything that is in the mailbox, and each entry that this process appends is handed to it with its
-content, so that nothing is read at all.
+*Live*: it has caught up with the mailbox, and receives each entry that this process appends together with its content,
+so it reads nothing from Redis.
 
-It goes live when a page reaches the end of the mailbox. What was appended while that page travelled may or may not be
-in it; so entries handed over in the meantime are kept aside, and those that are newer than the page are put behind it.
-It goes back to backlog when its queue is full, which leaves the rest in the mailbox: memory stays bounded.
+The feed goes live when a page reaches the end of the mailbox. An entry appended during that read may or may not be in
+the page, so entries offered meanwhile are buffered, and those newer than the page are queued after it. When the queue
+is full, the feed returns to backlog mode and leaves the rest in the mailbox, which bounds memory.
 
-Ids that do not grow (somebody deleted the stream and set the clock back), or entries that somebody else appended, make
-it *rewind*: read from the start again and leave out what has been taken already.
+Ids that do not increase (the stream was deleted and the clock set back), or unexpected entries from another writer,
+cause a *rewind*: the feed rereads from the start and skips the entries already dequeued.
 
-What other processes append is counted in the store. Each of our own appends is answered with that count, and each of
-theirs tells it. A count that is new makes the feed *look*: it goes to backlog and reads on, after the newest entry it
-knows, with a page that leaves after the count came. So an entry of ours is never put behind a gap.
+Redis counts the appends of other processes. Each local append returns that count, and each remote append publishes it.
+A higher count triggers a *look*: the feed returns to backlog mode and resumes after its newest known entry, with a read
+that starts after the count arrived. So a local entry is never queued after a gap.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -26,10 +26,10 @@ from relay.mailboxes.base import START, EntryId, Page, StoredEnvelope
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 QUEUE_ENTRIES_MAX = 256
-"""Entries held for one session (spec rmb 6.10)."""
+"""Maximum number of entries queued in memory for one session (spec rmb 6.10)."""
 
 QUEUE_BYTES_MAX = 1024 * 1024
-"""Bytes held for one session; a single larger entry is held when it is alone. A guess."""
+"""Maximum bytes queued in memory for one session; a larger entry is accepted if the queue is empty. Estimate."""
 
 
 class Feed:
@@ -46,18 +46,19 @@ class Feed:
         """Start in backlog mode, before the oldest entry.
 
         Args:
-            read: gives the page after an id.
-            entries_max: bound of the queue.
-            bytes_max: bound of the queue.
-            epochs: numbers the senders that came from elsewhere.
+            read: returns the mailbox page after an id.
+            entries_max: the maximum number of queued entries.
+            bytes_max: the maximum size of the queue.
+            epochs: numbers the senders that may have come from another process.
         """
         self._epochs = epochs or SenderEpochs()
         self.verified = -1
-        """Of the epochs, when the last page left that reached the end of the mailbox."""
+        """The sender epoch at the start of the last read that reached the end of the mailbox."""
         self._foreign = 0
-        """Entries of other processes that have been read, or will be before anything newer is handed over."""
+        """Number of entries from other processes that have been read, or will be before any newer entry is delivered.
+        """
         self._again = False
-        """Whether the page that travels, if one does, may have left too early to hold everything."""
+        """Whether the in-flight page read, if any, may have started too early to include every entry."""
         self._read = read
         self._entries_max = entries_max
         self._bytes_max = bytes_max
@@ -67,12 +68,15 @@ class Feed:
         self._known: EntryId = START
         """ID of the newest entry that was queued or dequeued."""
         self._paged: EntryId = START
-        """The newest entry that came by a page and may still be offered, late. `START` when none can be."""
+        """ID of the newest entry read in a page, which may still be offered late; `START` if no such offer can come."""
         self._before: EntryId = START
-        """The newest entry that was known at a rewind. What is offered late up to here was taken and deleted, or has an
-        old id and is new: only the mailbox can tell."""
+        """ID of the newest entry known at a rewind.
+
+        An entry offered with an id up to this one was either dequeued and deleted, or is new with an old id. Only
+        reading the mailbox distinguishes the two.
+        """
         self._aside: list[StoredEnvelope] | None = None
-        """Entries offered while a page travels; `None` when none travels, or when they became too many."""
+        """Entries offered during a page read; `None` if no read is in flight or the buffer overflowed."""
         self._aside_bytes = 0
         self._taken: set[EntryId] = set()
         """IDs of entries that were dequeued but not yet deleted from the mailbox."""
@@ -83,17 +87,17 @@ class Feed:
 
     @property
     def live(self) -> bool:
-        """Whether appends are handed over directly."""
+        """Whether the feed has caught up and receives appended entries directly, without reading Redis."""
         return self._live
 
     @property
     def drained(self) -> bool:
-        """Whether everything in the mailbox has been taken, as far as this process knows."""
+        """Whether every mailbox entry known to this process has been dequeued."""
         return self._live and not self._queue
 
     @property
     def queued(self) -> int:
-        """Entries in memory."""
+        """The number of entries queued in memory."""
         return len(self._queue)
 
     @property
@@ -114,15 +118,15 @@ class Feed:
         self._stirred.set()
 
     def offer(self, entry: StoredEnvelope, foreign: int = 0) -> None:
-        """An entry has just been appended to the mailbox, by this process. Call in the order of appending.
+        """Pass the feed an entry that this process has just appended to the mailbox. Call in append order.
 
         Args:
-            entry: it.
-            foreign: how many entries other processes had appended before it, since the session came.
+            entry: the appended entry.
+            foreign: the number of entries that other processes appended before it, since the session connected.
         """
         if foreign > self._foreign:
             self._foreign = foreign
-            if entry.id > self._known:  # else a page that left later brought it, and what was before it
+            if entry.id > self._known:  # otherwise a later page already included it and its predecessors
                 self.look()
                 return
         if entry.id <= self._known:
@@ -136,7 +140,7 @@ class Feed:
             self._live = False
             self._stirred.set()
             return
-        # Answers come in order: whatever was appended before the last page, or a rewind, has been offered by now.
+        # Replies are ordered: every entry appended before the last page or rewind has been offered by now.
         self._paged = self._before = START
         if self._has_room(entry):
             self._enqueue(entry)
@@ -171,10 +175,10 @@ class Feed:
         self._stirred.set()
 
     async def take(self) -> list[StoredEnvelope]:
-        """Wait for entries and take what there is, oldest first; never empty.
+        """Wait for at least one entry, then dequeue and return all queued entries, oldest first.
 
         Raises:
-            MailboxFailed: reading failed. Taking again continues where it stopped.
+            MailboxFailed: reading failed. The next call resumes at the same position.
         """
         while not self._queue:
             if self._live:
@@ -198,7 +202,7 @@ class Feed:
         verified = self._epochs.now
         page = await self._read(self._known)
         aside, self._aside = self._aside, None
-        if self._rewound:  # while the page travelled; it may start at the wrong place
+        if self._rewound:  # during the read, so the page may start at the wrong position
             return
         skip = self._skip or ()
         for entry in page.entries:
@@ -217,7 +221,7 @@ class Feed:
 
     def _put_aside(self, entry: StoredEnvelope) -> None:
         if self._aside is None:
-            return  # no page travels: the next one will hold it
+            return  # no read is in flight: the next page will include the entry
         if len(self._aside) < self._entries_max and self._aside_bytes < self._bytes_max:
             self._aside.append(entry)
             self._aside_bytes += len(entry.data)

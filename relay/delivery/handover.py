@@ -1,15 +1,15 @@
-"""What goes to one client that speaks rmb.2, in which order, and from where.
+"""Ordering of the envelopes sent to one rmb.2 client, from three sources.
 
-- *Envelopes from memory*: their senders keep them until they have ended, so the store is not touched. This is done only
-  while nothing older is elsewhere: the mailbox is empty or was taken completely, and nothing for it is on its way to
-  the store.
-- *Entries* come from the mailbox and stay there until the client has settled them.
-- *Pongs* are for this client alone.
+- *Direct envelopes* are delivered from memory without Redis, because their senders keep them until acknowledged. This
+  is allowed only while no older envelope is elsewhere: the mailbox is empty or fully dequeued, and no append to it is
+  in flight.
+- *Entries* come from the mailbox and stay there until the client acknowledges them.
+- *Pongs* (replies to envelope pings) are for this connection only.
 
-What the client has not settled in time is backed up: appended to the mailbox, in order. So is everything in memory when
-anything else is appended to this mailbox, and when the session ends; only while the relay stops it goes back to its
-senders. So the store never holds something younger without the older, and a mailbox that outlives this process is in
-order (DESIGN.md has the interleavings). Nothing here waits.
+A direct envelope that the client does not acknowledge in time is backed up: appended to the mailbox, in order. All
+direct envelopes are backed up before any other append to this mailbox, and when the session ends; during shutdown they
+are left to their senders instead. So Redis never holds a newer envelope without the older ones, and a mailbox that
+outlives this process is in order (DESIGN.md lists the interleavings). Only `all_stored` waits.
 """
 
 import asyncio
@@ -29,41 +29,41 @@ from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 WAITING_MAX = 256
-"""Envelopes that wait for the client's window (spec rmb 6.10); beyond, envelopes go to the mailbox."""
+"""Maximum direct envelopes queued for the client's window (spec rmb 6.10); further ones go to the mailbox."""
 
 WAITING_BYTES_MAX = 1024 * 1024
-"""Their bytes; a single larger one may wait alone. Estimate, as in `feed`."""
+"""Maximum bytes of direct envelopes queued for the window; a single larger envelope is allowed. Estimate."""
 
 
 class DirectSender(Protocol):
-    """The sender of an envelope, which hears how it ended."""
+    """The sender of a directly delivered envelope, which is notified of the outcome."""
 
     def settle(self, number: int, outcome: LinkOutcome) -> None:
-        """An envelope of this sender has ended."""
+        """Acknowledge the sender's envelope `number` with the given outcome."""
         ...
 
     def refuse(self, number: int, refusal: Refusal) -> None:
-        """An envelope of this sender goes nowhere."""
+        """Reject the sender's envelope `number` with the given reason."""
         ...
 
     def leave(self) -> None:
-        """An envelope of this sender is not going to end: it stays the sender's."""
+        """Leave one envelope unacknowledged, so that the sender resends it on another connection."""
         ...
 
 
 class DirectEnvelope:
-    """One envelope that is handed over from memory.
+    """An envelope that is delivered directly from memory, with its acknowledgement state.
 
     Attributes:
-        data: serialised envelope.
-        expires_at_s: Unix seconds; for its mailbox, if it has to be stored.
-        sender, number: who wants to hear how it ended, and under which number.
-        tick: when it came, as its handover counts time.
-        came_s: when it came, as the event loop counts time.
-        entry: where it is stored, if it is.
-        told: whether the sender has heard how it ended.
-        ended: whether the client has settled it.
-        via: the relay that has brought it, if one has.
+        data: the serialised envelope.
+        expires_at_s: the expiry in Unix seconds, used if the envelope must be stored.
+        sender, number: the sender to notify of the outcome, and the envelope's number on the sender's link.
+        tick: the arrival time, in timer ticks of the `Handover`.
+        came_s: the arrival time on the event loop's clock.
+        entry: the mailbox entry id, once stored.
+        told: whether the sender has been notified of the outcome.
+        ended: whether the client has acknowledged the envelope.
+        via: the relay that forwarded the envelope, if any.
     """
 
     __slots__ = ("came_s", "data", "ended", "entry", "expires_at_s", "number", "sender", "tick", "told", "via")
@@ -71,7 +71,6 @@ class DirectEnvelope:
     def __init__(
         self, data: bytes, expires_at_s: int, sender: DirectSender, number: int, via: Via | None = None
     ) -> None:
-        """Begin untold."""
         self.data = data
         self.expires_at_s = expires_at_s
         self.sender = sender
@@ -85,7 +84,7 @@ class DirectEnvelope:
 
 
 OnLink = DirectEnvelope | EntryId | None
-"""What a link knows an envelope by: an envelope, an entry, or nothing for a pong."""
+"""Identifier of an outgoing envelope on a link: a direct envelope, a mailbox entry id, or `None` for a pong."""
 
 
 class MailboxWriter(Protocol):
@@ -106,11 +105,11 @@ class MailboxWriter(Protocol):
 
 
 class Handover:
-    """Everything for one client.
+    """Send queue of one rmb.2 client, which merges direct envelopes, mailbox entries and pongs in order.
 
     Attributes:
-        feed: of its mailbox.
-        entries_gone: set when all entries that were added are on the link.
+        feed: the feed of the client's mailbox.
+        entries_gone: set when all added mailbox entries have been put on the link.
     """
 
     def __init__(
@@ -125,17 +124,17 @@ class Handover:
         patience_s: float,
         now_s: Callable[[], float] = time.time,
     ) -> None:
-        """Start empty.
+        """Create an empty send queue.
 
         Args:
-            owner: the client.
-            link: to it.
-            feed: of its mailbox.
-            delivery: the way into its mailbox.
-            metrics: counts.
-            wake: something was put on the link.
-            patience_s: for how long at most an envelope is in memory alone.
-            now_s: Unix seconds, which entries are numbered by.
+            owner: the client's address.
+            link: the link to the client.
+            feed: the feed of the client's mailbox.
+            delivery: writes to the client's mailbox.
+            metrics: the counters to update.
+            wake: wakes the writer when there is something to send.
+            patience_s: the maximum time for which an envelope is held only in memory.
+            now_s: returns the Unix time in seconds, on which entry ids are based.
         """
         self._owner = owner
         self._outgoing = link.outgoing
@@ -149,31 +148,31 @@ class Handover:
         self._tick = 0
         self._timer: asyncio.TimerHandle | None = None
         self._held: dict[DirectEnvelope, None] = {}
-        """Envelopes that are in memory alone, oldest first."""
+        """Envelopes held only in memory, oldest first."""
         self._waiting: list[DirectEnvelope] = []
-        """Envelopes that are not on the link yet."""
+        """Direct envelopes that are not on the link yet."""
         self._waiting_bytes = 0
         self._entries: list[StoredEnvelope] = []
-        """Entries that were taken from the feed and are not on the link yet."""
+        """Entries that were dequeued from the feed and are not on the link yet."""
         self._pongs: list[DirectEnvelope] = []
         self._storing = 0
-        """Envelopes of ours that are on their way to the store."""
+        """Number of in-flight mailbox appends of direct envelopes."""
         self._nothing_storing = SingleWaiterEvent()
         self._closed = False
         self.entries_gone = SingleWaiterEvent(rung=True)
 
     @property
     def waiting(self) -> int:
-        """Envelopes that are not on the link yet."""
+        """The number of envelopes, entries and pongs that are not on the link yet."""
         return len(self._waiting) + len(self._entries) + len(self._pongs)
 
     def offer(self, envelope: DirectEnvelope, since: int = 0) -> bool:
-        """Take an envelope without storing it; false when it has to go to the mailbox.
+        """Accept an envelope for direct delivery, or return false if it must go through the mailbox.
 
         Args:
             envelope: the envelope.
-            since: when its sender came: what he sent by another process before may be in the mailbox, and we have not
-                heard of it; see `SenderEpochs`.
+            since: the sender's epoch. The mailbox may hold unseen envelopes that the sender stored earlier through
+                another process; see `SenderEpochs`.
         """
         if (
             self._closed
@@ -193,7 +192,7 @@ class Handover:
             outgoing.put(envelope, data)
             metrics.message_tx += 1
             metrics.message_tx_bytes += size_bytes
-            metrics.written.counts[0] += 1  # at once; the call would cost more than the rest
+            metrics.written.counts[0] += 1  # zero latency; inlined, as a call would dominate the cost
         elif not self._waiting or (
             len(self._waiting) < WAITING_MAX and self._waiting_bytes + size_bytes <= WAITING_BYTES_MAX
         ):
@@ -211,19 +210,19 @@ class Handover:
         return True
 
     def add(self, entries: list[StoredEnvelope]) -> None:
-        """The feed gave these; wait for `entries_gone` before it is asked again."""
+        """Queue mailbox entries from the feed. Wait for `entries_gone` before adding more."""
         self.entries_gone.clear()
-        if not self._closed:  # else nothing more is wanted, ever
+        if not self._closed:  # once closed, `entries_gone` stays clear for good
             self._entries.extend(entries)
             self._wake()
 
     def pong(self, pong: DirectEnvelope) -> None:
-        """An envelope for this client alone; its ping has ended once this is on the link."""
+        """Queue the reply to an envelope ping. The ping is acknowledged once the reply is on the link."""
         self._pongs.append(pong)
         self._wake()
 
     def pump(self) -> None:
-        """Put on the link what its window takes. What was handed over is older than what the feed gave."""
+        """Move queued items onto the link, up to its window: pongs, then direct envelopes, then the newer entries."""
         link = self._outgoing
         while self._pongs and link.has_room(len(self._pongs[0].data)):
             pong = self._pongs.pop(0)
@@ -244,7 +243,10 @@ class Handover:
             self.entries_gone.set()
 
     def settled(self, entries: list[tuple[OnLink, LinkOutcome]]) -> None:
-        """The client has settled these, in whichever way: for a client there is only one (protocol/link, rule 5)."""
+        """Process the client's acknowledgements: notify direct senders and delete the stored entries.
+
+        All outcomes from a client are treated alike (protocol/link, rule 5).
+        """
         ids: list[EntryId] = []
         held, add = self._held, self._metrics.confirmed.add
         now_s, now_ms = self._loop.time(), int(self._now_s() * 1000)
@@ -266,24 +268,28 @@ class Handover:
             self._delete(ids)
 
     def back_up_all(self) -> None:
-        """Store everything that is in memory alone."""
+        """Append all envelopes that are held only in memory to the mailbox."""
         if self._held:
             held, self._held = self._held, {}
             for envelope in held:
                 self._back_up(envelope)
 
     async def all_stored(self) -> None:
-        """Store everything that is in memory alone, and wait: a page that is read then holds nothing that the client
-        was given already without the feed knowing its id."""
+        """Store all envelopes that are held only in memory, and wait for the appends.
+
+        Afterwards the feed knows the id of every entry that the client already has, so a page read cannot duplicate
+        one.
+        """
         self.back_up_all()
         while self._storing:
             self._nothing_storing.clear()
             await self._nothing_storing.wait()
 
     def close(self) -> None:
-        """The session has left. What the client settles afterwards still counts. Closing twice is harmless.
+        """Stop delivery because the session has ended; later acknowledgements are still processed. Idempotent.
 
-        What is in memory alone is stored. When the relay stops it would only wait there, so it is kept for `give_back`.
+        Envelopes held only in memory are stored. During shutdown they would only wait in Redis, so they are kept for
+        `give_back` instead.
         """
         if self._closed:
             return
@@ -297,14 +303,14 @@ class Handover:
             self.back_up_all()
 
     def give_back(self) -> None:
-        """The connection is over: what is still in memory alone, because the relay stops, is its senders' again."""
+        """Leave the envelopes still held only in memory unacknowledged, so that their senders resend them."""
         held, self._held = self._held, {}
         for envelope in held:
             envelope.told = True
             envelope.sender.leave()
 
     def backed_up(self, envelope: DirectEnvelope, entry_id: EntryId) -> None:
-        """It is stored."""
+        """Record that a direct envelope was stored: acknowledge it as SAFE, or delete it if already delivered."""
         self._has_stored()
         envelope.entry = entry_id
         if envelope.ended:
@@ -314,9 +320,9 @@ class Handover:
             envelope.sender.settle(envelope.number, IS_SAFE)
 
     def not_backed_up(self, envelope: DirectEnvelope, error: BaseException | None) -> None:
-        """The store did not take it, and younger ones may be stored by now; so for its sender it ends here.
+        """Reject a direct envelope that could not be stored; a retry could put it behind newer envelopes.
 
-        If the client still has it on its link, it may arrive nevertheless.
+        The envelope may still arrive if it is already on the client's link.
         """
         self._has_stored()
         if not envelope.told:
@@ -342,7 +348,7 @@ class Handover:
             self._nothing_storing.set()
 
     def _on_tick(self) -> None:
-        """An envelope that has seen two ticks has been here for between half and all of the timeout."""
+        """Store the envelopes that have been held for two ticks, which is between half and all of the timeout."""
         self._timer = None
         if self._delivery.stops_serving:
             return  # see `close`

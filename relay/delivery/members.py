@@ -33,13 +33,13 @@ return {lived, joins, redis.call('ZRANGE', KEYS[1], 0, -1), tonumber(until_ms or
 
 @dataclass(frozen=True, slots=True)
 class Beat:
-    """What the store says at one moment.
+    """The membership state that Redis returned for one heartbeat.
 
     Attributes:
-        lived: whether we were believed to live until now.
-        joins: how often a process has begun, ever.
-        others: the other processes that live.
-        rolled_back: whether the store has lost what an earlier beat wrote.
+        lived: whether this process was still registered as alive before the heartbeat.
+        joins: the total number of process starts.
+        others: the names of the other live processes.
+        rolled_back: whether Redis has lost the data of an earlier heartbeat.
     """
 
     lived: bool

@@ -1,10 +1,10 @@
-"""The contract of presence: where the sessions of all processes on one store are connected.
+"""Interface for presence: which of the processes that share one Redis each session is connected to.
 
-A process enters a session when it is connected and takes it out when it has gone. The newest entry wins: the store
-carries them out one after the other, and the session that held the place before is told, wherever it is. An entry names
-the process and the number of the registration there, so only that registration can be taken out by it.
+A process registers a session when it connects and deregisters it when it disconnects. The newest registration wins:
+Redis serialises registrations, and the replaced session is notified in whichever process it is. A presence entry
+contains the process name and the registration number, so only that registration can remove it.
 
-Implementations: `redis_presence`; `Alone`, for a relay that shares its store with nobody.
+Implementations: `redis_presence`, and `Alone` for a single process.
 """
 
 import asyncio
@@ -26,10 +26,10 @@ class Presence(Protocol):
         ...
 
     def enter(self, session: Session) -> "asyncio.Future[None]":
-        """A session is connected here; a session that has its place elsewhere is superseded.
+        """Register a session as connected to this process, superseding the same session in any other process.
 
         Returns:
-            a future that ends when the store knows; before, the mailbox must not be read. It never fails.
+            a future that completes once Redis has the entry, and never fails. Do not read the mailbox before then.
         """
         ...
 

@@ -1,15 +1,13 @@
-"""Presence in Redis or Valkey: hash `relay.presence:{<twin>}`, session to process, registration and a count.
+"""Presence in Redis: the hash `relay.presence:{<twin>}` maps each session to its process, registration and a count.
 
-What a process has to say about its sessions travels in batches, in order: sessions that came, sessions that went, and
-checks. A check finds out whether a session still has its place, and whether something was appended that it has not
-heard of. All sessions are checked
+A process sends its updates in ordered batches: registrations, deregistrations and checks. A check verifies that a
+session is still registered here, and detects appends whose notification was missed. All sessions are checked
 
-- when the channel on which others tell us things was connected, again or for the first time: what was said in between
-  is lost;
-- when others had declared us dead;
-- every few seconds while others live, for whatever else can be lost.
+- whenever the pub/sub channel connects or reconnects, because notifications in between are lost;
+- after other processes have declared this one dead;
+- every few seconds while other processes are alive, to cover any other loss.
 
-So telling is quick, and nothing depends on it.
+So notifications only reduce latency; correctness does not depend on them.
 """
 
 import asyncio
@@ -36,22 +34,22 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 CHECK_ALONE_S = 3600.0
-"""How often the sessions of a process that is alone are checked: its entries in the store are renewed."""
+"""Check interval when there are no other processes; the check renews the presence entries in Redis."""
 
 CHECKS_PER_S_MAX = 1000
-"""With many sessions checking takes longer, so that it costs little. Estimate."""
+"""Rate limit on session checks, which bounds their cost when there are many sessions. Estimate."""
 
 KNOWN_S = 0.25
-"""How long it is believed where a twin's sessions are, once asked. Estimate: it bounds the questions about one twin."""
+"""Cache lifetime of a twin's presence; bounds the query rate per twin. Estimate."""
 
 KNOWN_MAX = 10_000
-"""Twins about which this is remembered."""
+"""Maximum number of twins in the presence cache."""
 
 BATCH_ITEMS_MAX = 500
 RETRY_S_FIRST = 0.05
 RETRY_S_MAX = 1.0
 CLOSE_S_MAX = 2.0
-"""How long closing waits for the store. Estimate."""
+"""Maximum wait for Redis while closing. Estimate."""
 
 _LOG = get_logger("relay.presence")
 
@@ -59,7 +57,7 @@ Act = Literal["enter", "leave", "check"]
 
 
 class PresenceClosed(Exception):
-    """The relay is shutting down."""
+    """Error for presence updates that fail because the relay is shutting down."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +67,7 @@ class _Said:
 
 
 class RedisPresence:
-    """`Presence` on a server or a cluster. `start`, then run `run` as a task."""
+    """`Presence` backed by a Redis server or cluster. Call `start`, then run `run` as a task."""
 
     def __init__(
         self,
@@ -81,17 +79,17 @@ class RedisPresence:
         process: str,
         timing: "Timing | None" = None,
     ) -> None:
-        """Set up; nothing is said before `start`.
+        """Create the presence directory; nothing is sent before `start`.
 
         Args:
-            store: the connection; not owned.
-            news: makes a connection on which to wait for what others say.
-            sessions: who is connected to this process.
-            epochs: numbers senders that may have come from another process.
-            process: a name that no other process on this store uses, now or before.
-            timing: how often what is done.
+            store: the Redis client; the caller closes it.
+            news: creates a connection for pub/sub notifications.
+            sessions: the sessions connected to this process.
+            epochs: numbers the senders that may have come from another process.
+            process: a name that no other process on this Redis uses or has used.
+            timing: the heartbeat and check intervals.
         """
-        self._store: Any = store  # the types of both clients' commands differ without need
+        self._store: Any = store  # the plain and cluster clients have needlessly different types
         self._news = news
         self._cluster = is_cluster(store)
         self._sessions = sessions
@@ -104,9 +102,9 @@ class RedisPresence:
         self._keep = self._store.register_script(KEEP)
         self._others: frozenset[str] = frozenset()
         self._alone_joins: int | None = None
-        """The number of beginnings at which it was certain that there are no others."""
+        """The join count at the last time that this process was known to be the only one."""
         self._known: dict[int, tuple[float, frozenset[str]]] = {}
-        """Twin to when it was asked for, and the fields of its sessions that are connected to others that live."""
+        """Presence cache: for each twin, the query time and the fields of its sessions on other live processes."""
         self._beat_soon = asyncio.Event()
         self._check_soon = asyncio.Event()
         self._heard = asyncio.Event()
@@ -122,15 +120,15 @@ class RedisPresence:
             held_bytes_max=1,
         )
 
-    # --- the contract -------------------------------------------------------------------------------------------------
+    # --- `Presence` ---------------------------------------------------------------------------------------------------
 
     @property
     def others(self) -> int:
-        """See `Presence.others`."""
+        """The number of other live relay processes."""
         return len(self._others)
 
     def enter(self, session: Session) -> "asyncio.Future[None]":
-        """See `Presence.enter`."""
+        """Register a session, and return a future that completes after the attempt and never fails."""
         entered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def on_said(said: "asyncio.Future[int]") -> None:
@@ -142,11 +140,11 @@ class RedisPresence:
         return entered
 
     def leave(self, session: Session) -> None:
-        """See `Presence.leave`."""
+        """Queue the deregistration of a session."""
         self._said.submit(_Said("leave", session)).add_done_callback(_look_at)
 
     def peek(self, owner: Address) -> bool | None:
-        """See `Presence.peek`."""
+        """Return whether the session is connected to another process, or `None` if that is not cached."""
         if not self._others:
             return False
         asked_s, elsewhere = self._known.get(owner.twin, (-KNOWN_S, frozenset()))
@@ -155,7 +153,7 @@ class RedisPresence:
         return presence_field(owner.session) in elsewhere
 
     async def ask(self, twin: int) -> None:
-        """See `Presence.ask`."""
+        """Load the presence of the twin's sessions from Redis into the cache; log a failure instead of raising."""
         try:
             entries = await self._store.hgetall(presence_key(twin))
         except STORE_ERRORS as error:
@@ -167,18 +165,18 @@ class RedisPresence:
         elsewhere = frozenset(field for field, process in there.items() if process in self._others)
         self._known[twin] = (self._now_s(), elsewhere)
 
-    # --- life ---------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Join the others. No session may be entered before.
+        """Join the set of live processes. Call before registering any session.
 
         Raises:
-            RedisError, OSError: the store does not answer.
+            RedisError, OSError: Redis is unavailable.
         """
         self._took(await self._members.beat(joining=True))
 
     async def run(self) -> None:
-        """Say that we live, hear what others say, until `close`."""
+        """Send updates and heartbeats, receive notifications and check sessions, until `close` is called."""
         async with asyncio.TaskGroup() as tasks:
             work = (self._said.run(), self._beats(), self._listen(), self._checks())
             workers = [tasks.create_task(item) for item in work]
@@ -186,7 +184,7 @@ class RedisPresence:
             await end_tasks(workers)
 
     async def listens(self) -> None:
-        """Wait until others can tell us things."""
+        """Wait until this process has subscribed to the notifications of other processes."""
         await self._heard.wait()
 
     async def close(self) -> None:
@@ -201,7 +199,7 @@ class RedisPresence:
             event(_LOG, logging.WARNING, "the others will find out that we ended", reason=type(error).__name__)
         self._closing.set()
 
-    # --- what we say --------------------------------------------------------------------------------------------------
+    # --- outgoing updates ---------------------------------------------------------------------------------------------
 
     async def _say(self, batch: Sequence[_Said]) -> list[int | Exception]:
         pauses = _pauses()
@@ -211,7 +209,7 @@ class RedisPresence:
                 await self._date([item.session for item in batch if item.act != "leave"])
                 break
             except STORE_ERRORS as error:
-                if says_no(error):  # such as a full store; checking later may help
+                if says_no(error):  # for example out of memory; a later check may succeed
                     event(_LOG, logging.ERROR, "the store does not keep who is connected", reason=str(error))
                     return [error for _ in batch]
                 event(_LOG, logging.WARNING, "the store does not answer, trying again", reason=type(error).__name__)
@@ -228,7 +226,7 @@ class RedisPresence:
         for item in batch:
             session = item.session
             owner = session.owner
-            # A session that has lost its place here since must not take it back.
+            # A session that was replaced meanwhile must not register again.
             gone = item.act != "leave" and self._sessions.get(owner) is not session
             act = "leave" if gone else item.act
             arguments += (act, presence_field(owner.session), session.generation, session.feed.foreign, str(owner))
@@ -236,7 +234,7 @@ class RedisPresence:
         return [int(result) for result in await self._keep(keys=keys, args=arguments)]
 
     async def _date(self, sessions: list[Session]) -> None:
-        """Give numbers to those who came: they may have been elsewhere a moment ago, unless there is no elsewhere."""
+        """Assign a sender epoch to each new session: a fresh one, or the floor if no other process exists."""
         new = [session for session in sessions if session.since == UNKNOWN]
         if not new:
             return
@@ -261,7 +259,7 @@ class RedisPresence:
         self._sessions.unregister(session)
         session.supersede()
 
-    # --- who lives ----------------------------------------------------------------------------------------------------
+    # --- membership ---------------------------------------------------------------------------------------------------
 
     async def _beats(self) -> None:
         while True:
@@ -289,7 +287,7 @@ class RedisPresence:
         if beat.others != self._others:
             event(_LOG, logging.INFO, "processes on this store", others=len(beat.others))
             if beat.others - self._others:
-                self._check_soon.set()  # what the checks renew every hour is now worth being checked
+                self._check_soon.set()  # with other processes, the hourly check is not enough
         self._others = beat.others
         if beat.others or self._alone_joins == beat.joins:
             return
@@ -297,7 +295,7 @@ class RedisPresence:
             self._epochs.became_alone()
         self._alone_joins = beat.joins
 
-    # --- what others say ----------------------------------------------------------------------------------------------
+    # --- notifications from other processes ---------------------------------------------------------------------------
 
     async def _listen(self) -> None:
         pauses = _pauses()
@@ -311,7 +309,7 @@ class RedisPresence:
                     pauses.reset()
                     if news is None:
                         continue
-                    if news["type"] == "subscribe":  # the library says so after each time that it connected
+                    if news["type"] == "subscribe":  # redis-py reports this after every reconnect
                         self._heard.set()
                         self._check_soon.set()
                     elif news["channel"] == PROCESSES_CHANNEL.encode():
@@ -326,7 +324,7 @@ class RedisPresence:
             await asyncio.sleep(pauses.next_s())
 
     def _took_news(self, data: bytes) -> None:
-        """`more <registration> <foreign> <owner>`, or `gone <registration> 0 <owner>`."""
+        """Handle a notification: `more <registration> <foreign> <owner>` or `gone <registration> 0 <owner>`."""
         try:
             what, registration, foreign, owner_text = data.decode().split(" ", 3)
             session = self._sessions.get(Address.parse(owner_text))
@@ -341,7 +339,7 @@ class RedisPresence:
         elif what == "gone":
             self._supersede(session)
 
-    # --- what could be lost -------------------------------------------------------------------------------------------
+    # --- checks for lost notifications --------------------------------------------------------------------------------
 
     async def _checks(self) -> None:
         while True:
@@ -364,11 +362,11 @@ class RedisPresence:
 
 
 def _pauses() -> Backoff:
-    """Pauses between attempts to reach the store."""
+    """Return a new backoff for retrying Redis operations."""
     return Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
 
 
 def _look_at(said: "asyncio.Future[int]") -> None:
-    """Take the exception: nobody waits for these, and a failure has been logged."""
+    """Retrieve the future's exception so that asyncio does not report it; the failure was already logged."""
     if not said.cancelled():
         said.exception()

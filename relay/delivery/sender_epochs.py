@@ -1,35 +1,34 @@
 """Epoch numbers that stop direct delivery from overtaking envelopes that another relay process stored.
 
-A sender may have been connected to another process a moment ago, and have been told there that an envelope is safe in a
-mailbox. This process may not have heard of that entry yet. If it delivered the sender's next envelope from memory, that
-one would overtake the entry. So each sender that comes gets a number, unless no other process can have stored anything.
-Its envelopes go past the mailbox only to feeds that have read their mailbox to its end after that number was given.
+A sender may just have been connected to another process, which acknowledged an envelope as stored. This process may not
+know of that entry yet, so delivering the sender's next envelope from memory would overtake it. Therefore each new
+sender gets an epoch, unless no other process can have stored anything. Its envelopes bypass the mailbox only for feeds
+that have read their mailbox to the end since that epoch was issued.
 """
 
 UNKNOWN = 2**62
-"""The number of a sender until the store has answered: no feed is as new."""
+"""A sender's epoch until Redis has registered it; higher than any feed's epoch, so direct delivery is disabled."""
 
 
 class SenderEpochs:
-    """Numbers in the order in which senders came.
+    """Counter that issues epochs to senders in the order in which they connect.
 
     Attributes:
-        now: the newest number; a feed takes it when it begins to read.
-        floor: what a sender gets while this process is alone, as no other process has written since.
+        now: the latest epoch; a feed records it when it starts a read.
+        floor: the epoch for senders while this is the only process; no other process has written since.
     """
 
     __slots__ = ("floor", "now")
 
     def __init__(self) -> None:
-        """Begin where nobody else ever was."""
         self.now = 0
         self.floor = 0
 
     def next(self) -> int:
-        """For a sender that may have been elsewhere."""
+        """Issue a new epoch for a sender that may have been connected to another process."""
         self.now += 1
         return self.now
 
     def became_alone(self) -> None:
-        """Others were here, and may have written; from now on nobody does."""
+        """Advance `floor` to a new epoch, because other processes have left and may have stored envelopes."""
         self.floor = self.next()

@@ -1,7 +1,7 @@
 """The table of sessions that are connected to this process.
 
-At most one per (twin, session id). The newest wins: it replaces the older one, which is told, and which can no longer
-remove the entry, because an entry is only ever removed by the registration that made it (spec rmb 6.2, 10.4).
+There is at most one per (twin, session id). The newest wins: the older session is notified, and cannot remove the new
+entry, because only the registration that created an entry can remove it (spec rmb 6.2, 10.4).
 """
 
 from collections.abc import Callable, Iterator
@@ -16,10 +16,10 @@ from rmb_peer.protocol.address import Address
 
 
 class RelayFull(Exception):
-    """As many sessions are connected as may be, in all or of one twin.
+    """Error raised when the total or per-twin session limit is reached.
 
     Attributes:
-        refusal: which of the two, and what the client is told.
+        refusal: the limit that was reached, and the text for the client.
     """
 
     def __init__(self, refusal: Refusal) -> None:
@@ -29,16 +29,17 @@ class RelayFull(Exception):
 
 @dataclass(slots=True, eq=False)
 class Session:
-    """One registration.
+    """The registration of one connected session in the session table.
 
     Attributes:
-        owner: twin and session id.
-        generation: grows with every registration in this process, and names this one among them.
-        feed: what is to be sent to it.
-        supersede: tells the connection that a newer one has taken its place.
-        handover: takes envelopes without a mailbox, if the client speaks rmb.2.
-        depth: entries in its mailbox, when something was last appended.
-        since: what a feed must have seen before it takes this session's envelopes past the mailbox; see `SenderEpochs`.
+        owner: the twin and session id.
+        generation: the unique, increasing number of this registration within the process.
+        feed: the mailbox entries to send to the session.
+        supersede: notifies the connection that a newer one has replaced it.
+        handover: direct delivery from memory, if the client uses rmb.2.
+        depth: the number of mailbox entries after the last append.
+        since: the epoch that a feed must have reached before this session's envelopes may bypass its mailbox; see
+            `SenderEpochs`.
     """
 
     owner: Address
@@ -54,11 +55,11 @@ class Sessions:
     """The table of live sessions."""
 
     def __init__(self, sessions_max: int, per_twin_max: int | None = None) -> None:
-        """Start empty.
+        """Create an empty table.
 
         Args:
-            sessions_max: connected at once.
-            per_twin_max: of one twin; `None` means as many as it likes.
+            sessions_max: the maximum number of connected sessions.
+            per_twin_max: the maximum per twin; `None` for no limit.
         """
         self._sessions_max = sessions_max
         self._per_twin: Occupancy[int] = Occupancy(per_twin_max)
@@ -82,10 +83,10 @@ class Sessions:
     def register(
         self, owner: Address, feed: Feed, supersede: Callable[[], None], handover: Handover | None = None
     ) -> Session:
-        """Enter a new connection; an older one of the same identity is superseded.
+        """Register a new connection, superseding an older one with the same address.
 
         Raises:
-            RelayFull: there is no room. Taking the place of an older connection needs none.
+            RelayFull: a session limit is reached. Replacing an older connection is always allowed.
         """
         key = owner.twin, owner.session
         older = self._sessions.get(key)
