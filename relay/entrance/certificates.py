@@ -1,6 +1,6 @@
-"""The relay's certificate and key: from PEM files to what new connections are encrypted with, now and after a change.
+"""Loads and reloads the relay's TLS certificate and key from PEM files.
 
-A file that cannot be used when it changes leaves the old certificate in use.
+If a changed file is invalid, the old certificate stays in use.
 """
 
 import ssl
@@ -10,29 +10,29 @@ from pathlib import Path
 from rmb_peer.protocol.errors import LocalError
 
 CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
-"""Of TLS 1.2: forward secrecy and authenticated encryption only (RFC 9325, 4.2). Those of TLS 1.3 are all good."""
+"""TLS 1.2 cipher suites: forward secrecy and AEAD only (RFC 9325, 4.2). All TLS 1.3 suites qualify."""
 
 
 class CertificateBad(LocalError):
-    """Certificate or key cannot be used; the text says what to change."""
+    """Error for an unusable TLS certificate or key; the message explains the fix."""
 
 
 class Certificates:
-    """What the files hold.
+    """The relay's reloadable TLS certificate and key.
 
     Attributes:
-        context: for new connections; another one after each change.
+        context: the TLS context for new connections; replaced on each reload.
     """
 
     def __init__(self, certificate: Path, key: Path | None = None) -> None:
-        """Read the files.
+        """Load the certificate and key.
 
         Args:
-            certificate: PEM, the relay's own first, then those that vouch for it.
-            key: PEM; `None` when the same file holds it.
+            certificate: PEM file with the relay's certificate first, then its chain.
+            key: PEM file with the private key; `None` if the certificate file contains it.
 
         Raises:
-            CertificateBad: they cannot be used.
+            CertificateBad: a file is unusable.
         """
         self._certificate = certificate
         self._key = key
@@ -40,14 +40,14 @@ class Certificates:
 
     @property
     def files(self) -> tuple[Path, ...]:
-        """What to look at for changes."""
+        """The certificate and key files to watch for changes."""
         return (self._certificate,) if self._key is None else (self._certificate, self._key)
 
     def reload(self) -> None:
-        """Read the files again, for new connections.
+        """Reload the certificate and key for new connections.
 
         Raises:
-            CertificateBad: they cannot be used; the old ones stay in use.
+            CertificateBad: a file is unusable; the old certificate stays in use.
         """
         self.context = self._read()
 
@@ -58,7 +58,7 @@ class Certificates:
                     mark = file.read(2)
             except OSError as error:
                 raise CertificateBad(f"cannot read {path}: {error.strerror}") from None
-            if mark in (BOM_UTF16_LE, BOM_UTF16_BE):  # as older PowerShell redirects
+            if mark in (BOM_UTF16_LE, BOM_UTF16_BE):  # as written by redirection in older PowerShell
                 raise CertificateBad(f"{path} is text in UTF-16: save it as UTF-8")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2

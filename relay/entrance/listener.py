@@ -1,15 +1,15 @@
-"""Accepts connections: counts them, encrypts them, and cuts those that say nothing, before a request is looked at.
+"""TCP listener: enforces connection limits and timeouts, and terminates TLS, before any request is handled.
 
-An `AcceptedConnection` stands between each connection and the HTTP server. It knows an address and a clock, and whether
-a request is in flight, which the server tells it.
+An `AcceptedConnection` sits between each connection and the HTTP server. It tracks the client's address, the timeouts,
+and whether a request is in flight, which the server reports to it.
 
-| What a stranger does | What happens |
+| An untrusted client | Result |
 |---|---|
 | opens too many connections from one address | 429 with `Retry-After` on each further one |
-| opens one and says nothing, or sends the head of a request byte by byte | 408 after `handshake_s` |
-| does the same during the TLS handshake | cut after `handshake_s` |
-| holds as many such connections as may be, from many addresses | the oldest makes room for the newest |
-| asks, and does not take the answer | cut after `body_s` |
+| sends nothing, or sends the request headers byte by byte | 408 after `handshake_s` |
+| does the same during the TLS handshake | aborted after `handshake_s` |
+| holds the maximum number of idle connections, from many addresses | the oldest is closed for the newest |
+| sends a request and does not read the response | aborted after `body_s` |
 
 Connections of trusted proxies are not counted here; `request_middleware` counts the requests of their clients.
 """
@@ -33,28 +33,30 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 LINGER_S = 2.0
-"""How long a connection stays open behind our last word, so that the client can read it. Estimate."""
+"""How long a connection stays open after the final response, so that the client can read it. Estimate."""
 
 REFUSING_MAX = 64
-"""Connections that are being told that they are too many. Those beyond are cut without a word: telling costs memory,
-and with TLS a handshake, and an attacker would have us pay for it. Estimate."""
+"""Maximum number of connections that are receiving a 429 response at once; further ones are closed silently.
+
+A response costs memory and, with TLS, a handshake, which an attacker could exploit. Estimate.
+"""
 
 RETRY_S = 60
-"""When one more connection of an address may be tried. Estimate."""
+"""`Retry-After` value for an address that has too many connections. Estimate."""
 
 ACCEPT_RETRY_S = 1.0
-"""Pause when the system gives us no more connections, as in asyncio."""
+"""Retry delay after `accept` fails for lack of resources, as in asyncio."""
 
 _LOG = get_logger("relay")
 
 
 class Listener:
-    """All connections to one relay.
+    """Acceptor and tracker of all incoming TCP connections of one relay.
 
     Attributes:
-        connections: how many connections there are.
-        refusing: how many of them are being told that they are too many.
-        silent: those without a request in flight, the one that has been so for longest first.
+        connections: the number of open connections.
+        refusing: the number of those that are being rejected for exceeding the per-address limit.
+        silent: the connections without a request in flight, longest idle first.
     """
 
     def __init__(
@@ -66,14 +68,14 @@ class Listener:
         occupancy: Occupancy[str],
         certificates: Certificates | None = None,
     ) -> None:
-        """Set up; nobody comes in before `open`.
+        """Create the listener; no connection is accepted before `open`.
 
         Args:
-            serve: makes the HTTP server's end of a connection.
-            settings: limits.
-            metrics: counts refusals.
-            occupancy: connections by address.
-            certificates: of this relay; without them there is no TLS.
+            serve: creates the HTTP server's protocol object for a connection.
+            settings: the connection limits and timeouts.
+            metrics: counts rejections.
+            occupancy: counts connections per address.
+            certificates: the relay's TLS certificate; `None` disables TLS.
         """
         self.serve = serve
         self.settings = settings
@@ -87,12 +89,12 @@ class Listener:
         self._accepting: list[asyncio.Task[None]] = []
 
     async def open(self, listener: socket.socket) -> None:
-        """Take connections from a listening socket, which stays the caller's."""
+        """Start accepting connections on a listening socket, which the caller still owns."""
         listener.setblocking(False)
         self._accepting.append(asyncio.create_task(self._accept(listener)))
 
     async def close(self) -> None:
-        """Take no more connections; those that are in stay."""
+        """Stop accepting connections; established ones stay open."""
         await end_tasks([*self._accepting, *self._making])
 
     async def _accept(self, listener: socket.socket) -> None:
@@ -101,8 +103,8 @@ class Listener:
             try:
                 accepted, address = await loop.sock_accept(listener)
             except ConnectionError:
-                continue  # it was gone before it was taken
-            except OSError as error:  # no more files, or no memory
+                continue  # closed before it was accepted
+            except OSError as error:  # out of file descriptors or memory
                 event(_LOG, logging.ERROR, "no connection can be taken, trying again", reason=str(error.strerror))
                 await asyncio.sleep(ACCEPT_RETRY_S)
                 continue
@@ -113,14 +115,14 @@ class Listener:
                 task.add_done_callback(self._making.discard)
 
     async def _make(self, connection: "AcceptedConnection", accepted: socket.socket) -> None:
-        """From a socket to a connection: that is the TLS handshake, if there is one."""
+        """Create the transport for an accepted socket, including the TLS handshake if TLS is enabled."""
         context = None if self.certificates is None else self.certificates.context
         limit_s = None if context is None else self.settings.handshake_s
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: connection, accepted, ssl=context, ssl_handshake_timeout=limit_s
             )
-        except OSError as error:  # ssl.SSLError and TimeoutError are among them
+        except OSError as error:  # includes ssl.SSLError and TimeoutError
             if context is not None:
                 self.refuse("tls_handshake")
             event(_LOG, logging.DEBUG, "no TLS", reason=str(error) or type(error).__name__)
@@ -130,7 +132,7 @@ class Listener:
                 accepted.close()
 
     def is_silent(self, connection: "AcceptedConnection") -> None:
-        """This connection has no request in flight, from now on."""
+        """Mark a connection as idle, and close the longest-idle one if there are too many."""
         self.silent[connection] = None
         if len(self.silent) > self.settings.silent_max:
             oldest = next(iter(self.silent))
@@ -139,12 +141,12 @@ class Listener:
             oldest.cut("too many connections wait without a request: try again in 1 s", 503, 1)
 
     def refuse(self, reason: str) -> None:
-        """Count a refusal that no request stands for."""
+        """Count a connection-level rejection in the metrics."""
         self.metrics.refusals[reason] += 1
 
 
 class State(Enum):
-    """What an accepted connection is doing."""
+    """State of an accepted connection."""
 
     ACCEPTED = "no bytes yet, or the TLS handshake"
     FIRST = "its first request has not come completely"
@@ -169,10 +171,10 @@ TRANSITIONS: dict[State, set[State]] = {
 
 
 class AcceptedConnection(asyncio.Protocol):
-    """One connection, between the transport and the HTTP server.
+    """asyncio protocol between one connection's transport and the HTTP server, which enforces limits and timeouts.
 
     Attributes:
-        state: see `State`; it changes only along `TRANSITIONS`.
+        state: the current `State`; it changes only along `TRANSITIONS`.
     """
 
     __slots__ = (
@@ -192,7 +194,7 @@ class AcceptedConnection(asyncio.Protocol):
     )
 
     def __init__(self, listener: Listener, accepted: socket.socket, address: str) -> None:
-        """Stand before a socket that was just accepted."""
+        """Wrap a socket that was just accepted."""
         self._listener = listener
         self._settings = listener.settings
         self._loop = asyncio.get_running_loop()
@@ -208,11 +210,11 @@ class AcceptedConnection(asyncio.Protocol):
 
     @property
     def is_made(self) -> bool:
-        """Whether the transport has the socket, and will tell us of its end."""
+        """Whether a transport owns the socket and will report its closing."""
         return self._transport is not None
 
     def comes_in(self) -> bool:
-        """Count the connection; false when it was cut at once."""
+        """Count the connection against the limits. Return false if it was closed immediately."""
         self._listener.connections += 1
         self._count()
         if self._refusal is not None:
@@ -225,10 +227,10 @@ class AcceptedConnection(asyncio.Protocol):
         self._listener.is_silent(self)
         return True
 
-    # --- what the transport tells us ----------------------------------------------------------------------------------
+    # --- callbacks from the transport ---------------------------------------------------------------------------------
 
     def connection_made(self, made: asyncio.BaseTransport) -> None:
-        self._transport = transport = cast(asyncio.Transport, made)  # those of uvloop are like it, but no subclass
+        self._transport = transport = cast(asyncio.Transport, made)  # uvloop's transports are not subclasses
         if not self._become(State.FIRST):  # refused
             self._timer = self._loop.call_later(LINGER_S, transport.abort)
             return
@@ -263,26 +265,26 @@ class AcceptedConnection(asyncio.Protocol):
         if self._inner is not None:
             self._inner.resume_writing()
 
-    # --- what the server tells us -------------------------------------------------------------------------------------
+    # --- callbacks from the HTTP server -------------------------------------------------------------------------------
 
     def request_began(self) -> None:
-        """The head of a request is complete."""
+        """Mark the connection as busy, because complete request headers have arrived."""
         self._become(State.BUSY)
         self._disarm()
         self._listener.silent.pop(self, None)
 
     def session_began(self) -> None:
-        """The request was an upgrade: from now on the session looks after its client."""
+        """Mark the connection as upgraded; the session handles its timeouts from here on."""
         self._become(State.SESSION)
         self._takes_again()
 
     def request_ended(self) -> None:
-        """It is answered; another one may follow, unless a session has begun."""
+        """Mark the connection as idle after a response, unless it was upgraded."""
         if self._become(State.IDLE):
             self._listener.is_silent(self)
 
     def _become(self, state: State) -> bool:
-        """Change the state if `TRANSITIONS` has this change; whether it has."""
+        """Change to `state` if `TRANSITIONS` allows it, and return whether it did."""
         if state not in TRANSITIONS[self.state]:
             return False
         self.state = state
@@ -299,10 +301,10 @@ class AcceptedConnection(asyncio.Protocol):
             self._refusal = too_many_connections(site, self._settings)
             self._listener.refuse(self._refusal.reason)
 
-    # --- ending -------------------------------------------------------------------------------------------------------
+    # --- closing ------------------------------------------------------------------------------------------------------
 
     def cut(self, text: str, status: int, retry_after_s: int | None = None) -> None:
-        """End a connection that has no request in flight; a client that has not asked anything yet is told why."""
+        """Close an idle connection, first sending an HTTP error response if it has not completed any request."""
         transport = self._transport
         if transport is None:  # still in the TLS handshake, which fails now
             with suppress(OSError):
@@ -316,7 +318,7 @@ class AcceptedConnection(asyncio.Protocol):
         self._loop.call_later(LINGER_S, transport.abort)
 
     def _tell(self) -> None:
-        """Say why, once. The client reads it and leaves; the timer is for one that does not."""
+        """Send the 429 response, once. A timer aborts the connection if the client does not close it."""
         assert self._refusal is not None and self._transport is not None
         if self._become(State.TOLD):
             self._transport.write(refusal_text(429, self._refusal.text, RETRY_S, self._refusal.reason))
@@ -342,7 +344,7 @@ class AcceptedConnection(asyncio.Protocol):
             self._timer = None
 
     def leave(self) -> None:
-        """It is over. May be called twice."""
+        """Release the connection's timers and its share of the limits. Idempotent."""
         if not self._become(State.GONE):
             return
         self._listener.connections -= 1
@@ -356,7 +358,7 @@ class AcceptedConnection(asyncio.Protocol):
 
 
 def too_many_connections(site: str, settings: LimitSettings) -> Refusal:
-    """An address has as many connections as it may."""
+    """Return the `Refusal` for an address that has reached its connection limit."""
     text = (
         f"{site} has {settings.connections_per_address} connections open, the most that this relay allows from one "
         f"address: close some, or try again in {RETRY_S} s"

@@ -1,7 +1,7 @@
-"""The outermost middleware: says who asks, and that a connection is busy while its request is answered.
+"""The outermost HTTP middleware: resolves the real client address, and marks a connection as busy during a request.
 
-Behind a trusted proxy many clients share its address. So their number is bounded here, request by request (a session
-belongs to the request that began it), and `request.remote` and `request.scheme` become those of the client.
+Clients behind a trusted proxy share its address. Their per-address limit is therefore enforced here, per request (a
+session counts as the request that started it), and `request.remote` and `request.scheme` are set to the client's.
 """
 
 import logging
@@ -27,15 +27,15 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class RequestMiddleware:
-    """The outermost middleware."""
+    """aiohttp middleware that tracks in-flight requests and applies per-address limits to proxied clients."""
 
     def __init__(self, settings: LimitSettings, metrics: Metrics, occupancy: Occupancy[str]) -> None:
-        """Set up.
+        """Create the middleware.
 
         Args:
-            settings: limits, and who is trusted.
-            metrics: counts refusals.
-            occupancy: connections by address.
+            settings: the limits and the trusted proxies.
+            metrics: counts rejections.
+            occupancy: counts connections per address.
         """
         self._settings = settings
         self._metrics = metrics
@@ -43,7 +43,7 @@ class RequestMiddleware:
         self._warned = False
 
     def add_to(self, app: web.Application) -> None:
-        """Come before everything else."""
+        """Install this middleware in `app`, before all others."""
         app.middlewares.insert(0, self._middleware)
 
     @web.middleware
@@ -95,7 +95,7 @@ class RequestMiddleware:
 
 
 def accepted_connection(request: web.Request) -> AcceptedConnection | None:
-    """The connection that a request came on; `None` when that is gone, or is not ours."""
+    """Return the request's `AcceptedConnection`, or `None` if it is closed or was not accepted by a `Listener`."""
     transport = request.transport
     protocol = None if transport is None else transport.get_protocol()
     return protocol if isinstance(protocol, AcceptedConnection) else None
