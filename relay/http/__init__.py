@@ -1,1 +1,1 @@
-"""The relay's HTTP routes, and how the server stops."""
+"""The relay's HTTP routes and status page, and the draining of sessions at shutdown."""

@@ -1,4 +1,4 @@
-"""What operators and their tools ask for: `/metrics`, `/healthz`, `/readyz`."""
+"""Monitoring endpoints: `/metrics`, `/healthz` and `/readyz`."""
 
 from collections.abc import Awaitable, Callable
 
@@ -14,13 +14,13 @@ from rmb_peer.monitoring.status_page.access import FOREIGN_HOST, may_be_rebound
 def add_admin_routes(
     app: web.Application, scrape: Callable[[], Awaitable[bytes]], mailboxes: Mailboxes, readiness: Readiness
 ) -> None:
-    """Register the three.
+    """Add the `/metrics`, `/healthz` and `/readyz` routes to `app`.
 
     Args:
-        app: gets the routes.
-        scrape: gives the metrics: of this process, or of all of them.
-        mailboxes: the store; without it a relay lives, but is not healthy.
-        readiness: knows whether messages travel.
+        app: the application to extend.
+        scrape: returns the metrics of this process, or of all processes.
+        mailboxes: pinged by `/healthz`; a relay without Redis is unhealthy.
+        readiness: reports whether messages flow end to end.
     """
 
     async def show_metrics(request: web.Request) -> web.StreamResponse:

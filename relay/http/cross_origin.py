@@ -1,6 +1,6 @@
-"""Lets pages in browsers use what everybody may use without signing in: what the relay offers, and its registry.
+"""CORS support for the public endpoints: the well-known document and the registry.
 
-Nothing that a browser adds by itself decides there who may do what, so it does not matter which page asks.
+Access to them never depends on credentials that a browser adds automatically, so any origin is allowed.
 """
 
 from aiohttp import hdrs, web
@@ -9,18 +9,18 @@ from rmb_peer.registry.urls import REGISTRY_PATH
 
 WELL_KNOWN_PATH = "/.well-known/rmb"
 PREFLIGHT_S = 24 * 3600
-"""How long a browser may remember the answer; most have a lower limit of their own."""
+"""How long a browser may cache a preflight response; most apply a lower limit of their own."""
 
 
 def allow_pages(request: web.BaseRequest, response: web.StreamResponse) -> None:
-    """Let any page read this answer, if it is about something that is open to everybody."""
+    """Add CORS headers that allow any origin, if the request is for a public endpoint."""
     if _is_open(request):
         response.headers[hdrs.ACCESS_CONTROL_ALLOW_ORIGIN] = "*"
         response.headers[hdrs.ACCESS_CONTROL_EXPOSE_HEADERS] = "*"
 
 
 def answer_preflight(request: web.BaseRequest) -> web.Response | None:
-    """What a browser asks before a page may send JSON; `None` for any other request."""
+    """Return the response to a CORS preflight request for a public endpoint, or `None` for any other request."""
     if request.method != hdrs.METH_OPTIONS or not _is_open(request):
         return None
     if hdrs.ACCESS_CONTROL_REQUEST_METHOD not in request.headers:

@@ -1,4 +1,4 @@
-"""Ends sessions one after another when the relay stops, so that their clients do not all connect elsewhere at once."""
+"""Staggered closing of sessions at shutdown, so that their clients do not all reconnect elsewhere at once."""
 
 import asyncio
 import random
@@ -6,14 +6,16 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 
 GAP_S_MAX = 0.005
-"""Longest pause from one session to the next. Estimate: 200 a second are no burden, and few sessions end at once."""
+"""Maximum delay between closing two sessions. Estimate: 200 a second is harmless, and a few close quickly."""
 
 TIMER_S = 0.001
-"""Timers are not exact below this."""
+"""Timer resolution; shorter sleeps are skipped."""
 
 WIND_UP_S_MAX = 4.0
-"""How long the last sessions may take after they were told: a last pong or ending, one second; frames that were on
-their way and the closing handshake, two; one to spare."""
+"""Time that the last sessions get to close.
+
+One second for the last acknowledgements, two for in-flight frames and the closing handshake, and one spare.
+"""
 
 
 async def stop_one_by_one(
@@ -27,11 +29,11 @@ async def stop_one_by_one(
     """Stop all sessions in random order, evenly over `spread_s` or less.
 
     Args:
-        stops: ends one session each; harmless if it has ended.
-        spread_s: longest time from the first to the last.
-        shuffle: brings them into that order.
-        clock: monotonic seconds.
-        sleep: waits.
+        stops: one idempotent callback per session, which closes it.
+        spread_s: the maximum time from the first to the last.
+        shuffle: randomises the order in place.
+        clock: returns monotonic seconds.
+        sleep: waits for the given seconds.
     """
     waiting = list(stops)
     if not waiting:

@@ -1,6 +1,6 @@
-"""The port of the relay: WebSocket upgrades on any path, federation, what clients are told (spec rmb 6.1).
+"""The relay's public HTTP server: WebSocket upgrades on any path, federation posts and discovery (spec rmb 6.1).
 
-This module turns requests into calls and results into answers.
+This module translates requests into calls, and results into responses.
 """
 
 import asyncio
@@ -53,11 +53,13 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 BODIES_BYTES_MAX = 128 * 1024 * 1024
-"""Bytes of posted bodies held at once. Estimate: eight of the largest."""
+"""Maximum total size of the POST bodies held in memory. Estimate: eight of the maximum size."""
 
 SIGN_INS_MAX = LOOKUPS_MAX // 4
-"""Sign-ins of one public address that may wait for the registry at once. Anybody can make up tokens of unknown twins,
-and would keep the others from being looked up."""
+"""Maximum concurrent authentications per public address that may wait for the registry.
+
+Without a limit, forged tokens for unknown twins could starve other lookups.
+"""
 
 NO_UPGRADE = (
     "the WebSocket upgrade did not arrive: the web server in front of this relay has to pass on the headers Upgrade "
@@ -71,7 +73,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class Server:
-    """All requests."""
+    """Handler of WebSocket upgrades, federation posts and the well-known document; owns all open connections."""
 
     def __init__(
         self,
@@ -90,22 +92,22 @@ class Server:
         body_s: float,
         confirm: Callable[[Twin, str | None], Awaitable[Refusal | None]] | None = None,
     ) -> None:
-        """Set up.
+        """Create the server.
 
         Args:
-            exchange: what all sessions share.
-            sessions: who is connected.
-            mailboxes: the store.
-            gate: what posts of other relays come through.
-            rhythm: pings.
-            message_bytes_max: largest envelope.
-            direct_s_max: see `RelayConfig`.
-            well_known: what `/.well-known/rmb` tells clients.
-            admits: says who may sign in.
-            session_log: says who comes and goes.
-            membership: who may sign in; changed by `admit` and `suspend`.
-            body_s: how long a posted body may take to arrive.
-            confirm: makes a provisional twin a member by its ticket; needed if `admits` knows such twins.
+            exchange: the routing dependencies shared by all sessions.
+            sessions: the table of connected sessions.
+            mailboxes: the mailbox store.
+            gate: authenticates and limits the posts of other relays.
+            rhythm: ping intervals and timeouts.
+            message_bytes_max: the maximum envelope size.
+            direct_s_max: how long an envelope may be held only in memory before it is stored.
+            well_known: the document served at `/.well-known/rmb`.
+            admits: looks up the twin records used for authentication.
+            session_log: logs opened and closed sessions.
+            membership: decides which twins may connect; changed by `admit` and `suspend`.
+            body_s: the timeout for receiving a POST body.
+            confirm: makes a provisional twin a member by its ticket; needed if `admits` returns such twins.
         """
         self._confirm = confirm
         self._exchange = exchange
@@ -122,9 +124,9 @@ class Server:
         self._body_s = body_s
         self._signing_in: Occupancy[str] = Occupancy(SIGN_INS_MAX)
         self._connections: dict[Connection, asyncio.Task[None]] = {}
-        """Sessions, and links of other relays, with what serves them."""
+        """Open connections of clients and other relays, with the task that serves each."""
         self._admitted: dict[Connection, tuple[int, Admitted]] = {}
-        """The sessions among them: which twin, and why it was let in."""
+        """Client connections, with the twin id and the grounds for its admission."""
         self.revocations: Revocations[Connection] = Revocations()
         self._all_gone = asyncio.Event()
         self._all_gone.set()
@@ -132,19 +134,19 @@ class Server:
         self._bodies_bytes = 0
 
     def add_to(self, app: web.Application) -> None:
-        """Register everything. Upgrades come before any route, since their path does not count."""
+        """Add the routes and the upgrade middleware to `app`. Upgrades are handled before routing, on any path."""
         app.middlewares.append(self._entrance)
         app.router.add_post("/", self._post)
         app.router.add_get(WELL_KNOWN_PATH, self._tell_clients)
         app.on_response_prepare.append(prepare)
 
     def admit(self, admission: Admission) -> None:
-        """Change who may sign in. Sessions of twins that no longer may are ended."""
+        """Replace the admission rule, and close the sessions of twins that it no longer admits."""
         self._admission.now = admission
         self._send_away()
 
     def suspend(self, twins: frozenset[int]) -> None:
-        """Shut exactly these twins out."""
+        """Replace the set of suspended twins, and close their sessions."""
         self._admission.suspended = twins
         self._send_away()
 
@@ -154,24 +156,24 @@ class Server:
                 connection.end(NOT_ADMITTED)
 
     async def end_revoked(self) -> None:
-        """End sessions whose key counts no longer, until cancelled."""
+        """Close sessions whose key has been revoked, replaced or has expired, until cancelled."""
         await self.revocations.run(self._exchange.now_s, lambda connection: connection.end(KEY_ENDED))
 
     def guests(self) -> set[bytes]:
-        """The invitations by which connected twins came in."""
+        """Return the invitations with which the currently connected twins were admitted."""
         return {admitted.ticket for _, admitted in self._admitted.values() if admitted.invited and admitted.ticket}
 
     def send_away(self, invitations: Collection[bytes]) -> None:
-        """End the sessions of twins that came by one of these."""
+        """Close the sessions of twins that were admitted with one of the given invitations."""
         for connection, (_, admitted) in tuple(self._admitted.items()):
             if admitted.invited and admitted.ticket in invitations:
                 connection.end(NOT_ADMITTED)
 
     async def drain(self, spread_s: float) -> None:
-        """End all sessions, one after another: what clients have read is confirmed, then they are told to go elsewhere.
+        """Close all sessions one after another, each after waiting briefly for its last acknowledgements.
 
         Args:
-            spread_s: over how long at most they are told.
+            spread_s: the maximum time over which the closes are spread.
         """
         self._stopping = self._exchange.delivery.draining = True
         await stop_one_by_one([connection.stop for connection in self._connections], spread_s)
@@ -211,7 +213,7 @@ class Server:
         proofs: list[tuple[Twin, bytes]] = []
         owner = await self._sign_in(request, acknowledged, lambda twin, key: proofs.append((twin, key)))
         check_handshake(request.headers)
-        probes = owner.twin == PROBE_TWIN  # of this process: it has signed in
+        probes = owner.twin == PROBE_TWIN  # the relay's own readiness probe, already authenticated
         admitted = Admitted() if probes else await self._admit(proofs[0][0], ticket_of(request))
         if isinstance(admitted, Refusal):
             self._exchange.metrics.refusals[admitted.reason] += 1
@@ -240,8 +242,8 @@ class Server:
         return self._upgraded(request, await self._accept_relay(request, caller))
 
     def _upgraded(self, request: web.Request, connection: Connection) -> Upgraded:
-        """The connection begins at once: a session takes its place before its client can know that it has one."""
-        if self._stopping:  # it began while the handshake was in flight
+        """Start serving an upgraded connection. The session is registered before its client can see the handshake."""
+        if self._stopping:  # shutdown began during the handshake
             connection.turn_away()
         else:
             connection.enter()
@@ -267,7 +269,10 @@ class Server:
             _LOG.error("a session failed", exc_info=error)
 
     async def _sign_in(self, request: web.Request, acknowledged: bool, proven: Proven) -> Address:
-        """A client that offers rmb.2 may hand its token over in a header, where no log of a proxy shows it."""
+        """Verify the client's token and return its address.
+
+        An rmb.2 client may send the token in the `Authorization` header, which keeps it out of proxy logs.
+        """
         lookup, names, now_s = self._admits, self._exchange.domains, int(self._exchange.now_s())
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
         place = block_of(request.remote or "")
@@ -322,7 +327,10 @@ class Server:
             self._bodies_bytes -= len(body)
 
     async def _read(self, request: web.Request, body: bytearray) -> web.Response | None:
-        """Fill `body`; what is in it counts as held. Returns the answer when it cannot be had."""
+        """Read the request body into `body`, counting it against the memory limit.
+
+        Return an error response or `None`.
+        """
         try:
             async with asyncio.timeout(self._body_s):
                 async for chunk in request.content.iter_chunked(_READ_BYTES):
@@ -351,14 +359,14 @@ class Server:
 
 
 class _Plain(web.Response):
-    """A text without a content type, as other relays send it (spec rmb 4.3)."""
+    """Text response without a content type, as other relay implementations send it (spec rmb 4.3)."""
 
     def __init__(self, status: int, text: str, headers: dict[str, str] | None = None) -> None:
         super().__init__(status=status, body=text.encode(), headers=headers)
 
 
 async def prepare(request: web.Request, response: web.StreamResponse) -> None:
-    """Last look at the headers: aiohttp adds a content type to every body, and the versions of its parts."""
+    """Finalise a response's headers: set the relay's own and CORS headers, and strip the content type of `_Plain`."""
     if isinstance(response, _Plain):
         response.headers.popall(hdrs.CONTENT_TYPE, None)
     response.headers.update(OWN_HEADERS)

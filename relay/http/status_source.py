@@ -1,4 +1,4 @@
-"""Fills the status page of a relay from its metrics, its readiness and what it knows of other relays."""
+"""Data source of the relay's status page: metrics, readiness, invitations and the state of other relays."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
@@ -21,15 +21,15 @@ def relay_source(
     invitations: Invitations | None,
     now_s: Callable[[], float],
 ) -> Source:
-    """Put the parts together.
+    """Return the data source for the relay's status page.
 
     Args:
-        name: of the relay.
-        scrape: gives the metrics: of this process, or of all of them.
-        readiness: knows whether messages travel.
-        federation: knows other relays for which something waits.
-        invitations: know the guests; `None` where everybody may come.
-        now_s: Unix seconds.
+        name: the relay's name.
+        scrape: returns the metrics of this process, or of all processes.
+        readiness: reports whether messages flow end to end.
+        federation: reports the outboxes for other relays; `None` if disabled.
+        invitations: lists the invited guests; `None` if no ticket is required.
+        now_s: returns the Unix time in seconds.
     """
 
     def remotes() -> Sequence[RelayStatus]:

@@ -1,4 +1,4 @@
-"""What the status page of a relay shows. Pure."""
+"""Contents of the relay's status page, built by pure functions."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -20,14 +20,14 @@ SERIES = (
 )
 
 ROWS_MAX = 100
-"""Other relays that are shown; strangers choose their names."""
+"""Maximum number of table rows; bounded because untrusted senders choose the names of other relays."""
 
 PROBLEMS_MAX = 5
-"""Relays that fail and are told of above; all are in the table."""
+"""Maximum number of failing relays in the problem list at the top of the page; the table shows the others."""
 
 
 def numbers_of(totals: Totals) -> dict[str, float]:
-    """What the charts are made of."""
+    """Return the current value of each chart series."""
     return {
         "in": carried(totals.sums.get, "in") or 0.0,
         "out": carried(totals.sums.get, "out") or 0.0,
@@ -44,15 +44,15 @@ def view_of(
     guests: Sequence[Guest] | None,
     now_s: float,
 ) -> View:
-    """The page without its charts.
+    """Return the contents of the status page, apart from the charts.
 
     Args:
-        name: of the relay.
-        ready: status and body of `/readyz`.
+        name: the relay's name.
+        ready: the status and body of `/readyz`.
         totals: the metrics.
-        remotes: other relays for which something waits, or waited.
-        guests: who was invited; `None` if nobody needs to be, or the store is down.
-        now_s: Unix seconds.
+        remotes: other relays that have or had queued messages.
+        guests: the invited guests; `None` if no invitation is required or Redis is unavailable.
+        now_s: the Unix time in seconds.
     """
     status, facts = ready
     good = status == 200
@@ -124,7 +124,7 @@ def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:
 
 
 def can_retry(remote: RelayStatus) -> bool:
-    """Whether messages wait for a relay because it has failed. A pause of the operator is not ended from the page."""
+    """Return whether to offer a retry button: the relay has failed, has queued messages, and is not paused."""
     return bool(remote.count and remote.health.failures and not remote.paused)
 
 
