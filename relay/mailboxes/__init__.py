@@ -1,4 +1,4 @@
-"""Envelopes that wait in the store for twins that are away."""
+"""Mailboxes: per-session queues of undelivered envelopes in Redis, with their limits and expiry."""
 
 from rmb_peer.runtime.former_names import keep_former_names
 

@@ -1,14 +1,14 @@
--- Appends a batch of envelopes, unless it was appended before.
--- KEYS: marker, list of what was dropped, sums; then mailbox, counters, presence and shares of each mailbox
--- ARGV: number of the batch, seconds the marker lives, the caps count, bytes, twin_count, twin_bytes, mailboxes and
---   store, 1 to drop the oldest, bytes dropped at most, Unix second, our process, what one sender may have: entries and
---   bytes of a mailbox, bytes of the store, percent of a twin's caps;
---   then of each mailbox: name of its field, its field of presence, its owner;
---   then runs of items for one mailbox: its place among the mailboxes, from 1, second to look for them, seconds their
---   mailbox has to live, 1 if its session is connected, who pays for them, how many they are, their data.
---   Runs keep arguments few: successive items are mostly alike, and each argument costs the client time.
--- Returns: number of the batch, entries dropped, then for each item `<id>-<depth>`, `?<limit>` or `!<error>`; after the
---   depth comes what `tell` adds
+-- Appends a batch of envelopes; a retried batch only returns its stored result.
+-- KEYS: result of the last batch, list of evicted entries, totals; then per mailbox: stream, counters, presence, quotas
+-- ARGV: batch number, TTL of the result, the limits count, bytes, twin_count, twin_bytes, mailboxes and store,
+--   1 for drop-oldest, maximum bytes to evict, Unix second, this process, the sender quotas: entries and bytes per
+--   mailbox, total bytes, percent of a twin's limits;
+--   then per mailbox: its counter field, its presence field, its owner;
+--   then runs of items for one mailbox: the mailbox's index from 1, Unix second of the next expiry scan, minimum TTL
+--   of the mailbox, 1 if its session is connected, the payers, the number of items, their data.
+--   Runs reduce the number of arguments: successive items are mostly alike, and each argument costs the client time.
+-- Returns: batch number, number of evicted entries, then per item `<id>-<depth>`, `?<limit>` or `!<error>`; the result
+--   of `tell` follows the depth
 local last = redis.call('GET', KEYS[1])
 if last and string.find(last, ARGV[1] .. ' ', 1, true) == 1 then return last end
 local count_max, bytes_max, twin_count_max = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
@@ -18,7 +18,7 @@ local stored_now = tonumber(redis.call('HGET', KEYS[3], 'b') or 0)
 local now, store_room = tonumber(ARGV[11]), store_max - stored_now
 local share_count, share_bytes, share_store = tonumber(ARGV[13]), tonumber(ARGV[14]), tonumber(ARGV[15])
 local results = {ARGV[1], ''}
--- Who fills the store matters when it is not nearly empty. A cluster has no sums.
+-- Global sender quotas apply only from a 64th of the total limit. A cluster has no totals.
 local all = KEYS[3] ~= KEYS[5] and stored_now * 64 >= store_max and KEYS[3]
 
 local function fills_twin(box, size, payer)
@@ -37,8 +37,8 @@ local function limit(box, size, present, payers)
     if twin.bytes + size > twin_bytes_max then return 'twin_bytes' end
     if box.count == 0 and box.name ~= 'm' and twin.mailboxes >= mailboxes_max then return 'mailboxes' end
   end
-  -- What waits for sessions that are away must not cut off connected ones: these have an eighth more.
-  -- Half of that is for those that keep up: errors for clients that confirm nothing are in nobody's share.
+  -- Envelopes for offline sessions must not block connected ones, which may exceed the limit by an eighth.
+  -- Half of that is reserved for sessions that keep up: errors for clients that never acknowledge count against no quota.
   local part = box.bytes > math.max(store_max / 1024, 4096) and 16 or 8
   if sums_bytes + size > store_room + (present and math.floor(store_max / part) or 0) then return 'store' end
   for _, payer in ipairs(payers) do
@@ -49,7 +49,7 @@ local function limit(box, size, present, payers)
       if fills_twin(box, size, payer) then return 'twin_share' end
     end
     local holds = payer.held + payer.all + size
-    -- The last eighth of the store is for those who have little, so that many senders together do not fill it either.
+    -- The last eighth of the total is reserved for light senders, so that many senders together cannot fill it either.
     local little = sums_bytes + size <= store_room - store_max / 8 or holds <= store_max / 1024
     if all and (holds > share_store * weight or not little) then return 'store_share' end
   end
@@ -72,7 +72,7 @@ while at <= #ARGV do
   local names = ARGV[at + 4]
   at = at + 6
   local box, problem = open(KEYS[k], KEYS[k + 1], ARGV[m])
-  -- A connected session takes what it is sent. One that does not must be no way round the shares of the store.
+  -- A connected session is exempt from quotas, unless it stops reading: that must not bypass the global quotas.
   if box and present and not (all and box.twin.bytes > store_max / 1024) then names = '' end
   local payers = box and payers_of(box, KEYS[k + 3], names, all)
   for n = at, at + items - 1 do

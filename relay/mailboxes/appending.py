@@ -1,11 +1,11 @@
-"""Appends envelopes to mailboxes in Redis, each exactly once, whatever happens to the connection.
+"""Exactly-once appends of envelopes to mailboxes in Redis, even across connection failures.
 
-A batch travels as one call of a script (on a cluster: one per twin). When the connection breaks before the answer came,
-nobody knows whether the batch was carried out. So the script leaves the number and the result of the last batch behind,
-and a batch that is sent again only reads them.
+A batch is one script call (on a cluster: one per twin). If the connection breaks before the reply, it is unknown
+whether the batch ran. So the script records the number and result of the last batch, and a retried batch only reads
+that result.
 
-What the script drops to make room it puts into a list of this process, so that the senders are told even when the
-answer was lost. It also tells the process to which the session is connected, see `presence_script`.
+The script pushes evicted entries onto a list of this process, so that their senders are notified even if the reply is
+lost. It also notifies the process to which the session is connected; see `presence_script`.
 """
 
 import asyncio
@@ -35,16 +35,16 @@ from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.script import KeyedScript
 
 RETRY_S = (0.05, 1.0)
-"""First and longest pause before the next attempt; the store is close by."""
+"""Initial and maximum retry delay for Redis calls; short, because Redis is nearby."""
 
 DROPPED_BYTES_MAX = 16 * 1024 * 1024
-"""Dropped by one call that appends: the largest envelope. What needs more room is refused."""
+"""Maximum bytes that one append call may evict (the maximum envelope size); an append needing more is rejected."""
 
 _MARKER_S = 300
-"""Outlives every repetition of a batch."""
+"""TTL of the stored result of the last batch; longer than any retry of that batch."""
 
 _DROPPED_READ = 100
-"""Dropped entries fetched at once."""
+"""Number of evicted entries fetched per call."""
 
 _APPEND = KeyedScript(APPEND)
 
@@ -52,15 +52,15 @@ _LOG = get_logger("mailboxes")
 
 
 class Append(NamedTuple):
-    """One envelope for a mailbox.
+    """A request to append one envelope to a mailbox.
 
     Attributes:
-        owner: the session it is for.
+        owner: the destination session.
         data: the serialised envelope.
-        look_at_s: Unix second from which on the mailbox is worth looking through for what has expired.
-        keep_s: how long the mailbox has to live.
-        connected: whether the session takes what it is sent, see `Mailboxes.append`.
-        payers: who is charged for it, see there.
+        look_at_s: the Unix time from which the mailbox should be scanned for expired entries.
+        keep_s: the minimum TTL of the mailbox.
+        connected: whether the session is connected; see `Mailboxes.append`.
+        payers: whose sender quotas the envelope counts against; see `Mailboxes.append`.
     """
 
     owner: Address
@@ -72,7 +72,7 @@ class Append(NamedTuple):
 
 
 class Appender:
-    """Carries out batches of appends. Run `tell_dropped` as a task."""
+    """Executor of batches of mailbox appends. Run `tell_dropped` as a task."""
 
     def __init__(
         self,
@@ -88,8 +88,8 @@ class Appender:
         stored_bytes: Callable[[], int],
         append_s_max: float,
     ) -> None:
-        """Set up; the arguments are those of `RedisMailboxes`, which owns both connections."""
-        self._client: Any = client  # the types of both clients' commands differ without need
+        """Create the appender. `RedisMailboxes` describes the arguments and owns both connections."""
+        self._client: Any = client  # the plain and cluster clients have needlessly different types
         self._calls = calls
         self._layout = layout
         self._process = process
@@ -102,10 +102,10 @@ class Appender:
         self._batch_number = 0
         self._dropped = asyncio.Event()
         self._dropped_in: set[int | None] = set()
-        """Groups of `Layout` for which something was dropped."""
+        """The `Layout` groups that have unreported evictions."""
 
     async def append(self, batch: Sequence[Append]) -> list[Receipt | Exception]:
-        """Append a batch; one result for each envelope."""
+        """Append a batch, and return a receipt or an exception for each envelope."""
         self._batch_number += 1
         return await self._layout.by_group(batch, self._append_group)
 
@@ -125,7 +125,7 @@ class Appender:
         return [self._read_result(item.owner, text) for item, text in zip(batch, results, strict=True)]
 
     def _pack(self, batch: Sequence[Append]) -> tuple[list[str], list[Any]]:
-        """KEYS and ARGV of `append.lua`."""
+        """Return the KEYS and ARGV of `append.lua` for a batch."""
         first = batch[0].owner
         group = self._layout.group(first)
         limits = self._retention
@@ -173,7 +173,7 @@ class Appender:
 
     def _read_result(self, owner: Address, text: bytes) -> Receipt | Exception:
         if text.startswith(b"?"):
-            limit = cast(Limit, text[1:].decode())  # the script knows no others
+            limit = cast(Limit, text[1:].decode())  # the script returns no other values
             self._on_full(owner, limit)
             return MailboxFull(limit, self._retention.value(limit))
         if text.startswith(b"!"):
@@ -182,10 +182,10 @@ class Appender:
         return Receipt((milliseconds, counter), depth, (foreign[0], foreign[1]) if foreign else None)
 
     async def tell_dropped(self) -> None:
-        """Fetch what was dropped for our appends, and tell about it, until cancelled.
+        """Fetch the entries that this process's appends evicted and pass them to `on_dropped`, until cancelled.
 
-        Reading and removing are two steps, each of which may be repeated: the client of a cluster repeats commands by
-        itself when it loses a connection, and what a repeated LPOP had taken would be told to nobody.
+        Reading and removing are separate, idempotent steps: the cluster client retries commands after a lost
+        connection, and a retried LPOP would lose entries.
         """
         while True:
             await self._dropped.wait()

@@ -1,11 +1,11 @@
-"""The contract of mailboxes: undelivered envelopes per session, oldest first (spec rmb 6.7).
+"""Interface of mailboxes: undelivered envelopes per session, oldest first (spec rmb 6.7).
 
-A mailbox belongs to a session, connected or not. Entries have ids that grow in the order of appending. Reading removes
-nothing: an entry goes when it is deleted, or with the whole mailbox after all of them have expired. How much is kept is
-bounded, see `retention`. What does not fit is refused, or older entries of the same mailbox are dropped for it; either
-way the sender of the one that is lost can be told (spec rmb 10.5).
+A mailbox belongs to a session, connected or not. Entry ids increase in append order. Reading removes nothing: an entry
+stays until it is deleted, or until the whole mailbox expires after all its entries have. Capacity is bounded; see
+`retention`. An envelope that does not fit is rejected, or older entries of the same mailbox are evicted for it. Either
+way, the sender of the lost envelope can be notified (spec rmb 10.5).
 
-`redis_mailboxes` implements it, `expiring` leaves out what has expired, and the tests have a version in memory.
+`redis_mailboxes` implements the interface, `expiring` filters out expired entries, and the tests have an in-memory one.
 """
 
 import asyncio
@@ -21,40 +21,42 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 EntryId = tuple[int, int]
-"""Milliseconds and a counter, as Redis numbers stream entries; tuples compare in order of age."""
+"""A Redis stream entry id as (milliseconds, sequence number); older ids compare lower."""
 
 Limit = Literal[
     "count", "bytes", "twin_count", "twin_bytes", "mailboxes", "store", "share", "twin_share", "store_share"
 ]
-"""The limit of `retention` that an append exceeds: of its mailbox, its twin, the store, or its sender."""
+"""Name of the `retention` limit that an append exceeds: per mailbox, per twin, in total, or per sender."""
 
 Why = Literal["expired", "age", "cap"]
-"""Why an entry was dropped: its lifetime is over, it has waited too long, or it made room for another one."""
+"""Reason for dropping an entry: its lifetime ended, it reached the maximum age, or it was evicted for a newer one."""
 
 OnDropped = Callable[[bytes], None]
-"""Told of an entry that was dropped for a newer one."""
+"""Callback that receives a serialised envelope that was evicted for a newer one."""
 
 OnFull = Callable[[Address, Limit], None]
-"""Told of an envelope that did not fit, and of the limit."""
+"""Callback that receives the mailbox owner and the exceeded limit when an append is rejected."""
 
 START: EntryId = (0, 0)
-"""Before every entry."""
+"""An entry id lower than that of any entry, for reading from the start."""
 
 ENTRIES_MAX = RETAIN_COUNT
-"""Entries of one mailbox, unless the operator decides otherwise."""
+"""Default maximum number of entries per mailbox."""
 
 LIFETIME_S = 3600
-"""A mailbox goes this long after the last append at the earliest (spec rmb 6.7)."""
+"""Minimum TTL of a mailbox after its last append (spec rmb 6.7)."""
 
 SLACK_S = 900
-"""How much longer than its entries a mailbox lives, so that the janitor finds them and tells their senders."""
+"""Time by which a mailbox outlives its entries, so that the janitor finds them and notifies their senders."""
 
 LOOK_THROUGH_S = 3600
-"""A mailbox that is not empty is read again after this time, whatever its counters say: other programs may have changed
-it, or the process that wanted to read it was killed."""
+"""Maximum interval between scans of a non-empty mailbox, regardless of its counters.
+
+Another program may have changed the mailbox, or the process that was scanning it may have been killed.
+"""
 
 LIFETIME_S_MAX = RETAIN_AGE_S
-"""No envelope waits longer, unless the operator decides otherwise."""
+"""Default maximum time that an envelope stays in a mailbox."""
 
 LIMITS: dict[Limit, tuple[str, int]] = {
     "count": ("mailbox is full: {} messages wait", 5),
@@ -67,47 +69,51 @@ LIMITS: dict[Limit, tuple[str, int]] = {
     "twin_share": ("too much of yours waits for this twin: one sender may have {} % over all its sessions", 30),
     "store_share": ("too much of yours waits on this relay: one sender may have {} % of its room", 60),
 }
-"""For each limit the text for the sender, and the seconds until another try may help: a client that reads at all takes
-thousands within 5 s, and expired messages go within a minute or so."""
+"""For each limit, the error text for the sender and the suggested retry delay in seconds.
+
+A client that reads at all consumes thousands of entries within 5 s, and expired ones are removed within about a minute.
+"""
 
 APPEND_S_MAX = 20.0
-"""How long an append is tried while the store does not answer: an embedded server is back within a second, one whose
-disk is busy within several."""
+"""How long an append is retried while Redis is unavailable.
+
+An embedded server restarts within a second, or within several if its disk is busy.
+"""
 
 PAGE_ENTRIES_MAX = 100
-"""Entries read at once (spec rmb 6.7)."""
+"""Maximum number of entries per page read (spec rmb 6.7)."""
 
 PAGE_BYTES_MAX = 1024 * 1024
-"""A page ends with the entry that reaches this size."""
+"""Page size limit: a page ends with the entry that reaches this many bytes."""
 
 
 class MailboxFailed(LocalError):
-    """The store did not do it. The text is fit for a remote requester: it names no address of ours."""
+    """Error for a failed mailbox operation. Its message contains no internal address and may be sent to requesters."""
 
 
 class MailboxFull(MailboxFailed):
-    """There is no room.
+    """Error for an append that exceeds a storage limit.
 
     Attributes:
-        limit: which one was met.
-        retry_after_s: when another try may help.
+        limit: the exceeded limit.
+        retry_after_s: the suggested retry delay.
     """
 
     def __init__(self, limit: Limit, value: int) -> None:
-        """Say which limit was met, and how much it allows."""
+        """Build the error message from the exceeded limit and its configured value."""
         text, self.retry_after_s = LIMITS[limit]
         super().__init__(f"{text.format(value)}; try again in {self.retry_after_s} s")
         self.limit = limit
 
 
 class Receipt(NamedTuple):
-    """An envelope is stored.
+    """Result of a successful mailbox append.
 
     Attributes:
-        id: of its entry.
-        depth: entries in the mailbox, this one included.
-        foreign: when the session is connected to this process: the number of its registration, and how many entries
-            other processes have appended since.
+        id: the id of the new entry.
+        depth: the number of entries in the mailbox, including this one.
+        foreign: if the session is connected to this process, its registration number and the number of entries that
+            other processes have appended since it registered.
     """
 
     id: EntryId
@@ -116,7 +122,7 @@ class Receipt(NamedTuple):
 
 
 class StoredEnvelope(NamedTuple):
-    """One envelope in a mailbox."""
+    """A mailbox entry: its id and the serialised envelope."""
 
     id: EntryId
     data: bytes
@@ -124,12 +130,12 @@ class StoredEnvelope(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Some entries of a mailbox, oldest first.
+    """A page of consecutive mailbox entries, oldest first.
 
     Attributes:
         entries: at most `PAGE_ENTRIES_MAX`, and no more after `PAGE_BYTES_MAX` is reached.
-        last: where to continue.
-        complete: there was nothing after `last` at that moment.
+        last: the id after which to read the next page.
+        complete: whether the mailbox had no entry after `last` at the time of the read.
     """
 
     entries: list[StoredEnvelope]
@@ -139,87 +145,85 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class StorageUsage:
-    """How much is stored."""
+    """The number and total size of stored envelopes."""
 
     count: int = 0
     bytes: int = 0
 
 
 Then = Callable[[Receipt | Exception], None]
-"""Told how an append ended."""
+"""Callback that receives the result of an append: a receipt or an exception."""
 
 
 class Mailboxes(Protocol):
-    """All mailboxes of one store. Calls may overlap; appends take effect, and are answered, in their order."""
+    """Interface to all mailboxes in one Redis. Calls may overlap; appends execute and complete in call order."""
 
     def append(
         self, owner: Address, data: bytes, lifetime_s: int, *, connected: bool = False, payers: str = ""
     ) -> "asyncio.Future[Receipt]":
-        """Put an envelope into a mailbox. All appends of one turn of the event loop travel together.
+        """Append an envelope to a mailbox. All appends of one event loop iteration are sent as one batch.
 
         Args:
-            owner: the session it is for.
+            owner: the destination session.
             data: the serialised envelope.
-            lifetime_s: how long the envelope lives; the mailbox lives at least as long, up to the longest time that
-                anything is kept.
-            connected: whether the session takes what it is sent. Then only the limits of its own mailbox and of the
-                store count: strangers who fill the other mailboxes of its twin must not cut it off.
-            payers: names, with blanks between them, of those who count as its sender: each may have a share of a
-                mailbox, of all of its twin, and of the store; a name with `r` in front has two. With none, it is in
-                nobody's share.
+            lifetime_s: the envelope's lifetime; the mailbox lives at least as long, up to the maximum retention age.
+            connected: whether the session is connected. If so, only the mailbox and total limits apply, so that
+                untrusted senders cannot block it by filling the other mailboxes of its twin.
+            payers: space-separated names whose sender quotas the envelope counts against: per mailbox, per twin and in
+                total. A name that starts with `r` has twice the quota. If empty, no quota applies.
 
         Returns:
-            a future, which fails with `MailboxFailed`, above all `MailboxFull`.
+            a future that fails with `MailboxFailed`, usually `MailboxFull`.
         """
         ...
 
     def put(
         self, owner: Address, data: bytes, lifetime_s: int, then: Then, *, connected: bool = False, payers: str = ""
     ) -> None:
-        """`append` without a future, which costs more than all else here.
+        """Append like `append`, but report the result to a callback, which is much cheaper than a future.
 
         Args:
-            owner, data, lifetime_s, connected, payers: as above.
-            then: told later and once how it ended, in the order of the appends.
+            owner, data, lifetime_s, connected, payers: see `append`.
+            then: called later, once, with the result; callbacks run in append order.
         """
         ...
 
     def has_room(self) -> bool:
-        """Whether `room` would not wait."""
+        """Return whether more appends can be submitted without backpressure."""
         ...
 
     async def room(self) -> None:
-        """Wait while more is being appended than may be held in memory; to be called before reading from a client."""
+        """Wait while too many appends are pending in memory (backpressure). Call before reading from a client."""
         ...
 
     async def read(self, owner: Address, after: EntryId) -> Page:
-        """The oldest entries after `after`.
+        """Return a page of the oldest entries with ids above `after`.
 
         Raises:
-            MailboxFailed: the store does not answer.
+            MailboxFailed: Redis is unavailable.
         """
         ...
 
     def delete(self, owner: Address, ids: Sequence[EntryId]) -> "asyncio.Future[None]":
-        """Remove entries. This is tried until it succeeds; the future fails only when the store is closed first."""
+        """Delete entries, retrying while Redis is unavailable. The future fails if the mailboxes are closed first."""
         ...
 
     async def remove(self, owner: Address, ids: Sequence[EntryId]) -> list[EntryId]:
-        """Remove entries with a single try; returns those that were there.
+        """Delete entries in a single attempt, and return the ids of those that existed.
 
         Raises:
-            MailboxFailed: the store does not answer; they may be there or not.
+            MailboxFailed: Redis is unavailable; the entries may or may not have been deleted.
         """
         ...
 
     async def ping(self) -> None:
-        """Ask the store for a sign of life.
+        """Check that Redis responds.
 
         Raises:
-            MailboxFailed: there is none.
+            MailboxFailed: Redis is unavailable.
         """
         ...
 
     async def close(self) -> None:
-        """Finish what is in flight, as far as the store answers, and end. Closing twice is harmless."""
+        """Finish in-flight operations, if Redis responds, and shut down. Idempotent."""
         ...

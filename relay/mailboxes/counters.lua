@@ -1,11 +1,11 @@
--- Counts what is in mailboxes; stands in front of every script that changes one, see DESIGN.md.
--- open: a mailbox with its counters, corrected by the length of the stream; or nothing, and the error of the store
--- change, removed: count entries that were added, or one that was deleted
--- save: write the counters of all mailboxes that were opened, and the sums over all twins
+-- Mailbox counters; prepended to every script that changes a mailbox (see DESIGN.md).
+-- open: return a mailbox with its counters, corrected by the stream's length; or nil and the Redis error
+-- change, removed: count added entries, or one deleted entry
+-- save: write the counters of all opened mailboxes, and the global totals
 local NEVER, LONGER = 99999999999, <longer>
 local twins, boxes, sums_count, sums_bytes = {}, {}, 0, 0
 
--- Half as dear as '%.0f'; the parts of an id may need all of 64 bits, which only that can write.
+-- Half the cost of '%.0f', which is still needed for the parts of an id, because they may use all 64 bits.
 local function text(number) return string.format('%d', number) end
 
 local function change(box, count, bytes)

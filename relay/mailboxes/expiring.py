@@ -1,8 +1,8 @@
 """Drops expired envelopes when a mailbox is read, so that they are not delivered.
 
-An envelope expires at the end of its lifetime (spec rmb 2.4), or when it has waited for as long as the operator keeps
-anything. The reader that really removed it tells its sender, so the sender is told once. Envelopes that are handed over
-from memory are not checked again: they were alive a moment before, and receivers check for themselves.
+An envelope expires at the end of its lifetime (spec rmb 2.4), or at the operator's maximum retention age. Only the
+reader that actually deleted it notifies its sender, so the sender is notified once. Envelopes delivered directly from
+memory are not checked again: they were valid a moment before, and receivers check expiry themselves.
 """
 
 import asyncio
@@ -18,32 +18,32 @@ from rmb_peer.runtime.former_names import keep_former_names
 keep_former_names(__name__)
 
 OnGone = Callable[[Envelope, Why], None]
-"""Told of an envelope that was dropped."""
+"""Callback that receives a dropped envelope and the reason."""
 
 UNSIGNED_S_MAX = 3600
-"""How long an envelope waits that no receiver can verify, such as the errors of relays: long enough for an outage."""
+"""Maximum retention of an envelope without a valid signature, such as a relay error; long enough for an outage."""
 
 _NEVER_S = 2**63
 
 
 class Expiry:
-    """When an entry expires. Pure."""
+    """Rule that computes when a mailbox entry expires. Performs no I/O."""
 
     def __init__(self, retain_age_s: int, earlier_ms: int = 0) -> None:
-        """Set the longest time that anything waits. Entries stored before `earlier_ms` need no signature."""
+        """Set the maximum retention age. Entries stored before `earlier_ms` need no signature."""
         self._retain_age_s = retain_age_s
         self._earlier_ms = earlier_ms
 
     def unsigned_until_s(self, entry: StoredEnvelope) -> int:
-        """The Unix second at which an entry expires if it has no valid signature."""
+        """Return the Unix second at which an entry expires if it has no valid signature."""
         return _NEVER_S if entry.id[0] < self._earlier_ms else entry.id[0] // 1000 + UNSIGNED_S_MAX
 
     def look_at(self, entry: StoredEnvelope, now_s: int) -> tuple[int, Envelope | None, Why]:
-        """Examine one entry.
+        """Compute the expiry of one entry.
 
         Returns:
-            the Unix second at which it expires; the envelope, if it has expired; the reason. An entry that is no
-            envelope expires by its age alone, and has no sender to tell.
+            the expiry in Unix seconds; the envelope if it has expired, otherwise `None`; and the reason. A malformed
+            entry expires by age only, and has no envelope.
         """
         ends_at_s = entry.id[0] // 1000 + self._retain_age_s
         why: Why = "age"
@@ -70,14 +70,14 @@ class ExpiryFilter:
         now_s: Callable[[], float],
         is_forged: Callable[[Envelope], Awaitable[bool]] | None = None,
     ) -> None:
-        """Set up.
+        """Create the filter.
 
         Args:
-            mailboxes: where to remove entries.
-            expiry: the rule.
-            on_gone: told once of each envelope that was dropped.
-            now_s: Unix seconds.
-            is_forged: checks the signature of what has waited for an hour; too slow for a session that reads.
+            mailboxes: the mailboxes from which to delete expired entries.
+            expiry: computes when an entry expires.
+            on_gone: called once for each dropped envelope.
+            now_s: returns the Unix time in seconds.
+            is_forged: checks the signature of envelopes older than an hour; too slow to use while delivering.
         """
         self._is_forged = is_forged
         self._mailboxes = mailboxes
@@ -86,13 +86,13 @@ class ExpiryFilter:
         self._now_s = now_s
 
     async def sift(self, owner: Address, entries: Sequence[StoredEnvelope]) -> tuple[list[StoredEnvelope], int]:
-        """Drop the entries of a mailbox that have expired.
+        """Delete the expired ones among the given entries from the owner's mailbox.
 
         Returns:
-            the others, and the Unix second at which the first of them will expire.
+            the remaining entries, and the earliest of their expiry times in Unix seconds.
 
         Raises:
-            MailboxFailed: the store does not answer; expired entries may still be there.
+            MailboxFailed: Redis is unavailable; expired entries may remain.
         """
         now_s = int(self._now_s())
         kept: list[StoredEnvelope] = []
@@ -124,10 +124,10 @@ class ExpiryFilter:
 
 
 class ExpiringMailboxes(Mailboxes):
-    """Mailboxes whose pages leave out what has expired. Reading fails when that cannot be removed."""
+    """`Mailboxes` wrapper that deletes and omits expired entries on read. A read fails if the deletion fails."""
 
     def __init__(self, mailboxes: Mailboxes, sieve: ExpiryFilter) -> None:
-        """Wrap mailboxes, which are not owned."""
+        """Wrap `mailboxes`, applying the given expiry filter to every page."""
         self._mailboxes = mailboxes
         self._sieve = sieve
 

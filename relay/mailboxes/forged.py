@@ -1,6 +1,6 @@
-"""Finds waiting envelopes whose signature no receiver would take, so that they go after an hour like unsigned ones.
+"""Detects stored envelopes with an invalid signature, so that they expire after an hour like unsigned ones.
 
-Signatures are not checked when envelopes come: that costs several times as much as to carry them.
+Signatures are not verified on arrival, because that costs several times as much as routing the envelope.
 """
 
 import asyncio
@@ -13,11 +13,14 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 
 _PUBLIC_KINDS = (b"e", b"s")
-"""How signatures begin that anybody can check. What is sealed in a later format only its receiver can judge."""
+"""Prefixes of publicly verifiable signatures. Only the receiver can verify the later sealed formats."""
 
 
 async def is_forged(lookup: TwinLookup, envelope: Envelope) -> bool:
-    """Whether no key of its source has signed it. In doubt it stays: a registry may be away, or have lost a record."""
+    """Return whether the envelope's signature matches no key of its source twin.
+
+    Return false if in doubt: the registry may be unavailable, or may have lost the record.
+    """
     if not envelope.signature.startswith(_PUBLIC_KINDS):
         return False
     try:

@@ -1,12 +1,12 @@
-"""Drops expired envelopes of sessions that are away, and corrects the counters of their mailboxes.
+"""Background sweeper that drops expired envelopes of offline sessions and corrects mailbox counters.
 
-Once a minute at most, one process goes through all keys of the store, without reading any mailbox. A mailbox is read
-when its counters say that something in it has expired, when another program has changed it, and once an hour. A full
-one is read at once, since its sender was told to try again.
+At most once a minute, one process scans all Redis keys, without reading any mailbox. A mailbox is read when its
+counters show that an entry has expired, when another program has changed it, and once an hour. A full one is read
+immediately, because its sender was asked to retry.
 
-Limits: at most 2,000 entries a second are read, so a million entries that expire in the same second are gone after some
-8 minutes. A mailbox of 10,000 entries is read every 5 minutes at most. Clients that connect meanwhile get nothing that
-has expired, see `ExpiringMailboxes`.
+Limits: at most 2,000 entries a second are read, so a million entries that expire in the same second are gone after
+about 8 minutes. A mailbox of 10,000 entries is read at most every 5 minutes. Clients that connect meanwhile receive no
+expired entries; see `ExpiringMailboxes`.
 """
 
 import asyncio
@@ -28,34 +28,34 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.logs import event, get_logger
 
 ROUND_S = 60.0
-"""From the start of one round to the start of the next."""
+"""Interval between the starts of two sweeps."""
 
 STEP_S = 0.01
-"""Pause after each step through the keys: a million keys take a minute."""
+"""Delay after each SCAN step; a million keys take a minute."""
 
 ENTRY_S = 0.0005
-"""Pause per entry that was read."""
+"""Delay per entry read, which limits the load on Redis."""
 
 AGAIN_S = 30
-"""A mailbox is not read again earlier."""
+"""Minimum interval between two scans of the same mailbox."""
 
 AGAIN_ENTRY_S = 0.03
-"""Added to `AGAIN_S` as a minimum per entry: 10,000 make 5 minutes."""
+"""Minimum interval between two scans of a mailbox, per entry: 10,000 entries make 5 minutes."""
 
 HURRIED_MAX = 1000
-"""Full mailboxes that wait to be read; others are read in the next round."""
+"""Maximum number of full mailboxes queued for an immediate scan; others wait for the next sweep."""
 
 SUMS_S = 10.0
-"""How often a process reads the sums that its metrics show."""
+"""Interval at which each process reads the storage totals for its metrics."""
 
 RETRY_S = 5.0
-"""Pause when the store does not answer."""
+"""Retry delay when Redis is unavailable."""
 
 _LOG = get_logger("relay")
 
 
 class Janitor:
-    """One per process. Run `run` as a task."""
+    """Background sweeper of expired mailbox entries; one per process. Run `run` as a task."""
 
     def __init__(
         self,
@@ -68,16 +68,16 @@ class Janitor:
         on_twin: Callable[[int], None] = lambda twin: None,
         sleep: Callable[[float], Coroutine[Any, Any, None]] = asyncio.sleep,
     ) -> None:
-        """Set up.
+        """Create the sweeper.
 
         Args:
-            upkeep: the store.
-            sieve: drops what has expired.
-            lease: the right to go through everything.
-            on_sums: told, every few seconds, how much is stored in all.
-            now_s: Unix seconds.
-            on_twin: told, once in a round, of each twin that has a mailbox.
-            sleep: `asyncio.sleep`, or another one in tests.
+            upkeep: scans the mailboxes in Redis.
+            sieve: drops expired entries.
+            lease: ensures that only one process sweeps at a time.
+            on_sums: called every few seconds with the total storage usage.
+            now_s: returns the Unix time in seconds.
+            on_twin: called once per sweep for each twin that has a mailbox.
+            sleep: `asyncio.sleep`, or a replacement in tests.
         """
         self._upkeep = upkeep
         self._sieve = sieve
@@ -87,26 +87,26 @@ class Janitor:
         self._on_twin = on_twin
         self._sleep = sleep
         self._hurried: OrderedDict[tuple[Address, bool], None] = OrderedDict()
-        """Full mailboxes, and whether all those of the twin are to be read."""
+        """Queue of full mailboxes to scan, each with a flag for scanning all mailboxes of its twin."""
         self._not_before: OrderedDict[tuple[Address, bool], float] = OrderedDict()
-        """When a full mailbox may be read again."""
+        """Earliest time at which each full mailbox may be scanned again."""
         self._stirred = asyncio.Event()
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Run periodic sweeps, scans of full mailboxes and usage polling, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._lease.keep(self._rounds))
             tasks.create_task(self._hurry())
             tasks.create_task(self._watch())
 
     def read_soon(self, owner: Address, limit: Limit) -> None:
-        """Read a mailbox soon into which something did not fit, to drop what has expired."""
+        """Schedule an expiry scan of a mailbox that rejected an append because of `limit`."""
         whole_twin = limit not in ("count", "bytes", "share")
-        full = Address(owner.twin) if whole_twin else owner, whole_twin  # not once for each invented session
+        full = Address(owner.twin) if whole_twin else owner, whole_twin  # once per twin, not per made-up session
         if limit in ("store", "store_share") or len(self._hurried) >= HURRIED_MAX or full in self._hurried:
             return
         now_s = self._now_s()
-        if now_s < self._not_before.get(full, 0.0) <= now_s + AGAIN_S:  # later: the clock was set back
+        if now_s < self._not_before.get(full, 0.0) <= now_s + AGAIN_S:  # beyond that, the clock was set back
             return
         self._not_before[full] = now_s + AGAIN_S
         while len(self._not_before) > HURRIED_MAX:
@@ -115,7 +115,7 @@ class Janitor:
         self._stirred.set()
 
     async def round(self) -> None:
-        """Go through everything once."""
+        """Sweep all mailboxes once, and correct the storage totals."""
         believed = await self._upkeep.sums()
         counted = StorageUsage()
         async for twins, stored in self._upkeep.twins():
@@ -131,7 +131,7 @@ class Janitor:
             event(_LOG, logging.INFO, "the sums of what is stored were wrong", count=counted.count, bytes=counted.bytes)
 
     async def look_through(self, owner: Address) -> None:
-        """Read a mailbox, drop what has expired, count the rest."""
+        """Scan one mailbox: drop its expired entries, recount the rest, and schedule its next scan."""
         now_s = int(self._now_s())
         step = await self._upkeep.walk(owner, now_s + LOOK_THROUGH_S)
         again_s, seen = now_s + LOOK_THROUGH_S, 0
@@ -177,7 +177,7 @@ class Janitor:
             await self._try(each)
 
     async def _try(self, owner: Address) -> None:
-        """Read one mailbox; one that cannot be read must not hold up the others."""
+        """Scan one mailbox, logging a Redis error reply instead of raising, so that the sweep continues."""
         try:
             await self.look_through(owner)
         except ResponseError as error:
@@ -185,6 +185,6 @@ class Janitor:
 
     async def _watch(self) -> None:
         while True:
-            with suppress(*STORE_ERRORS):  # reported by those who need the store
+            with suppress(*STORE_ERRORS):  # reported by other Redis operations
                 self._on_sums(await self._upkeep.sums())
             await self._sleep(SUMS_S)

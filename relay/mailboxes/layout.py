@@ -1,4 +1,4 @@
-"""The keys of mailboxes on one server, and on a cluster, where a script may touch keys of one twin only."""
+"""Mailbox key layout for a single Redis server and for a cluster, where a script may touch only one twin's keys."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
@@ -18,32 +18,31 @@ Result = TypeVar("Result")
 
 
 class Layout:
-    """Names of keys on one store.
+    """Mailbox key names and call grouping for a Redis server or cluster.
 
     Attributes:
-        cluster: whether it is a cluster.
+        cluster: whether Redis is a cluster.
     """
 
     def __init__(self, *, cluster: bool) -> None:
-        """Set up for one kind of store."""
         self.cluster = cluster
 
     def mailbox(self, owner: Address) -> str:
-        """The stream of a session."""
+        """Return the key of a session's mailbox stream."""
         return mailbox_key(owner, cluster=self.cluster)
 
     def sums(self, twin: int) -> str:
-        """The sums over all twins. A cluster keeps none: there scripts get the twin's own counters, and skip them."""
+        """Return the key of the global totals. A cluster has none: there, return the twin's key, which scripts skip."""
         return stored_key(twin) if self.cluster else STORED
 
     def group(self, owner: Address) -> int | None:
-        """What may travel in one call has the same group."""
+        """Return the group of a mailbox; mailboxes in the same group can be handled by one script call."""
         return owner.twin if self.cluster else None
 
     async def by_group(
         self, items: Sequence[Item], call: Callable[[Sequence[Item]], Awaitable[list[Result]]]
     ) -> list[Result]:
-        """Carry out items by as few calls as the store allows; the results in the order of the items."""
+        """Process the items with one call per group, and return the results in the order of the items."""
         if not self.cluster:
             return await call(items)
         return await by_group(items, lambda item: item.owner.twin, call)

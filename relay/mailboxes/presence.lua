@@ -1,9 +1,9 @@
--- Enters sessions of a process into the store, renews and removes them.
--- KEYS: the presence of the twin, for each act
--- ARGV: our process, seconds an entry lives, the processes that live; then for each act: `enter`, `leave` or `check`,
---   the field, number of the registration, foreign entries it has seen, the owner
--- Returns: for each act the number of foreign entries; -1 if the entry was missing and is there again; -2 if another
---   registration has the place
+-- Registers, renews and removes the presence entries of one process's sessions.
+-- KEYS: the twin's presence hash, for each action
+-- ARGV: this process, TTL of an entry, the live processes; then per action: `enter`, `leave` or `check`,
+--   the field, the registration number, the number of foreign entries seen, the owner
+-- Returns: per action the number of foreign entries; -1 if the entry was missing and has been recreated; -2 if another
+--   registration has replaced it
 local process, seconds, living, results = ARGV[1], ARGV[2], ARGV[3], {}
 local function sweep(key)
   local entries = redis.call('HGETALL', key)

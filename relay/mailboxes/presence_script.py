@@ -1,28 +1,28 @@
-"""Presence in the store: which process a session is connected to, and how much others have appended for it.
+"""Lua script and format for presence entries: each session's process, and the count of other processes' appends.
 
-An entry is `<process>:<registration>:<foreign>`. The last number counts what *other* processes have appended to the
-session's mailbox since it was entered. Every append of the session's own process is answered with it, and every other
-append publishes it; so a feed sees exactly when something is in its mailbox that did not pass through its process.
+An entry is `<process>:<registration>:<foreign>`. The last number counts the entries that *other* processes have
+appended to the session's mailbox since it registered. Every append by the session's own process returns the count, and
+every other append publishes it. So a feed always detects entries that did not pass through its process.
 """
 
 from relay.mailboxes.base import Receipt
 from relay.store.lua import read_lua
 
 ENTRY_SECONDS = 24 * 3600
-"""An entry that is not renewed is forgotten after this time."""
+"""TTL of a presence entry that is not renewed."""
 
 ENTRIES_SWEPT_AT = 32
-"""Entries of one twin at which those of dead processes are removed; more than most twins have sessions."""
+"""Number of a twin's presence entries at which those of dead processes are removed; more than most twins have."""
 
 KEEP = read_lua("relay.mailboxes", "presence", swept_at=ENTRIES_SWEPT_AT)
 
 RESTORED = -1
-"""Answer of `KEEP`: the entry was missing, and is there again."""
+"""Result of the `KEEP` script: the presence entry was missing and has been recreated."""
 
 ELSEWHERE = -2
-"""Answer of `KEEP`: another registration has the place."""
+"""Result of the `KEEP` script: another registration has replaced this session."""
 
 
 def foreign_of(receipt: Receipt, registration: int) -> int:
-    """How many entries of other processes came before this one, since this registration; 0 if that is not known."""
+    """Return the receipt's count of earlier appends by other processes, or 0 if it is not for this registration."""
     return receipt.foreign[1] if receipt.foreign is not None and receipt.foreign[0] == registration else 0

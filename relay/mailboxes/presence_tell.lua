@@ -1,7 +1,7 @@
--- For the script that appends: tells the process of a connected session that another process has appended for it.
--- tell: to be called after each append; returns what is added to its result: `-<registration>-<foreign>` if the session
+-- Part of the append script: notifies the process of a connected session about appends by another process.
+-- tell: call after each append; returns the suffix for its result: `-<registration>-<foreign>` if the session
 --   is connected to the appending process, else ""
--- publish: sends the messages; to be called last
+-- publish: publishes the notifications; call last
 local told, same = {}, {}
 local function tell(key, field, owner, process)
   if same[owner] then return same[owner] end

@@ -1,6 +1,6 @@
 -- Reads a page of a mailbox or an outbox.
 -- KEYS: mailbox
--- ARGV: id before the page, entries and bytes at most, and perhaps the last id of interest
+-- ARGV: the id before the page, maximum entries, maximum bytes, and optionally the last id to read
 -- Returns: 1 if it is the last page, else 0; the entries
 local page, size, last = {}, 0, ARGV[1]
 while #page < tonumber(ARGV[2]) and size < tonumber(ARGV[3]) do

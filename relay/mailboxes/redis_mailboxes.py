@@ -46,30 +46,34 @@ from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.script import KeyedScript
 
 BATCH_ITEMS_MAX = 500
-"""Longer batches gain nothing more and delay other clients of the store."""
+"""Maximum appends per batch; larger batches gain nothing and delay other Redis clients."""
 
 BATCH_BYTES_MAX = 4 * 1024 * 1024
-"""A larger envelope travels alone."""
+"""Maximum bytes per batch; a larger envelope is sent in a batch of its own."""
 
 HELD_ITEMS_MAX = 2 * BATCH_ITEMS_MAX
-"""Envelopes held in memory until they are stored: one batch on its way, one being gathered. Beyond, sessions are not
-read, so that what is written to clients keeps pace with what is read from them."""
+"""Maximum number of pending appends in memory: one batch in flight and one being collected.
+
+Above this, reading from sessions pauses, so that delivery keeps pace with intake.
+"""
 
 HELD_BYTES_MAX = 64 * 1024 * 1024
-"""Their bytes: four of the largest envelopes."""
+"""Maximum bytes of pending appends in memory: four envelopes of the maximum size."""
 
 READS_MAX = 8
-"""Pages read at once; bounds their memory when all sessions reconnect together."""
+"""Maximum concurrent page reads; bounds memory when all sessions reconnect together."""
 
 PING_S_MAX = 2.0
-"""A store that takes longer to answer a ping is unhealthy."""
+"""Timeout of a Redis ping, after which Redis counts as unhealthy."""
 
 CLOSE_S_MAX = 3.0
-"""How long closing waits for what is in flight."""
+"""Maximum wait for in-flight operations while closing."""
 
 REMOVALS_MAX = 100
-"""Mailboxes in one call that removes. The script reads what it removes for its size: for each mailbox at most
-the window of a client, 24 MiB."""
+"""Maximum number of mailboxes per delete call.
+
+The script reads each deleted entry to get its size: per mailbox at most one client window, 24 MiB.
+"""
 
 _READ, _REMOVE = KeyedScript(READ), KeyedScript(REMOVE)
 
@@ -82,7 +86,7 @@ class _Delete(NamedTuple):
 
 
 class RedisMailboxes(Mailboxes):
-    """Mailboxes on a Redis or Valkey server, or a cluster of them. Run `run` as a task."""
+    """`Mailboxes` on a Redis or Valkey server or cluster. Run `run` as a task."""
 
     def __init__(
         self,
@@ -98,29 +102,30 @@ class RedisMailboxes(Mailboxes):
         append_s_max: float = APPEND_S_MAX,
         held_bytes_max: int = HELD_BYTES_MAX,
     ) -> None:
-        """Set up; nothing is sent before `run`.
+        """Create the mailbox store; nothing is sent before `run`.
 
         Args:
-            client: it must not repeat commands by itself: appends are repeated here, with care. It tells where a
-                single server is, which is asked by connections of our own, see `script_calls`; not owned.
-            process: a name that no other process on this store uses, now or before.
-            retention: how much is kept.
-            on_poison: told how many entries were deleted because of their shape.
-            on_dropped: told of each entry that was dropped for a newer one.
-            on_full: told of each envelope that did not fit, with the limit.
-            now_s: Unix seconds.
-            stored_bytes: how much is stored in all, as it was counted last; asked on a cluster only.
+            client: a Redis client without automatic retries, because appends are retried here with deduplication. For a
+                single server, scripts use separate connections to its address; see `script_calls`. The caller closes
+                it.
+            process: a name that no other process on this Redis uses or has used.
+            retention: the storage limits.
+            on_poison: called with the number of malformed entries that were deleted.
+            on_dropped: called for each entry that was evicted for a newer one.
+            on_full: called for each rejected append, with the exceeded limit.
+            now_s: returns the Unix time in seconds.
+            stored_bytes: returns the last known total of stored bytes; used only on a cluster.
             append_s_max: see `APPEND_S_MAX`.
             held_bytes_max: see `HELD_BYTES_MAX`.
         """
-        self._client: Any = client  # the types of both clients' commands differ without need
+        self._client: Any = client  # the plain and cluster clients have needlessly different types
         self._layout = Layout(cluster=is_cluster(client))
         self._retention = retention or Retention()
         self._on_poison = on_poison
         self._now_s = now_s
         self._calls = script_calls(client)
         self._reads = script_calls(client)
-        """Pages come by another connection, so that what is stored meanwhile is not answered behind their bytes."""
+        """Separate connection for page reads, so that replies to appends do not queue behind large pages."""
         self._reading = asyncio.Semaphore(READS_MAX)
         self._closing = asyncio.Event()
         self._pages: set[asyncio.Task[Page | MailboxFailed]] = set()
@@ -156,7 +161,7 @@ class RedisMailboxes(Mailboxes):
         )
 
     async def run(self) -> None:
-        """Carry out appends and deletes until `close`."""
+        """Execute batched appends and deletes until `close` is called."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 work = (self._appends.run(), self._deletes.run(), self._appender.tell_dropped())
@@ -192,7 +197,7 @@ class RedisMailboxes(Mailboxes):
         call = asyncio.create_task(self._read(owner, after))
         self._pages.add(call)
         call.add_done_callback(self._pages.discard)
-        page = await asyncio.shield(call)  # cancelling a call would cost its connection
+        page = await asyncio.shield(call)  # cancelling a call would drop its connection
         if isinstance(page, MailboxFailed):
             raise page
         return page
@@ -286,6 +291,6 @@ def _closed() -> MailboxFailed:
 
 
 def _look_at(future: "asyncio.Future[None]") -> None:
-    """Deletes are rarely waited for; this reports the ones that failed."""
+    """Log the failure of a delete; callers rarely await the future."""
     if not future.cancelled() and (error := future.exception()):
         event(_LOG, logging.ERROR, "delivered entries could not be deleted", reason=str(error))

@@ -1,7 +1,7 @@
--- Removes entries.
--- KEYS: sums; then mailbox, counters and shares of each item
--- ARGV: of each item the name of its field, number of ids, the ids in their order
--- Returns: for each item a text with 1 for each entry that was there and 0 for each that was not, or `!<error>`
+-- Deletes mailbox entries and updates the counters.
+-- KEYS: totals; then per item: mailbox, counters, quotas
+-- ARGV: per item the counter field, the number of ids, and the ids in ascending order
+-- Returns: per item a string with 1 for each entry that existed and 0 for each that did not, or `!<error>`
 local results, at = {}, 1
 for i = 2, #KEYS, 3 do
   local name, number = ARGV[at], tonumber(ARGV[at + 1])

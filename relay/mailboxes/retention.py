@@ -1,7 +1,7 @@
-"""How long, and how much, the relay keeps for sessions that are away: settings and their flags.
+"""Retention settings and flags: how long, and how much, the relay stores for offline sessions.
 
-The defaults bound what a stranger can make the relay hold (spec rmb 10.5). An ordinary gateway never meets them: it
-takes what waits for it within seconds of connecting, and its messages live half an hour at most (spec rmb 5.2).
+The defaults bound what an untrusted sender can make the relay store (spec rmb 10.5). A normal gateway never reaches
+them: it empties its mailbox within seconds of connecting, and its messages live at most half an hour (spec rmb 5.2).
 """
 
 import argparse
@@ -12,47 +12,47 @@ from rmb_peer.runtime.setting_values import keyword
 from rmb_peer.runtime.settings import flag_type, read_positive
 
 RETAIN_AGE_S = 7 * 24 * 3600
-"""Nothing waits longer, whatever lifetime its sender wrote; gateways give half an hour at most."""
+"""Default maximum age of a stored envelope, regardless of its own lifetime; gateways set at most half an hour."""
 
 RETAIN_COUNT = 10_000
-"""Envelopes of one mailbox. Other relays trim to about this number (spec rmb 6.7)."""
+"""Default maximum number of envelopes per mailbox. Other relays trim to about this number (spec rmb 6.7)."""
 
 RETAIN_BYTES = 128 * 1024 * 1024
-"""Bytes of one mailbox: eight of the largest envelopes, or 10,000 of 13 kB."""
+"""Default maximum bytes per mailbox: eight envelopes of the maximum size, or 10,000 of 13 kB."""
 
 TWIN_COUNT = 100_000
-"""Envelopes of all mailboxes of a twin: ten full ones."""
+"""Default maximum number of envelopes in all mailboxes of a twin: ten full mailboxes."""
 
 TWIN_BYTES = 512 * 1024 * 1024
-"""Bytes of all mailboxes of a twin: four full ones."""
+"""Default maximum bytes in all mailboxes of a twin: four full mailboxes."""
 
 TWIN_MAILBOXES = 1000
-"""Mailboxes of a twin in which something waits; browsers sign in with a new session id each time."""
+"""Default maximum number of non-empty mailboxes per twin; browsers use a new session id for each connection."""
 
 STORED_BYTES = 4 * 1024 * 1024 * 1024
-"""Bytes of the whole store: what a machine with 8 GB can keep in memory."""
+"""Default maximum bytes in all mailboxes together; fits in the memory of a machine with 8 GB."""
 
 SENDER_SHARE = 25
-"""Percent of a mailbox, and of the store, that one sender may fill: nobody can shut it for the others alone."""
+"""Default per-sender quota in percent of each limit, so that one sender cannot block a mailbox or the relay."""
 
 WhenFull = Literal["refuse", "drop-oldest"]
-"""An envelope that does not fit is refused, or older ones of the same mailbox are dropped for it."""
+"""Overflow policy: reject an envelope that does not fit, or evict the oldest entries of its mailbox."""
 
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """What is kept. All caps are inclusive: at the cap everything is kept, one more is too much.
+    """Storage limits of the mailboxes. All limits are inclusive.
 
     Attributes:
-        age_s: longest time an envelope waits.
-        count: envelopes of one mailbox.
-        bytes: bytes of one mailbox.
-        twin_count: envelopes of all mailboxes of a twin.
-        twin_bytes: bytes of all mailboxes of a twin.
-        twin_mailboxes: mailboxes of a twin in which something waits.
-        stored_bytes: bytes of the whole store.
-        when_full: what happens to an envelope that does not fit.
-        sender_share: percent of a mailbox, and of the store, that one sender may fill.
+        age_s: the maximum age of a stored envelope.
+        count: the maximum number of envelopes per mailbox.
+        bytes: the maximum bytes per mailbox.
+        twin_count: the maximum number of envelopes in all mailboxes of a twin.
+        twin_bytes: the maximum bytes in all mailboxes of a twin.
+        twin_mailboxes: the maximum number of non-empty mailboxes per twin.
+        stored_bytes: the maximum bytes in all mailboxes together.
+        when_full: the overflow policy.
+        sender_share: the per-sender quota, in percent of a mailbox and of the total.
     """
 
     age_s: int = RETAIN_AGE_S
@@ -66,13 +66,15 @@ class Retention:
     sender_share: int = SENDER_SHARE
 
     def share_of(self, most: int, *, of_mailbox: bool = False) -> int:
-        """What one sender may have of a limit, at least 1. Where the oldest make room, it may fill a mailbox alone: its
-        own oldest would go first."""
+        """Return one sender's quota of the limit `most`, at least 1.
+
+        Under `drop-oldest`, one sender may fill a whole mailbox, because its own oldest entries would be evicted first.
+        """
         percent = 100 if of_mailbox and self.when_full == "drop-oldest" else self.sender_share
         return max(1, most * percent // 100)
 
     def value(self, limit: str) -> int:
-        """How much a limit of `base.Limit` allows."""
+        """Return the configured value of the limit with the given `base.Limit` name."""
         limits = {
             "count": self.count,
             "bytes": self.bytes,
@@ -87,12 +89,12 @@ class Retention:
         return limits[limit]
 
     def well_known(self) -> dict[str, Any]:
-        """What `/.well-known/rmb` tells of it."""
+        """Return the retention limits as they appear in `/.well-known/rmb`."""
         return asdict(self)
 
 
 def add_retention_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags, as a group of their own."""
+    """Add the retention flags to `parser`, in their own group."""
     positive = flag_type(read_positive)
     group = parser.add_argument_group("what is kept for those who are away")
 
@@ -132,7 +134,7 @@ def _percent(text: str) -> int:
 
 
 def retention_of(flags: argparse.Namespace) -> Retention:
-    """What the flags say."""
+    """Return the `Retention` that the parsed flags specify."""
     return Retention(
         age_s=flags.retain_age,
         count=flags.retain_count,

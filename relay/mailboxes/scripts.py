@@ -1,6 +1,6 @@
-"""The scripts that read and change mailboxes, and the form of their arguments and answers.
+"""The Lua scripts that read and change mailboxes, and helpers for their arguments and replies.
 
-What they do, and how they count what is stored, is in DESIGN.md; KEYS, ARGV and answers are described in each file.
+DESIGN.md explains the scripts and their counters; each script file documents its KEYS, ARGV and reply.
 """
 
 from functools import partial
@@ -10,10 +10,10 @@ from relay.store.client import says_no
 from relay.store.lua import read_lua
 
 FIELD = b"_"
-"""The one field of an entry; it holds the serialised envelope (spec rmb 6.7)."""
+"""Name of the only field of a stream entry; it holds the serialised envelope (spec rmb 6.7)."""
 
 KEEP_LONGER_S = 60
-"""How much longer than necessary a stream is made to live, so that not every append has to renew it."""
+"""Extra TTL given to a stream, so that not every append has to renew it."""
 
 _counting = partial(read_lua, "relay.mailboxes", "counters", longer=KEEP_LONGER_S)
 
@@ -27,23 +27,23 @@ SET_SUMS = read_lua("relay.mailboxes", "set_sums")
 
 
 def read_id(text: bytes) -> EntryId:
-    """An id as streams write it."""
+    """Parse a Redis stream id, `<milliseconds>-<sequence>`."""
     milliseconds, _, counter = text.partition(b"-")
     return int(milliseconds), int(counter)
 
 
 def id_text(entry_id: EntryId) -> str:
-    """The reverse of `read_id`."""
+    """Format an entry id as a Redis stream id, `<milliseconds>-<sequence>`."""
     return f"{entry_id[0]}-{entry_id[1]}"
 
 
 def refused(answer: bytes) -> MailboxFailed:
-    """The error that a script answers for one item, `!<error>`."""
+    """Convert a script's error reply for one item, `!<error>`, to a `MailboxFailed`."""
     return MailboxFailed("redis error: " + answer[1:].decode(errors="replace").replace("\t", " "))
 
 
 def failed(error: Exception) -> MailboxFailed:
-    """The failure of a whole call, fit for remote requesters: the server's own words, but not its address."""
+    """Convert a Redis exception to a `MailboxFailed` for remote requesters, without the server's address."""
     if says_no(error):
         return MailboxFailed(f"redis error: {error}")
     return MailboxFailed(f"the store does not answer ({type(error).__name__})")

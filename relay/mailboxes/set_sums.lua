@@ -1,6 +1,6 @@
--- Replaces the sums, unless somebody has changed them since they were read.
--- KEYS: sums
--- ARGV: old count and bytes, new ones
+-- Replaces the global totals if they are unchanged since they were read (compare-and-set).
+-- KEYS: totals
+-- ARGV: old count and bytes, new count and bytes
 -- Returns: 1 if they were replaced, else 0
 local now = redis.call('HMGET', KEYS[1], 'n', 'b')
 if (now[1] or '0') ~= ARGV[1] or (now[2] or '0') ~= ARGV[2] then return 0 end

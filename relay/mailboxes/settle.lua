@@ -1,6 +1,6 @@
--- After a walk: look through the mailbox again at this second, or earlier if something appended meanwhile says so.
--- KEYS: sums, mailbox, counters
--- ARGV: name of the field, Unix second
+-- Schedules a mailbox's next scan, unless an entry appended during the last scan needs an earlier one.
+-- KEYS: totals, mailbox, counters
+-- ARGV: the counter field, Unix second of the next scan
 local box = open(KEYS[2], KEYS[3], ARGV[1])
 if box and box.count > 0 and tonumber(ARGV[2]) < box.earliest then
   box.earliest, box.changed = tonumber(ARGV[2]), true

@@ -1,11 +1,11 @@
--- Counts who has sent what waits in a mailbox, in all mailboxes of its twin, and in the whole store.
--- The hash `shares` of a mailbox has a field for each of its entries, `<id>`: names of who pays for it; and one for each
--- payer, `<name>`: entries and bytes. The hash of the sums has a field `$<name>` with the bytes in all mailboxes, as long
--- as the store holds enough for that to matter. The counters of a twin have one with entries, bytes and mailboxes.
--- payers_of: those of an entry that is to be added, with what they have
--- forget_shares: those of the whole store, and with them what was counted wrongly
--- paid, unpaid: count an entry that was added or deleted
--- save_shares: write what has changed; returns whether anything has
+-- Sender quotas: counts each sender's usage per mailbox, per twin and in total. A payer is a name that is charged.
+-- A mailbox's `shares` hash has a field `<id>` per entry (its payers) and a field `<name>` per payer (entries and bytes).
+-- The totals hash has a field `$<name>` with the payer's bytes in all mailboxes, while total usage is high enough to
+-- matter. A twin's counters have a field `$<name>` with entries, bytes and mailboxes.
+-- payers_of: return the payers of a new entry, with their current usage
+-- forget_shares: delete the global per-payer counts, and with them any accumulated errors
+-- paid, unpaid: count an added or deleted entry
+-- save_shares: write the changes; return whether there were any
 local function payer_at(twin, name)
   twin.payers = twin.payers or {}
   if not twin.payers[name] then
@@ -22,7 +22,7 @@ local function payer_in(box, name)
   if payer then return payer end
   local count, bytes = string.match(redis.call('HGET', box.shares, name) or '', '^(%d+) (%d+)$')
   payer = {count = tonumber(count or 0), bytes = tonumber(bytes or 0), all = 0, at_twin = payer_at(box.twin, name)}
-  payer.weight = string.sub(name, 1, 1) == 'r' and 2 or 1 -- another relay sends for many
+  payer.weight = string.sub(name, 1, 1) == 'r' and 2 or 1 -- another relay forwards for many senders
   box.payers[name] = payer
   return payer
 end
@@ -38,7 +38,7 @@ local function payers_of(box, shares, names, sums)
   if names == '' then return {} end
   if not box.payers then
     box.shares, box.payers = shares, {}
-    if box.lives == 0 then redis.call('DEL', shares) end -- it is new, or another program has changed it
+    if box.lives == 0 then redis.call('DEL', shares) end -- the mailbox is new, or another program changed it
   end
   local payers = {}
   for name in string.gmatch(names, '%S+') do

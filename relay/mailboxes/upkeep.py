@@ -1,6 +1,6 @@
-"""Goes through all mailboxes of a store in small steps, and corrects their counters.
+"""Incremental scanning of all mailboxes in Redis, and repair of their counters.
 
-One step looks at some hundred keys, or reads one page of one mailbox. `janitor` decides when.
+One step examines a few hundred keys, or reads one page of one mailbox. `janitor` schedules the steps.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -24,7 +24,7 @@ from relay.store.keys import (
 from rmb_peer.protocol.address import Address
 
 SCAN_KEYS = 200
-"""Keys that the store looks at in one step, well under a millisecond."""
+"""Keys per SCAN step, which takes well under a millisecond."""
 
 CHECK_MAILBOXES = 100
 """Mailboxes checked by one call of a script, about a millisecond."""
@@ -32,12 +32,12 @@ CHECK_MAILBOXES = 100
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One page of a mailbox.
+    """One page of a mailbox scan.
 
     Attributes:
-        entries: of the right shape; reading deletes the others.
-        seen: entries of any shape.
-        ended: nothing is left, or another program has changed the mailbox and it is better read later.
+        entries: the well-formed entries; malformed ones are deleted when the session reads them.
+        seen: the number of entries read, including malformed ones.
+        ended: whether the scan is over: no entry is left, or another program changed the mailbox meanwhile.
     """
 
     entries: list[StoredEnvelope]
@@ -46,11 +46,11 @@ class Step:
 
 
 class Upkeep:
-    """All mailboxes of a store, with their counters. Every call may raise what redis-py raises."""
+    """Maintenance operations on all mailboxes and their counters. Any method may raise redis-py's exceptions."""
 
     def __init__(self, client: Store) -> None:
-        """Set up; the client is not owned."""
-        self._client: Any = client  # the types of both clients' commands differ without need
+        """Register the maintenance scripts with `client`, which the caller closes."""
+        self._client: Any = client  # the plain and cluster clients have needlessly different types
         self._layout = Layout(cluster=is_cluster(client))
         self._check = self._client.register_script(CHECK)
         self._walk = self._client.register_script(WALK)
@@ -59,25 +59,25 @@ class Upkeep:
 
     @property
     def keeps_sums(self) -> bool:
-        """Whether scripts keep the sums up to date; on a cluster only `correct_sums` does."""
+        """Whether the scripts keep the global totals up to date; on a cluster only `correct_sums` does."""
         return not self._layout.cluster
 
     async def sums(self) -> StorageUsage:
-        """How much is stored in all, as the scripts count it."""
+        """Return the recorded total number and size of stored envelopes."""
         count, size = await self._client.hmget(STORED, "n", "b")
         return StorageUsage(int(count or 0), int(size or 0))
 
     async def correct_sums(self, believed: StorageUsage, counted: StorageUsage) -> bool:
-        """Replace the sums, unless anybody has changed them since they were `believed`; whether that was done."""
+        """Set the global totals to `counted` if they still equal `believed`; return whether they were set."""
         arguments = [believed.count, believed.bytes, counted.count, counted.bytes]
         return bool(await self._set_sums(keys=[STORED], args=arguments))
 
     async def twins(self) -> AsyncIterator[tuple[dict[int, set[Address]], StorageUsage]]:
-        """Everything there is, some keys at a time.
+        """Scan all keys in steps, to find every mailbox.
 
         Yields:
-            mailboxes by their twin, those that only the counters know included; and what the counters of some twins add
-            up to, each twin once (or twice when the store rearranges its keys meanwhile).
+            the mailboxes found in this step, by twin, including those known only from counters; and the sum of the twin
+            counters found. Each twin is counted once, or twice if Redis rehashes during the scan.
         """
         async for keys in self._keys_by_step():
             found: dict[int, set[Address]] = {}
@@ -113,12 +113,12 @@ class Upkeep:
                 yield keys
 
     async def mailboxes_of(self, twin: int) -> set[Address]:
-        """The mailboxes of a twin that the counters know."""
+        """Return the twin's mailboxes that appear in its counters."""
         owners = (owner_of_field(twin, field) for field in await self._client.hkeys(stored_key(twin)))
         return {owner for owner in owners if owner is not None}
 
     async def check(self, twin: int, owners: Sequence[Address], now_s: int) -> list[Address]:
-        """Correct the counts of some mailboxes of a twin; those that are worth looking through at this second."""
+        """Repair the counters of the given mailboxes of a twin, and return the mailboxes that are due for a scan."""
         due: list[Address] = []
         for start in range(0, len(owners), CHECK_MAILBOXES):
             part = owners[start : start + CHECK_MAILBOXES]
@@ -128,11 +128,11 @@ class Upkeep:
         return due
 
     async def walk(self, owner: Address, begin_until_s: int | None) -> Step:
-        """The next page of a mailbox, which is recounted on the way.
+        """Read and recount the next page of a mailbox scan.
 
         Args:
-            owner: whose mailbox.
-            begin_until_s: to begin: until this second nobody else needs to; `None` to go on.
+            owner: the mailbox's session.
+            begin_until_s: to start a scan, the Unix time until which no other scan is needed; `None` to continue one.
         """
         begin = "" if begin_until_s is None else str(begin_until_s)
         arguments: list[str | int] = [mailbox_field(owner), begin, PAGE_ENTRIES_MAX, PAGE_BYTES_MAX]
@@ -143,7 +143,7 @@ class Upkeep:
         return Step(entries, len(page), bool(ended))
 
     async def settle(self, owner: Address, again_s: int) -> None:
-        """After the last page: when the mailbox is worth reading again."""
+        """Finish a mailbox scan, and record `again_s` as the Unix time of the next one."""
         await self._settle(keys=self._keys(owner), args=[mailbox_field(owner), again_s])
 
     def _keys(self, owner: Address) -> list[str]:

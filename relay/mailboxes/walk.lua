@@ -1,8 +1,8 @@
 -- Recounts a mailbox page by page while it remains in use.
--- KEYS: sums, mailbox, counters
--- ARGV: name of the field, the second until which nobody needs to begin another walk ("" to go on with one), entries
---   and bytes at most
--- Returns: 1 if the walk has ended, else 0; the page
+-- KEYS: totals, mailbox, counters
+-- ARGV: the counter field, the Unix second until which no other scan is needed ("" to continue a scan), maximum
+--   entries, maximum bytes
+-- Returns: 1 if the scan is complete, else 0; the page
 local box, problem = open(KEYS[2], KEYS[3], ARGV[1])
 if not box then return redis.error_reply(problem) end
 local walk, page, size, complete = box.walk, {}, 0, 0
