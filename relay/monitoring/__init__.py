@@ -1,1 +1,1 @@
-"""Metrics, the probe of the message path, and readiness."""
+"""Monitoring of the relay: Prometheus metrics, the end-to-end probe and readiness."""

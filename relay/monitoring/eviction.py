@@ -1,4 +1,4 @@
-"""Warns when the store may throw mailboxes away: hosted ones often do that by default when their memory is full."""
+"""Warns when Redis's `maxmemory-policy` may evict mailboxes, as the default of hosted services often does."""
 
 import asyncio
 import logging
@@ -10,33 +10,33 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.server import eviction_problem
 
 LOOK_EVERY_S = 60.0
-"""The policy can be changed while the store runs."""
+"""Interval between checks of the eviction policy, which can change at runtime."""
 
 _LOG = get_logger("relay")
 
 
 class EvictionWatch:
-    """Looks at the store's memory policy. Run `run` as a task."""
+    """Periodic check of Redis's eviction policy. Run `run` as a task."""
 
     def __init__(self, store: Store, tell: Callable[[bool], None]) -> None:
-        """Set up.
+        """Create the check.
 
         Args:
-            store: not owned.
-            tell: told after each look whether mailboxes may vanish.
+            store: the Redis client; the caller closes it.
+            tell: called after each check with whether mailboxes may be evicted.
         """
-        self._store: Any = store  # the types of both clients' commands differ without need
+        self._store: Any = store  # the plain and cluster clients have needlessly different types
         self._tell = tell
         self._problem: str | None = None
 
     async def run(self) -> None:
-        """Look every minute until cancelled."""
+        """Check the eviction policy every minute, until cancelled."""
         while True:
             await self.look()
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def look(self) -> None:
-        """Look once. A store that does not tell, as some hosts', counts as before."""
+        """Check the eviction policy once. If INFO fails, as on some hosted services, the previous result stays."""
         try:
             problem = eviction_problem(await self._store.info("memory"))
         except STORE_ERRORS:

@@ -1,6 +1,6 @@
-"""How long things took, as a histogram of Prometheus. Pure; counting costs next to nothing per message.
+"""A Prometheus latency histogram that is cheap enough to update for every message.
 
-Times are whole milliseconds, as in the ids of the store's entries.
+Times are whole milliseconds, as in Redis stream ids.
 """
 
 from bisect import bisect_left
@@ -9,26 +9,25 @@ from collections.abc import Iterator
 from rmb_peer.monitoring.prometheus import Labels, sample
 
 BOUNDS_MS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000, 5000, 10_000, 30_000, 60_000, 600_000, 3_600_000)
-"""Upper bounds of the buckets: fine where a relay is at work, coarse where a client was away."""
+"""Upper bounds of the buckets: fine for live delivery, coarse for clients that were offline."""
 
 
 class Histogram:
-    """Counts per bucket, and their sum.
+    """Histogram of latencies in milliseconds.
 
     Attributes:
-        counts: per bucket, not added up; the last one is what exceeds all bounds.
-        sum_ms: of all values.
+        counts: the non-cumulative count per bucket; the last counts values above all bounds.
+        sum_ms: the sum of all values.
     """
 
     __slots__ = ("counts", "sum_ms")
 
     def __init__(self) -> None:
-        """Begin with nothing."""
         self.counts = [0] * (len(BOUNDS_MS) + 1)
         self.sum_ms = 0
 
     def add(self, value_ms: int) -> None:
-        """Count one value; a negative one, which two clocks can make, counts as 0."""
+        """Record one latency; a negative value, caused by clock skew, counts as 0."""
         if value_ms > 0:
             self.counts[bisect_left(BOUNDS_MS, value_ms)] += 1
             self.sum_ms += value_ms
@@ -36,7 +35,7 @@ class Histogram:
             self.counts[0] += 1
 
     def lines(self, name: str, labels: Labels) -> Iterator[str]:
-        """Its samples in Prometheus' text format."""
+        """Yield the histogram's samples in the Prometheus text format."""
         total = 0
         for bound_ms, count in zip(BOUNDS_MS, self.counts, strict=False):
             total += count

@@ -1,6 +1,6 @@
-"""Every counter of the relay, and what `/metrics` says of them (spec rmb 6.11).
+"""The relay's counters, and their rendering for `/metrics` (spec rmb 6.11).
 
-Names are those that existing dashboards ask for; some counters have no `_total`.
+Metric names match existing dashboards, so some counters have no `_total` suffix.
 """
 
 from collections import Counter
@@ -16,10 +16,10 @@ from rmb_peer.monitoring.prometheus import Family, Sample, family, head, text_of
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 
 Eviction = Literal["closed", "back_pressure_timeout", "cancelled"]
-"""Why a session ended: by its client or a lost link; because it did not take what was sent; because we wanted to."""
+"""Why a session ended: closed by the client or a lost link; the client stopped reading; or closed by the relay."""
 
 ListenerStage = Literal["decode", "cache_set"]
-"""Where a block's events could not be used. The second never happens here: our cache is in memory."""
+"""Stage at which processing a block's events failed. `cache_set` never occurs, because the cache is in memory."""
 
 
 def _none() -> int:
@@ -32,42 +32,42 @@ def _no_families() -> Iterator[Family]:
 
 @dataclass(slots=True)
 class Metrics:
-    """All counts of one process; each part of the relay counts what it does.
+    """All metrics of one relay process; each component updates its own.
 
     Attributes:
         message_rx, message_rx_bytes: envelopes appended to mailboxes.
         message_tx, message_tx_bytes: envelopes written to connections.
         evictions: sessions that ended, by reason.
-        refusals: envelopes and requests refused, by a short fixed reason.
-        slowed_s: how long clients were not read because their twins were too fast, together.
+        refusals: rejected envelopes and requests, by a short fixed reason.
+        slowed_s: the total time for which clients were throttled by rate limits.
         signins: connections opened.
-        append_failures: appends that the store did not do.
-        confirmations: entries that a client is known to have read.
-        poison: mailbox entries deleted because of their shape.
-        replies_dropped: answers to a client that could neither be stored nor sent.
-        dropped: envelopes that were dropped after they had been stored, by reason; see `expiring`.
-        stored: how much is stored in all, as of some seconds ago.
-        store_may_evict: whether the store throws mailboxes away when its memory is full.
-        repeats: posts of other relays that were here before.
-        told: errors about what was dropped later, by what became of them; see `delivery.error_replies`.
-        cache_hits, cache_misses: destinations that were known, or had to be looked up.
-        link_frames_in, link_frames_out: frames of rmb.2.
-        endings: how envelopes that came over rmb.2 have ended, by `OutcomeCode`.
-        direct: envelopes that went to a connected session without the store.
-        backed_up: those of them that had to be stored after all.
-        cache_flushes: times that every record remembered became doubtful.
-        cache_entries: returns the number of records remembered.
-        chain_reconnecting: whether there is no connection to the chain's new blocks, and there should be.
-        chain_reconnects: attempts to get one again.
-        chain_errors: blocks whose events could not be used, by stage.
-        chain_block: the newest block whose events were taken over.
-        chain_stored, chain_updated: twins that were created or changed on chain.
-        sessions: returns the number of connected ones.
-        links: returns the number of links that other relays have to this one.
-        federation: returns the metrics of other relays, see `federation.outbound.metrics`.
-        agreed_registry: returns whether its px member reaches a majority, and how many entries the copy lacks.
-        written: how long envelopes took from here to being written to their receiver, mailbox included.
-        confirmed: the same until the receiver confirmed them.
+        append_failures: failed mailbox appends.
+        confirmations: mailbox entries that clients have acknowledged.
+        poison: malformed mailbox entries that were deleted.
+        replies_dropped: replies to a client that could be neither stored nor sent.
+        dropped: envelopes dropped after being stored, by reason; see `expiring`.
+        stored: the total storage usage, a few seconds old.
+        store_may_evict: whether Redis may evict mailboxes when its memory is full.
+        repeats: duplicate posts from other relays.
+        told: error replies about dropped envelopes, by outcome; see `delivery.error_replies`.
+        cache_hits, cache_misses: destination lookups in the twin cache.
+        link_frames_in, link_frames_out: rmb.2 frames.
+        endings: outcomes of envelopes received over rmb.2, by `OutcomeCode`.
+        direct: envelopes delivered directly from memory.
+        backed_up: direct envelopes that were later stored.
+        cache_flushes: invalidations of the whole twin cache.
+        cache_entries: returns the number of cached twin records.
+        chain_reconnecting: whether the subscription to the chain's new blocks is down.
+        chain_reconnects: attempts to reconnect to the chain.
+        chain_errors: blocks whose events could not be processed, by stage.
+        chain_block: the latest processed block.
+        chain_stored, chain_updated: twins created or changed on chain.
+        sessions: returns the number of connected sessions.
+        links: returns the number of inbound links from other relays.
+        federation: returns the federation metrics; see `federation.outbound.metrics`.
+        agreed_registry: returns whether the registry's px member has a quorum, and the replica's lag in entries.
+        written: latency from an envelope's arrival until it is written to its receiver, including mailbox time.
+        confirmed: latency from an envelope's arrival until its receiver acknowledges it.
     """
 
     message_rx: int = 0
@@ -168,15 +168,15 @@ class Metrics:
         yield _counter(f"{name}twin_updated_total", "Twins changed on chain.", self.chain_updated)
 
     def set_stored(self, stored: StorageUsage) -> None:
-        """Take over how much is stored in all."""
+        """Record the current total storage usage."""
         self.stored = stored
 
     def evicting(self, may_evict: bool) -> None:
-        """Take over whether the store may throw mailboxes away."""
+        """Record whether Redis may evict mailboxes."""
         self.store_may_evict = may_evict
 
     def text(self) -> bytes:
-        """All metrics in Prometheus' text format, those of the process included."""
+        """Return all metrics, including process metrics, in the Prometheus text format."""
         lines = [line for each in self._families() for line in family(*each)]
         name = "relay_delivery_seconds"
         lines += head(name, "histogram", "From an envelope's arrival to its delivery.")

@@ -1,11 +1,11 @@
-"""Checks that messages travel through this relay, by sending one as a client.
+"""End-to-end health probe: sends a message through this relay as a client.
 
-The probe opens a WebSocket to the relay's own port, signs in, sends an envelope to itself, learns from a pong that it
-is in the mailbox, receives it, and confirms it, so that it is deleted.
+The probe opens a WebSocket to the relay's own port, authenticates, and sends an envelope to itself. A pong proves that
+the envelope is stored. The probe then receives and acknowledges it, which deletes it.
 
-It signs in as a twin that no registry has. Its key is made at the start and never leaves memory, so nobody else can
-sign in as that twin. Only sign-in knows it (`ProbeLookup`); routing does not, so nobody can write to it but through the
-session that is connected, whose name cannot be guessed.
+The probe uses a twin id that no registry has. Its key is generated at startup and never leaves memory, so no other
+client can authenticate as that twin. Only authentication knows the twin (`ProbeLookup`). Routing does not, so the twin
+is reachable only through its connected session, whose name is unguessable.
 """
 
 import secrets
@@ -24,10 +24,10 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.lookup import TwinLookup
 
 PROBE_TWIN = TWIN_ID_MAX
-"""Registries count from 1 upwards, and none will come here. Rules about who may sign in have to let it pass."""
+"""The probe's twin id, which registries never reach because they count up from 1. Admission rules must allow it."""
 
 PROBE_S_MAX = 5.0
-"""Longest time for all of it; orchestrators rarely wait longer."""
+"""Timeout of one whole probe; orchestrators rarely wait longer."""
 
 _SEED_BYTES = 32
 _CLOSE_S_MAX = 1.0
@@ -35,10 +35,10 @@ _PING = b"stored?"
 
 
 class ProbeFailed(Exception):
-    """The message did not come through.
+    """Error for a probe message that did not make the round trip.
 
     Attributes:
-        step: how far it came: connect, sign in, store, deliver, confirm.
+        step: the step that failed: connect, sign in, store, deliver or confirm.
     """
 
     def __init__(self, step: str, reason: str) -> None:
@@ -47,33 +47,34 @@ class ProbeFailed(Exception):
 
 
 class ProbeIdentity:
-    """Who probes.
+    """The key and address with which the probe authenticates.
 
     Attributes:
-        owner: twin and session.
-        twin: the record that the token's signature is checked with.
+        owner: the probe's twin and session id.
+        twin: the record against which the probe's token is verified.
     """
 
     def __init__(self, seed: bytes | None = None) -> None:
-        """Make one up.
+        """Generate a probe identity.
 
         Args:
-            seed: 32 bytes; processes that share a port have to share it, since a probe may reach any of them.
+            seed: 32 bytes for the key. Processes that share a port must share it, because a probe may reach any of
+                them.
         """
         self._signer = make_signer(seed or secrets.token_bytes(_SEED_BYTES), "ed25519")
         self.owner = Address(PROBE_TWIN, f"probe-{secrets.token_hex(16)}")
         self.twin = Twin(PROBE_TWIN, self._signer.account, frozenset(), None)
 
     def token(self, now_s: int) -> str:
-        """What opens the connection."""
+        """Return an authentication token for the probe's connection."""
         return make_token(self._signer, self.owner, now_s)
 
 
 class ProbeLookup:
-    """The twins that may sign in: those of the registry, and the probe."""
+    """Twin lookup for authentication, which adds the probe's twin to those of the registry."""
 
     def __init__(self, registry: TwinLookup, identity: ProbeIdentity) -> None:
-        """Wrap a look-up; use it for signing in and nothing else."""
+        """Wrap the registry lookup. Use the result only for authentication, never for routing."""
         self._registry = registry
         self._identity = identity
         self.peek = registry.peek
@@ -83,18 +84,18 @@ class ProbeLookup:
 
 
 class Probe:
-    """Sends probes to one relay, one at a time."""
+    """Client that sends end-to-end probe messages through one relay, one at a time."""
 
     def __init__(
         self, identity: ProbeIdentity, url: str, *, now_s: Callable[[], float], clock: Callable[[], float]
     ) -> None:
-        """Set up.
+        """Create the probe.
 
         Args:
-            identity: who probes.
-            url: of the relay, `ws://host:port`; certificates are not looked at, since it is ourselves.
-            now_s: Unix seconds.
-            clock: monotonic seconds.
+            identity: the probe's key and address.
+            url: this relay's own URL, `ws://host:port`; its certificate is not verified.
+            now_s: returns the Unix time in seconds.
+            clock: returns monotonic seconds.
         """
         self._identity = identity
         self._url = url
@@ -103,10 +104,7 @@ class Probe:
         self._step = ""
 
     async def __call__(self) -> float:
-        """Send one through.
-
-        Returns:
-            seconds from sending to receiving.
+        """Send one probe message through the relay, and return the seconds from sending to receiving.
 
         Raises:
             ProbeFailed: with the step that failed.
@@ -144,7 +142,7 @@ class Probe:
         return envelope
 
     async def _back(self, ws: ClientWebSocketResponse, uid: str) -> float:
-        """Wait until it is stored, received and confirmed, in whichever order we hear of it; when it was received."""
+        """Wait until the probe envelope is stored, received and acknowledged, in any order; return its arrival time."""
         missing = ["store", "deliver", "confirm"]
         arrived_s = 0.0
         while missing:
@@ -159,7 +157,7 @@ class Probe:
             elif message.type is WSMsgType.BINARY:
                 envelope = parse_envelope(message.data)
                 if envelope.uid != uid or "deliver" not in missing:
-                    continue  # of an earlier probe, which was not confirmed
+                    continue  # left over from an earlier probe
                 if envelope.WhichOneof("message") == "error":
                     raise ProbeFailed(self._step, envelope.error.message)
                 arrived_s = self._clock()

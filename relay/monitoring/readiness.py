@@ -1,4 +1,4 @@
-"""Whether this relay should get traffic: the answer of `/readyz`. It sends a probe every few seconds at most."""
+"""Readiness check behind `/readyz`: runs the end-to-end probe at most every few seconds."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -7,21 +7,21 @@ from typing import Any
 from relay.monitoring.probe import ProbeFailed
 
 PROBE_EVERY_S = 3.0
-"""A result is reused for this long, so that strangers cannot cause work by asking."""
+"""Cache lifetime of a probe result, so that untrusted clients cannot cause load by polling."""
 
 Answer = tuple[int, dict[str, Any]]
 """HTTP status and JSON body."""
 
 
 class Readiness:
-    """One relay's readiness."""
+    """Readiness state of one relay, based on cached probe results."""
 
     def __init__(self, probe: Callable[[], Awaitable[float]], clock: Callable[[], float]) -> None:
-        """Begin without a result.
+        """Create the check without a cached result.
 
         Args:
-            probe: sends a message through; gives seconds, or raises `ProbeFailed`.
-            clock: monotonic seconds.
+            probe: sends a message through the relay; returns the latency in seconds, or raises `ProbeFailed`.
+            clock: returns monotonic seconds.
         """
         self._probe = probe
         self._clock = clock
@@ -30,11 +30,11 @@ class Readiness:
         self._stopping = False
 
     def stopping(self) -> None:
-        """From now on the answer is no."""
+        """Report not ready from here on, because the relay is shutting down."""
         self._stopping = True
 
     async def ask(self) -> Answer:
-        """200 or 503, and why; at most `PROBE_EVERY_S` old."""
+        """Return the status (200 or 503) and body for `/readyz`, from a probe at most `PROBE_EVERY_S` old."""
         if self._stopping:
             return _stopping()
         async with self._one_at_a_time:

@@ -1,4 +1,4 @@
-"""Numbers out of the text of `/metrics`, which is the only place where those of all processes are together. Pure."""
+"""Parses totals from the `/metrics` text, the only place where the metrics of all processes are combined."""
 
 import re
 from collections.abc import Callable
@@ -10,10 +10,10 @@ _REASON = re.compile(r'reason="([^"]*)"')
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """The metrics of one instant.
+    """A snapshot of the relay's metrics, summed over labels.
 
     Attributes:
-        sums: each metric, summed over its labels; without the `_total` that some counters have and some have not.
+        sums: the sum of each metric, by name without any `_total` suffix.
         refusals: `relay_refusals` by reason.
     """
 
@@ -22,7 +22,7 @@ class Totals:
 
 
 def read_totals(text: str) -> Totals:
-    """Read what this relay wrote."""
+    """Parse this relay's Prometheus text into totals."""
     totals = Totals()
     for line in text.splitlines():
         sample, _, number = line.rpartition(" ")
@@ -37,11 +37,13 @@ def read_totals(text: str) -> Totals:
 
 
 def carried(total: Callable[[str], float | None], way: Literal["in", "out"]) -> float | None:
-    """Envelopes so far. What came is either stored or handed over from memory, or both.
+    """Return the total number of envelopes received or sent, or `None` if the metric is missing.
+
+    A received envelope is stored, delivered directly from memory, or both; it is counted once.
 
     Args:
-        total: gives a metric by its name, or `None`.
-        way: into the relay, or out of it.
+        total: returns a metric by name, or `None`.
+        way: the direction, into or out of the relay.
     """
     if way == "out":
         return total("relay_message_tx")
