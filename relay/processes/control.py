@@ -1,17 +1,17 @@
-"""The line between a relay process and its supervisor: messages in JSON over a socket pair.
+"""Control channel between a relay worker process and its supervisor: JSON lines over a socket pair.
 
-| From the process | |
+| From the worker | Meaning |
 |---|---|
-| `ready` | it serves clients |
-| `sample` | its metrics, the answer to `sample` |
-| `scrape` | it was asked for the metrics of all processes |
+| `ready` | the worker is serving clients |
+| `sample` | the worker's metrics, in response to `sample` |
+| `scrape` | requests the metrics of all workers |
 
-| To the process | |
+| To the worker | Meaning |
 |---|---|
-| `sample` | asks for its metrics |
-| `scraped` | the metrics of all processes, the answer to `scrape` |
+| `sample` | requests the worker's metrics |
+| `scraped` | the metrics of all workers, in response to `scrape` |
 
-When the supervisor is gone, the process stops in order: nobody would start it again, and its store may go, too.
+If the supervisor exits, the worker shuts down gracefully: it would not be restarted, and the embedded Redis may stop.
 """
 
 import asyncio
@@ -30,14 +30,13 @@ from rmb_peer.runtime.logs import event, get_logger
 keep_former_names(__name__)
 
 LINE_BYTES_MAX = 16 * 1024 * 1024
-"""Longest line; the metrics of a relay with very many neighbours take some hundred KB."""
+"""Maximum size of a control message; the metrics of a relay with very many peers take a few hundred KB."""
 
 SCRAPE_S_MAX = 5.0
-"""How long a scrape waits for the other processes; then it shows this one alone. Prometheus waits 10 s."""
+"""How long a scrape waits for the other workers before it returns only this one's metrics. Prometheus waits 10 s."""
 
 VARIABLE = "RMB_RELAY_PROCESS"
-"""Environment variable that makes a program one of several processes:
-`<number>:<port>:<admin port>:<file descriptor>`."""
+"""Environment variable that marks a process as a worker: `<number>:<port>:<admin port>:<file descriptor>`."""
 
 SEED_BYTES = 32
 
@@ -46,14 +45,14 @@ _LOG = get_logger("relay.control")
 
 @dataclass(frozen=True, slots=True)
 class WorkerInfo:
-    """Which of several processes this is.
+    """The parameters that the supervisor passes to one worker process.
 
     Attributes:
-        number: from 0.
-        port: the one that all of them share.
-        descriptor: of the socket to the process that started this one.
-        admin_port: the one for metrics and health that all of them share, if that is another one; else 0.
-        probe_seed: what all of them probe with, see `probe.ProbeIdentity`; `None` before it was read.
+        number: the worker's index, from 0.
+        port: the port that all workers share.
+        descriptor: the file descriptor of the control socket to the supervisor.
+        admin_port: the shared port for metrics and health checks, or 0 if there is no separate one.
+        probe_seed: the shared seed for `probe.ProbeIdentity`; `None` until it has been read.
     """
 
     number: int
@@ -64,9 +63,10 @@ class WorkerInfo:
 
     @classmethod
     def from_environment(cls) -> "WorkerInfo | None":
-        """The place that the supervisor gave us; `None` without one. Our own children do not inherit it.
+        """Return this process's worker parameters, or `None` if it is not a worker.
 
-        The seed comes by the socket, before any line: other programs can read an environment.
+        The variable is removed, so that child processes do not inherit it. The seed arrives first on the control
+        socket, because other programs can read a process's environment.
         """
         text = os.environ.pop(VARIABLE, None)
         if text is None:
@@ -77,19 +77,19 @@ class WorkerInfo:
         return cls(number, port, descriptor, admin_port, probe_seed)
 
     def configure(self, config: RelayConfig) -> RelayConfig:
-        """The configuration of the relay at this place."""
+        """Return `config` adjusted to listen on the ports that all workers share."""
         operating = config.operating
         if self.admin_port:
             operating = replace(operating, admin_port=self.admin_port)
         return replace(config, listen_port=self.port, shared_port=True, operating=operating)
 
     def variable(self) -> dict[str, str]:
-        """For the environment of the process."""
+        """Return the environment variable that passes these parameters to the worker."""
         return {VARIABLE: f"{self.number}:{self.port}:{self.admin_port}:{self.descriptor}"}
 
 
 class Control:
-    """Our end of the line to the process that started us. Run `run` as a task."""
+    """The worker's end of the control channel to the supervisor. Create it with `open`, and run `run` as a task."""
 
     def __init__(
         self,
@@ -98,7 +98,6 @@ class Control:
         own_metrics: Callable[[], bytes],
         stop: Callable[[], None],
     ) -> None:
-        """Use `open`."""
         self._reader = reader
         self._writer = writer
         self._own_metrics = own_metrics
@@ -107,12 +106,12 @@ class Control:
 
     @classmethod
     async def open(cls, place: WorkerInfo, own_metrics: Callable[[], bytes], stop: Callable[[], None]) -> "Control":
-        """Take over the socket.
+        """Open the control channel on the inherited socket.
 
         Args:
-            place: ours.
-            own_metrics: returns those of this process.
-            stop: called when the other end is gone.
+            place: this worker's parameters.
+            own_metrics: returns this process's metrics.
+            stop: called when the supervisor has exited.
         """
         line = socket.socket(fileno=place.descriptor)
         line.setblocking(False)
@@ -120,11 +119,11 @@ class Control:
         return cls(reader, writer, own_metrics, stop)
 
     def ready(self, address: str) -> None:
-        """Tell the supervisor that we serve clients."""
+        """Notify the supervisor that this worker is serving clients."""
         write_line(self._writer, {"say": "ready", "address": address})
 
     async def run(self) -> None:
-        """Answer until the other end is gone."""
+        """Handle the supervisor's messages until the channel closes, then stop the worker."""
         while (message := await read_line(self._reader)) is not None:
             if message.get("say") == "sample":
                 write_line(self._writer, {"say": "sample", "text": self._own_metrics().decode()})
@@ -137,7 +136,7 @@ class Control:
         self._stop()
 
     async def scrape(self) -> bytes:
-        """The metrics of all processes; ours alone when they cannot be had in time."""
+        """Return the combined metrics of all workers, or only this worker's on timeout."""
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._waiting.append(future)
         write_line(self._writer, {"say": "scrape"})
@@ -149,21 +148,21 @@ class Control:
             return self._own_metrics()
 
     def close(self) -> None:
-        """Close our end."""
+        """Close the control channel."""
         self._writer.close()
 
 
 def write_line(writer: asyncio.StreamWriter, message: dict[str, Any]) -> None:
-    """Send a message; to an end that is gone this does nothing."""
+    """Send a control message as a JSON line; do nothing if the channel is closing."""
     if not writer.is_closing():
         writer.write(json.dumps(message).encode() + b"\n")
 
 
 async def read_line(reader: asyncio.StreamReader) -> dict[str, Any] | None:
-    """The next message; `None` when there will be none."""
+    """Read the next control message, or return `None` if the channel is closed or broken."""
     try:
         line = await reader.readline()
-    except (OSError, ValueError):  # longer than a line may be
+    except (OSError, ValueError):  # ValueError: the line is too long
         return None
     if not line.endswith(b"\n"):
         return None

@@ -1,11 +1,11 @@
-"""Adds up the metrics of several processes, so that one scrape tells about all of them. Pure.
+"""Aggregates the metrics of several processes, so that one scrape covers all of them. Performs no I/O.
 
-Samples with the label `worker` stay apart, one per process, as in other relays (spec rmb 6.11). Everything else is
-added, but for gauges about something that all processes see alike: there the largest counts. Counters of a process that
-ended are kept, so that no counter ever goes back.
+Samples with the label `worker` stay separate, one per process, as in other relays (spec rmb 6.11). All others are
+summed, except for gauges of shared state, which use the maximum. Counters of an exited process are kept, so that no
+counter ever decreases.
 
-The texts are those of `monitoring.prometheus`, so a sample is split at its last space and its labels are never read.
-The parser of prometheus_client takes ten times as long, and reports every counter with `_total`, which some have not.
+The input comes from `monitoring.prometheus`, so a sample is split at its last space and its labels are not parsed.
+The parser of prometheus_client is ten times slower, and adds `_total` to every counter, which some must not have.
 """
 
 from collections.abc import Iterable
@@ -18,12 +18,12 @@ _LARGEST = (
     *("_federation_waiting", "_federation_waiting_bytes", "_federation_oldest_seconds", "_federation_open"),
     *("_federation_last_error", "_stored_messages", "_stored_bytes", "_store_may_evict"),
 )
-"""Ends of names of gauges that are the same everywhere, such as what all processes read from the store."""
+"""Name suffixes of gauges that describe shared state, such as Redis usage; aggregated by maximum instead of sum."""
 
 _SMALLEST = ("process_start_time_seconds",)
 
 _Samples = dict[str, float]
-"""`name{labels}` to value."""
+"""Mapping from a sample's `name{labels}` to its value."""
 
 
 @dataclass
@@ -34,7 +34,7 @@ class _Family:
 
 
 def _families(text: str, number: int) -> dict[str, _Family]:
-    """The families of one text, by name; the label `worker` becomes the number of the process."""
+    """Parse one process's metrics into families by name, setting the `worker` label to the process number."""
     found: dict[str, _Family] = {}
     family = found.setdefault("", _Family())
     for line in text.splitlines():
@@ -56,26 +56,25 @@ def _is_counter(family: _Family) -> bool:
 
 
 class MetricsSum:
-    """The metrics of processes that come and go."""
+    """Aggregate of the metrics of all worker processes, including the counters of those that have exited."""
 
     def __init__(self) -> None:
-        """Start with no process."""
         self._latest: dict[int, dict[str, _Family]] = {}
         self._ended: _Samples = {}
 
     def update(self, number: int, text: str) -> None:
-        """What a process says at present."""
+        """Store the latest metrics text of process `number`."""
         self._latest[number] = _families(text, number)
 
     def end(self, number: int) -> None:
-        """A process has ended; the one that takes its number counts from 0."""
+        """Keep the final counters of an exited process; its replacement counts from 0."""
         for family in self._latest.pop(number, {}).values():
             if _is_counter(family):
                 for sample, value in family.samples.items():
                     self._ended[sample] = self._ended.get(sample, 0.0) + value
 
     def text(self) -> str:
-        """All of them, in Prometheus' text format."""
+        """Return the aggregated metrics in the Prometheus text format."""
         lines: list[str] = []
         names = dict.fromkeys(name for families in self._latest.values() for name in families if name)
         for name in names:

@@ -1,10 +1,10 @@
-"""The parent process of `--processes N`: it starts N relays, and serves no clients itself.
+"""The supervisor of `--processes N`: starts N relay workers, and serves no clients itself.
 
-It reserves the port, owns the embedded store, and restarts processes that die, with a growing pause. Signals are passed
-on. It asks every process for its metrics every few seconds, so that the counts of one that ends are not lost, and kills
-one that has stopped answering.
+It reserves the port, owns the embedded Redis, forwards signals, and restarts dead workers with exponential backoff. It
+polls each worker's metrics every few seconds, so that the counters of one that exits are not lost, and kills a worker
+that stops responding.
 
-All processes listen on one port (SO_REUSEPORT): the kernel distributes new connections, and a process that dies loses
+All workers listen on one port (SO_REUSEPORT): the kernel distributes new connections, and a worker that dies loses
 only its own.
 """
 
@@ -37,28 +37,28 @@ from rmb_peer.runtime.tasks import end_tasks
 
 RESTART_S_FIRST = 0.5
 RESTART_S_MAX = 30.0
-"""Pause before a process that died is started again, see `Backoff`."""
+"""Initial and maximum delay before a dead worker is restarted; see `Backoff`."""
 
 STEADY_S = 60.0
-"""A process that ran this long restarts with the first pause."""
+"""Uptime after which a worker's restart backoff is reset."""
 
 ASK_S = 5.0
-"""How often processes are asked for their metrics. What a killed one had counted since then is lost."""
+"""Interval for polling the workers' metrics. A killed worker loses the counts since its last poll."""
 
 HANG_S_MAX = 60.0
-"""A process that has not answered for this long is killed and restarted; longer than machines stall."""
+"""Silence after which a worker is killed and restarted; longer than machines usually stall."""
 
 SAMPLE_S_MAX = 2.0
-"""How long a scrape waits for the processes."""
+"""Maximum time that a scrape waits for the workers' metrics."""
 
 STOP_S_MAX = 30.0
-"""How long processes may take to stop; longer than everything they wait for in turn, beside draining."""
+"""Time that workers get to stop, in addition to draining; longer than the sum of their shutdown timeouts."""
 
 _LOG = get_logger("relay.processes")
 
 
 class _Child:
-    """One of the processes."""
+    """The supervisor's state for one worker process."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -82,16 +82,16 @@ class Supervisor:
     """Runs several relay processes as one relay. Call `run` once."""
 
     def __init__(self, config: RelayConfig, argv: Sequence[str], read: Callable[[], RelayConfig]) -> None:
-        """Prepare.
+        """Create the supervisor without starting any worker.
 
         Args:
-            config: of the relay.
-            argv: the arguments that it was read from; the processes get them, too.
-            read: reads the configuration again, or raises `LocalError`.
+            config: the relay's configuration.
+            argv: the command-line arguments of `config`, which are passed to the workers.
+            read: rereads the configuration, or raises `LocalError`.
         """
         self._config = config
         self._read = read
-        self._argv = list(argv)  # a process that has a place starts no others
+        self._argv = list(argv)  # a worker ignores --processes
         self._children = [_Child(number) for number in range(config.processes)]
         self._sum = MetricsSum()
         self._scrapes: set[asyncio.Task[None]] = set()
@@ -102,10 +102,10 @@ class Supervisor:
         self._now_s = asyncio.get_running_loop().time
 
     async def run(self) -> None:
-        """Run until a signal says to stop.
+        """Start the workers and supervise them until a stop signal arrives.
 
         Raises:
-            StartFailed: it cannot start; the text or the log of a process says why.
+            StartFailed: startup failed; the message or a worker's log gives the reason.
         """
         started = asyncio.Event()
         watch_signals("relay", stop_or_give_up(self._stopping, started), self._reload)
@@ -127,7 +127,7 @@ class Supervisor:
         if self._failed is not None:
             raise StartFailed(self._failed)
 
-    # --- the start and the end ----------------------------------------------------------------------------------------
+    # --- startup and shutdown -----------------------------------------------------------------------------------------
 
     @staticmethod
     def _reserve(stack: AsyncExitStack, host: str, port: int) -> int:
@@ -164,9 +164,9 @@ class Supervisor:
         await end_tasks([stopping])
 
     def _reload(self) -> None:
-        """Processes apply the new configuration themselves; only the time to stop matters here."""
+        """Forward SIGHUP to the workers, and reload the drain times, which determine the shutdown timeout."""
         self._pass_on(signal.SIGHUP)
-        with suppress(LocalError):  # the processes say what is wrong
+        with suppress(LocalError):  # the workers report the error
             self._config = replace(self._config, operating=self._read().operating)
 
     def _pass_on(self, number: signal.Signals) -> None:
@@ -213,7 +213,7 @@ class Supervisor:
                     await self._stopping.wait()
 
     async def _live(self, child: _Child) -> int:
-        """From the start of a process to its end."""
+        """Start one worker, handle its control messages until it exits, and return its exit code."""
         ours, theirs = socket.socketpair()
         ours.sendall(self._probe_seed)
         ours.setblocking(False)
@@ -224,7 +224,7 @@ class Supervisor:
                 env=with_own_packages(os.environ) | place.variable(),
                 stdin=asyncio.subprocess.DEVNULL,
                 pass_fds=(theirs.fileno(),),
-                start_new_session=True,  # Ctrl-C is for us; we pass it on
+                start_new_session=True,  # only the supervisor receives Ctrl-C, and forwards it
                 preexec_fn=end_with_parent,
             )
         finally:
