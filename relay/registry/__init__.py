@@ -1,1 +1,1 @@
-"""The registry of twins that a relay hosts."""
+"""The twin registry that a relay hosts: storage, REST API and access control."""

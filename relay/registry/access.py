@@ -1,6 +1,6 @@
-"""Who may claim, write and read at the registry of a relay that is closed to strangers.
+"""Access control for claims, writes and reads at the registry of a closed relay.
 
-A member is any twin that may authenticate. Members show that as `rmb_peer/registry/credentials.py` says.
+A member is any twin that may authenticate. `rmb_peer/registry/credentials.py` defines how a request proves membership.
 """
 
 from collections.abc import Callable, Collection
@@ -24,17 +24,17 @@ MEMBERS_ONLY = (
 
 
 class Stranger(RegistryRefused):
-    """The request does not show that it is a member's; the text says what is missing."""
+    """Error for a request that does not prove membership; the message names what is missing."""
 
 
 def raise_if_refused(outcome: object) -> None:
-    """Turn a `Refusal` into `Stranger`, or into `RegistryUnavailable` if the store is offline."""
+    """Raise `Stranger` if `outcome` is a `Refusal`, or `RegistryUnavailable` if the reason is a Redis outage."""
     if isinstance(outcome, Refusal):
         raise (RegistryUnavailable if outcome is STORE_AWAY else Stranger)(outcome.text)
 
 
 class RegistryAccess:
-    """Decides on requests."""
+    """Authorisation checks for requests to the hosted registry."""
 
     def __init__(
         self,
@@ -44,14 +44,14 @@ class RegistryAccess:
         readers: Collection[Network] | None,
         now_s: Callable[[], float],
     ) -> None:
-        """Set up.
+        """Create the checks.
 
         Args:
-            membership: admits twins.
-            store: knows the ids of accounts.
-            names: of this registry.
-            readers: addresses that may read besides members; `None` when everybody may.
-            now_s: Unix seconds.
+            membership: decides which twins are admitted.
+            store: maps accounts to twin ids.
+            names: the names of this registry.
+            readers: the networks that may read besides members; `None` allows all.
+            now_s: returns the Unix time in seconds.
         """
         self._membership = membership
         self._store = store
@@ -60,16 +60,16 @@ class RegistryAccess:
         self._now_s = now_s
 
     async def check_member(self, request: web.Request, twin: int | None) -> None:
-        """Admit a twin that has proven who it is, or somebody without an id, with the ticket of this request.
+        """Check that an authenticated twin, or a client without an id, is admitted with the request's ticket.
 
         Raises:
-            Stranger: it could not sign in.
-            RegistryUnavailable: the store does not say.
+            Stranger: the client is not admitted.
+            RegistryUnavailable: Redis is unavailable.
         """
         raise_if_refused(await self._membership.admit(twin, ticket_of(request)))
 
     def account_of(self, request: web.Request) -> bytes | None:
-        """The account that a request proves; `None` if it carries no proof.
+        """Return the account that the request's `Authorization` header proves, or `None` if it has no proof.
 
         Raises:
             Stranger: the proof is invalid.
@@ -80,7 +80,7 @@ class RegistryAccess:
             raise Stranger(str(error)) from None
 
     async def check_reader(self, request: web.Request, about: bytes | None = None) -> None:
-        """Let a request read. Everybody may ask `about` their own account, which is how registering begins.
+        """Check that a request may read. Any client may query its own account (`about`), the first step of registering.
 
         Raises:
             Stranger, RegistryUnavailable: as for `check_member`.

@@ -1,6 +1,6 @@
-"""The REST interface of a hosted registry, under `/registry/v1` (schemas/registry.openapi.yaml).
+"""The REST API of a hosted registry, under `/registry/v1` (schemas/registry.openapi.yaml).
 
-| request | answer |
+| Request | Response |
 |---|---|
 | `POST /twins` with a signed claim | 201 or 200 `{"id": n}` |
 | `PUT /twins/{id}` with a signed record | 201 or 200, the record |
@@ -9,12 +9,12 @@
 | `GET /twins?after=ID&limit=N` | `{"twins": […], "next": id or null}`, by id |
 | `GET /changes?after=N&limit=M&wait=S` | `{"feed": …, "next": n, "twins": […]}`, each twin at its latest change |
 
-With `fresh=1` a GET sees everything that any relay of an agreed registry has confirmed before.
+With `fresh=1` a GET is linearizable: it sees every write that any relay of a replicated registry has acknowledged.
 
-Every error is a JSON object `{"error": text}` whose text says what to do. A 404 for a twin that does not exist also has
-`"absent": true`, so that it cannot be mistaken for the 404 of a server that is no registry. What is written carries
-its own proof. A relay that is closed to strangers answers them 401, see `access`; for requests without a
-ticket see `provisional`.
+Every error is a JSON object `{"error": text}` whose text explains the fix. A 404 for a twin that does not exist also
+has `"absent": true`, which distinguishes it from the 404 of a server that is not a registry. Writes are authenticated
+by their signatures. A closed relay responds to non-members with 401; see `access`. For requests without a ticket, see
+`provisional`.
 """
 
 import asyncio
@@ -53,48 +53,52 @@ from rmb_peer.registry.credentials import SCHEME
 from rmb_peer.registry.urls import REGISTRY_PATH
 
 BODY_BYTES_MAX = 16 * 1024
-"""A record with four relays of full length takes about 1.5 KiB; the rest is room for other writers' white space."""
+"""Maximum size of a request body. A record with four full-length relay names is about 1.5 KiB, plus whitespace."""
 
 BODY_WAIT_S_MAX = 10.0
-"""Longest wait for a body of that size."""
+"""Timeout for receiving a request body."""
 
 PAGE_MAX = 1000
 PAGE_DEFAULT = 100
-"""Records per answer: a page of the greatest size stays below 2 MiB."""
+"""Maximum and default number of records per page; a full page stays below 2 MiB."""
 
 IDS_MAX = 100
-"""Twins of one `ids=` list: a URL of about 1 KiB, which every proxy takes."""
+"""Maximum number of twins in an `ids=` list: a URL of about 1 KiB, which every proxy accepts."""
 
 WAIT_S_MAX = 50
-"""Longest wait for a change: proxies give up an answer after 60 s."""
+"""Maximum duration of a long poll for changes; proxies time out after 60 s."""
 
 WAITING_MAX = 1_000
-"""Requests that may wait for a change; further ones are answered at once. Each costs a read of the store per change."""
+"""Maximum concurrent long polls; further ones return immediately. Each costs one Redis read per change."""
 
 CLAIMS_PER_MINUTE = 10.0
-"""Ids that one address may claim, so that one visitor cannot take them all."""
+"""Rate limit on id claims per address, so that one client cannot exhaust the ids."""
 
 PROVISIONAL_PER_MINUTE = 600.0
-"""Provisional ids for all addresses together. No id is used twice; at this rate they last for 13 years."""
+"""Global rate limit on provisional ids. Ids are never reused; at this rate they last for 13 years."""
 
 WRITES_PER_MINUTE = 300.0
-"""Records that one address may send. All gateways are told of each change; an office whose gateways all restart
-writes each record once."""
+"""Rate limit on record writes per address, because every change is propagated to all gateways.
+
+When all gateways of a site restart, each writes its record once.
+"""
 
 READS_PER_MINUTE = 6000.0
-"""Records that one address may read, where a request counts as ten: ten look-ups a second, or six pages of 1,000
-records a minute."""
+"""Rate limit on records read per address, where each request counts as ten records.
+
+This allows ten lookups a second, or six pages of 1,000 records a minute.
+"""
 
 _REQUEST_COST = 10
 
-_RETRY_AFTER_S = 2  # for a store that does not answer; an embedded one restarts in less
+_RETRY_AFTER_S = 2  # while Redis is unavailable; an embedded one restarts faster
 _NAMES_SHOWN_MAX = 5
 
 _Handler = Callable[[web.Request], Awaitable[web.Response]]
 
 
 class _Refused(Exception):
-    """An answer with a status of 4xx."""
+    """Exception that carries a 4xx JSON error response."""
 
     def __init__(self, status: int, text: str, headers: Mapping[str, str] | None = None, **fields: Any) -> None:
         super().__init__(text)
@@ -117,18 +121,18 @@ def add_registry_routes(
     """Serve `store` under `/registry/v1`.
 
     Args:
-        app: where the routes are added; it must not be running yet.
-        store: the twins.
-        audience_names: names of this registry, `host` or `host:port` as `names.relay_of_url` writes them. Looked at
-            when a claim arrives, so that a port which is known only after listening may be added later.
-        claim_limit: how often one address may claim; the default limit when `None`.
-        client_address: who sent a request; the address of the connection when `None`. Behind a reverse proxy this must
-            be the address that the proxy vouches for.
-        clock: monotonic seconds.
-        admission: who may have an id and a record; everybody when `None`.
-        uncounted: addresses that may read and write as often as they like.
-        access: looks at tickets, and says who may read; everybody when `None`.
-        provisional: where claims without a ticket go; they are rejected when `None`.
+        app: the application to extend; it must not be running yet.
+        store: the twin records.
+        audience_names: the names of this registry, `host` or `host:port` as returned by `names.relay_of_url`. Read on
+            each claim, so a port that is known only after listening may be added later.
+        claim_limit: the per-address rate limit on claims; `None` for the default.
+        client_address: returns a request's client address; `None` uses the connection's. Behind a reverse proxy it must
+            return the address that the proxy reports.
+        clock: returns monotonic seconds.
+        admission: which twins may have an id and a record; `None` allows all.
+        uncounted: networks that are exempt from the read and write rate limits.
+        access: checks tickets and read permission; `None` allows all clients to read.
+        provisional: the pool for claims without a ticket; `None` rejects such claims.
     """
     limits = _Limits(claim_limit or AddressRates(CLAIMS_PER_MINUTE), client_address or _remote, clock, uncounted)
     api = _RegistryApi(store, audience_names, limits, admission or AdmissionRule(), access, provisional)
@@ -149,7 +153,7 @@ def add_registry_routes(
 
 
 class _Limits:
-    """How often one address may claim, write and read."""
+    """Per-address rate limits on registry claims, writes and reads. Exceeding one raises a 429 `_Refused`."""
 
     def __init__(
         self,
@@ -167,11 +171,11 @@ class _Limits:
         self._uncounted = uncounted
 
     def claim(self, request: web.Request) -> None:
-        """Count an id that is asked for."""
+        """Count an id claim against the client's rate limit."""
         self._spend(self._claims, self._client_address(request), 1, "claims")
 
     def provisional(self, request: web.Request) -> str:
-        """Count a provisional id; returns the network that holds it."""
+        """Count a provisional id against the global rate limit, and return the client's network."""
         if self._provisional.take("all", self._clock()):
             text = "too many claims without a ticket: try again in 1 s, or use --relay-ticket-file"
             raise _Refused(429, text, {"Retry-After": "1"})
@@ -179,19 +183,19 @@ class _Limits:
         return block_of(address) or address
 
     def write(self, request: web.Request) -> None:
-        """Count a record that is sent."""
+        """Count a record write against the client's rate limit."""
         address = self._client_address(request)
         if not within(read_address(address), self._uncounted):
             self._spend(self._writes, address, 1, "records")
 
     def read(self, request: web.Request, records_max: int = 0) -> None:
-        """Count a request that may be answered with so many records."""
+        """Count a read of up to `records_max` records against the client's rate limit."""
         address = self._client_address(request)
         if not within(read_address(address), self._uncounted):
             self._spend(self._reads, address, _REQUEST_COST + records_max, "questions")
 
     def read_more(self, request: web.Request, records: int) -> None:
-        """Count records that were found; the next question has to wait for them."""
+        """Charge the client for records already read, which delays its next request."""
         address = self._client_address(request)
         if records and not within(read_address(address), self._uncounted):
             self._reads.charge(address, records, self._clock())
@@ -223,12 +227,12 @@ class _RegistryApi:
         self._stopping = False
 
     async def stop_waiting(self, _: web.Application) -> None:
-        """Answer those who wait for a change."""
+        """Complete all pending long polls, because the relay is shutting down."""
         self._stopping = True
         self._store.stir()
 
     async def claim(self, request: web.Request) -> web.Response:
-        """`POST /twins`: an id for an account, the same one each time."""
+        """Handle `POST /twins`: allocate an id for an account, or return the one that it has."""
         self._limits.claim(request)
         claim = Claim.from_json(await _read_json(request))
         if claim.audience not in self._audience_names:
@@ -249,7 +253,7 @@ class _RegistryApi:
         return claimed
 
     async def _provisional_id(self, request: web.Request, account: bytes) -> Claimed | None:
-        """The one that the account has, or a new one if it needs a ticket and has sent none."""
+        """Return the account's provisional id, allocating one if a required ticket is missing; otherwise `None`."""
         if self._provisional is None:
             return None
         if (twin_id := await self._provisional.id_of(account)) is not None:
@@ -260,7 +264,7 @@ class _RegistryApi:
         return None
 
     async def _provisional_record(self, request: web.Request, record: SignedTwin, status: int) -> web.Response:
-        """The response to the owner of a provisional id. A ticket in the request confirms the id."""
+        """Build the response for the owner of a provisional id. A ticket in the request makes the id permanent."""
         assert self._provisional is not None
         if (ticket := ticket_of(request)) is None and self._admission.closed:
             return _json(status, record.to_json() | {"provisional": True})
@@ -268,7 +272,7 @@ class _RegistryApi:
         return _json(status, record.to_json())
 
     async def store(self, request: web.Request) -> web.Response:
-        """`PUT /twins/{id}`: a record that its twin has signed."""
+        """Handle `PUT /twins/{id}`: store a record signed by its twin."""
         twin_id = _twin_id(request.match_info["id"])
         self._limits.write(request)
         record = SignedTwin.from_json(await _read_json(request))
@@ -301,7 +305,7 @@ class _RegistryApi:
         return _json(201 if first else 200, record.to_json())
 
     async def store_prekey(self, request: web.Request) -> web.Response:
-        """`PUT /twins/{id}/prekey`: answers with the record as it is then."""
+        """Handle `PUT /twins/{id}/prekey`: store a prekey and return the resulting record."""
         twin_id = _twin_id(request.match_info["id"])
         self._limits.write(request)
         await self._may_read(request)
@@ -312,7 +316,7 @@ class _RegistryApi:
         return await self._record(twin_id)
 
     async def twin(self, request: web.Request) -> web.Response:
-        """`GET /twins/{id}`."""
+        """Handle `GET /twins/{id}`: return the twin's record."""
         twin_id = _twin_id(request.match_info["id"])
         await self._may_read(request)
         return await self._record(twin_id)
@@ -324,7 +328,7 @@ class _RegistryApi:
         return _answer(200, record)
 
     async def account(self, request: web.Request) -> web.Response:
-        """`GET /accounts/{hex or SS58}`."""
+        """Handle `GET /accounts/{hex or SS58}`: return the record of the account's twin."""
         try:
             account = decode_account(request.match_info["account"])
         except ValueError as error:
@@ -344,7 +348,7 @@ class _RegistryApi:
         raise _Refused(404, "there is no twin of this account here", absent=True)
 
     async def list_twins(self, request: web.Request) -> web.Response:
-        """`GET /twins`: chosen ones, or page by page."""
+        """Handle `GET /twins`: return the records listed in `ids`, or one page of all records."""
         if "ids" in request.query:
             ids = _ids(request.query["ids"])
             await self._may_read(request, len(ids))
@@ -356,9 +360,9 @@ class _RegistryApi:
         return _twins(records, next=following)
 
     async def changes(self, request: web.Request) -> web.Response:
-        """`GET /changes`: what changed after a number; without `after`, only the number of now.
+        """Handle `GET /changes`: return the changes after number `after`, or only the current number if it is absent.
 
-        With `wait`, an answer without changes is held back until there is one, for so many seconds at most.
+        With `wait`, long-poll for up to that many seconds until there is a change.
         """
         limit = _number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
         after = _number(request, "after", 0, 0, VERSION_MAX) if "after" in request.query else None
@@ -383,7 +387,7 @@ class _RegistryApi:
             await self._store.catch_up()
 
     async def _by_ticket(self, request: web.Request, twin_id: int | None) -> bool:
-        """Admit by the ticket of a request, or raise `Stranger`; false where tickets do not decide."""
+        """Check the request's ticket and return true, or raise `Stranger`. Return false if tickets do not apply."""
         if self._access is None or not (self._admission.closed and self._admission.takes_ticket(twin_id)):
             return False
         await self._access.check_member(request, twin_id)
@@ -402,7 +406,7 @@ class _RegistryApi:
 
 
 def _answering(handler: _Handler) -> _Handler:
-    """Turn every refusal into its status and a JSON body."""
+    """Wrap a handler so that expected exceptions become JSON error responses with the matching status."""
 
     async def answer(request: web.Request) -> web.Response:
         try:
@@ -435,7 +439,7 @@ async def _no_such_path(request: web.Request) -> web.Response:
 
 
 async def _read_json(request: web.Request) -> Any:
-    """The body, read piece by piece so that the limit holds whatever its headers claim."""
+    """Read and parse a JSON request body, enforcing the size limit regardless of the request's headers."""
     body = bytearray()
     try:
         async with asyncio.timeout(BODY_WAIT_S_MAX):
@@ -476,7 +480,7 @@ def _remote(request: web.Request) -> str:
 
 
 def _twins(records: list[bytes], **fields: Any) -> web.Response:
-    """Records as they are stored: reading and writing a page of them would hold up everybody's messages."""
+    """Build a `{"twins": […]}` response from stored JSON records, without parsing, which would block the relay."""
     rest = orjson.dumps(fields)[1:] if fields else b"}"
     return _answer(200, b'{"twins":[' + b",".join(records) + b"]" + (b"," if fields else b"") + rest)
 

@@ -1,4 +1,4 @@
-"""Passes changes of twins on the chain to the relay's cache and counters."""
+"""Applies twin changes on tfchain to the relay's cache and metrics."""
 
 from relay.monitoring.metrics import ListenerStage, Metrics
 from rmb_peer.registry.cached import CachedRegistry
@@ -6,14 +6,14 @@ from rmb_peer.registry.tfchain.block_events import TwinEvent
 
 
 class ChainFeed:
-    """A listener of `rmb_peer.registry.tfchain.follower`."""
+    """Listener for `rmb_peer.registry.tfchain.follower` that updates the relay's twin cache and metrics."""
 
     def __init__(self, cached: CachedRegistry, metrics: Metrics) -> None:
         self._cached = cached
         self._metrics = metrics
 
     def twin_changed(self, news: TwinEvent) -> None:
-        """Take over the record in the event; the chain need not be asked."""
+        """Count a twin event and update the cache with its record, without querying the chain."""
         if news.kind == "stored":
             self._metrics.chain_stored += 1
         else:
@@ -21,23 +21,23 @@ class ChainFeed:
         self._cached.invalidate(news.twin)
 
     def twins_doubtful(self, twins: frozenset[int]) -> None:
-        """Ask again for these twins before their records are believed."""
+        """Expire the cached records of the given twins, so that they are fetched again before use."""
         self._cached.expire(twins)
 
     def all_doubtful(self) -> None:
-        """The same for all twins."""
+        """Expire all cached twin records."""
         self._metrics.cache_flushes += 1
         self._cached.expire_all()
 
     def block_done(self, number: int) -> None:
-        """Show the newest block."""
+        """Record the number of the latest processed block in the metrics."""
         self._metrics.chain_block = number
 
     def failed(self, stage: ListenerStage) -> None:
-        """Count a block whose events could not be used."""
+        """Count a block whose events could not be processed."""
         self._metrics.chain_errors[stage] += 1
 
     def reconnecting(self, now: bool) -> None:
-        """Show whether the chain is lost, and count attempts."""
+        """Record whether the chain connection is down, and count reconnection attempts."""
         self._metrics.chain_reconnecting = now
         self._metrics.chain_reconnects += now

@@ -1,7 +1,7 @@
--- Gives an account its id, a new one if it has none.
+-- Returns an account's twin id, allocating one if it has none.
 -- KEYS: accounts, claims, last id, records
--- ARGV: account, time, time before which claims without a record are forgotten, how many of them at once, most
---   accounts, largest id
+-- ARGV: account, time, time before which claims without a record expire, maximum claims to expire per call, maximum
+--   number of accounts, largest id
 -- Returns: the id, or 0 if the registry is full; 1 if the id is new, else 0
 local accounts, claims, last_id, records = unpack(KEYS)
 local account, now, forget_before = ARGV[1], ARGV[2], ARGV[3]
@@ -19,7 +19,7 @@ if redis.call('HLEN', accounts) >= tonumber(ARGV[5]) then return {0, 0} end
 if tonumber(redis.call('GET', last_id) or '0') >= tonumber(ARGV[6]) then return {0, 0} end
 repeat
     id = redis.call('INCR', last_id)
-until redis.call('HEXISTS', records, id) == 0 -- else its twin had it before this registry lost its data
+until redis.call('HEXISTS', records, id) == 0 -- skip ids that twins reclaimed after a data loss
 redis.call('HSET', accounts, account, id)
 redis.call('ZADD', claims, now, account)
 return {id, 1}

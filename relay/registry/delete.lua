@@ -1,7 +1,7 @@
--- Deletes the record of a twin, and what leads to it.
+-- Deletes a twin's record and its index entries.
 -- KEYS: accounts, records, ids, changes, other keys
 -- ARGV: id
--- Returns: 1 if there was one, else 0
+-- Returns: 1 if the record existed, else 0
 local accounts, records, ids, changes, keys = unpack(KEYS)
 local record = redis.call('HGET', records, ARGV[1])
 if not record then return 0 end

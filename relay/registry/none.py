@@ -1,10 +1,10 @@
-"""The look-up of a relay without a registry."""
+"""The empty twin lookup of a relay without a registry."""
 
 from rmb_peer.registry.lookup import RefreshingLookup
 
 
 class NoTwins(RefreshingLookup):
-    """Knows no twin, so nobody can sign in."""
+    """Twin lookup that finds no twin, so no client can authenticate."""
 
     def peek(self, twin_id: int) -> None:
         return None

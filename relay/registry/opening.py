@@ -1,4 +1,4 @@
-"""Opens the registry that tells the relay who is twin N: the one it hosts, a file, another host's, or a chain."""
+"""Opens the relay's twin registry: a hosted one, a file, a remote registry, or tfchain."""
 
 import asyncio
 import logging
@@ -31,9 +31,9 @@ _LOG = get_logger("relay")
 
 
 def offered_registry(config: RelayConfig) -> str | None:
-    """Where clients find the registry that this relay uses: a path here, a URL, or nothing they could reach.
+    """Return the registry location to advertise to clients: a local path, a URL, or `None` if unreachable for them.
 
-    A chain is not offered: no client should pay fees because a relay said so.
+    A chain is never advertised: a relay must not cause its clients to pay fees.
     """
     if _chain_nodes(config):
         return None
@@ -54,21 +54,21 @@ async def open_lookup(
     membership: Membership,
     on_hosted: Callable[[ProvisionalSignIn], None] = lambda sign_in: None,
 ) -> RefreshingLookup:
-    """Open what the configuration names.
+    """Open the configured registry and return a twin lookup for it.
 
     Args:
-        stack: closes it.
-        tasks: owns what follows its changes.
-        config: names the registry.
-        app: gets the routes of a registry that is hosted here.
-        domains: names under which clients may address a registry that is hosted here.
-        metrics: shows how many twins are remembered.
-        membership: who may use a registry that is hosted here.
-        on_hosted: gets the lookup for signing in, if the registry is hosted here.
-        connect: opens a client of the store: for a registry that is hosted here, and for what is kept of another.
+        stack: closes the registry.
+        tasks: owns the task that follows the registry's changes.
+        config: specifies the registry.
+        app: receives the routes of a hosted registry.
+        domains: the names under which clients may address a hosted registry.
+        metrics: receives the cache and registry metrics.
+        membership: decides which twins may use a hosted registry.
+        on_hosted: receives the lookup for authentication, if the registry is hosted.
+        connect: creates a Redis client, for a hosted registry or for the persistent cache of a remote one.
 
     Returns:
-        a cache of that registry; or a look-up that knows no twin.
+        a cache of the registry, or an empty lookup if there is no registry.
     """
     if nodes := _chain_nodes(config):
         return _open_chain(stack, nodes, config.catchup_blocks_max, metrics, _keep(connect(), nodes))
@@ -96,14 +96,14 @@ async def open_lookup(
 
 
 def hosts_registry(config: RelayConfig) -> bool:
-    """Whether this relay gives the ids."""
+    """Return whether this relay hosts the registry (alone or replicated) and so allocates twin ids."""
     return offered_registry(config) == REGISTRY_PATH
 
 
 async def _open_store(
     stack: AsyncExitStack, tasks: asyncio.TaskGroup, config: RelayConfig, redis: Store, metrics: Metrics
 ) -> RegistryStore:
-    """The registry of this relay alone, or its copy of one that several keep."""
+    """Open the hosted registry: a standalone one, or this relay's replica of a replicated one."""
     if config.registry == REGISTRY_HOSTED:
         if await answer_of(redis.exists(AGREED_POSITION)):
             raise BadRequest(
@@ -142,12 +142,12 @@ def _serve(
 
 
 def _chain_nodes(config: RelayConfig) -> tuple[str, ...]:
-    """Nodes of the chain that is the registry; none when it is another one."""
+    """Return the tfchain node URLs if the registry is a chain, otherwise an empty tuple."""
     return config.substrate or ((config.registry,) if config.registry.startswith(("ws://", "wss://")) else ())
 
 
 def _keep(store: Store, urls: Sequence[str]) -> KeptTwins:
-    """Keep the records of a registry elsewhere, for a start while that is down."""
+    """Return a persistent cache of a remote registry's records, so that the relay can start while that is down."""
     return KeptTwins(store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=STALE_S, failures=STORE_ERRORS)
 
 

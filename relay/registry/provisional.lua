@@ -8,7 +8,7 @@ local accounts, records = unpack(KEYS)
 local action, account, id = unpack(ARGV)
 local owned = (redis.call('HGET', accounts, account) or ''):match('^%d+')
 
--- The oldest id of the network that holds the most, so that a flood displaces its own ids first.
+-- Evicts the oldest id of the network that holds the most, so that a flood displaces its own ids first.
 local function evict()
     local all, held, entries = redis.call('HGETALL', accounts), {}, {}
     for at = 1, #all, 2 do

@@ -25,27 +25,27 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.runtime.logs import event, get_logger
 
 POOL_MAX = 1000
-"""Provisional ids per store. A record has at most 16 KiB."""
+"""Maximum number of provisional ids per Redis. Each record has at most 16 KiB."""
 
 _LOG = get_logger("relay.registry")
 
 
 class ProvisionalIds:
-    """The pool, shared by all processes of a relay. Every call may raise `RegistryUnavailable`.
+    """Pool of provisional twin ids, shared by all processes of a relay. Any method may raise `RegistryUnavailable`.
 
     Attributes:
-        registry: where confirmed twins go.
+        registry: the registry that receives confirmed twins.
     """
 
     def __init__(self, redis: Store, registry: RegistryStore, membership: Membership) -> None:
-        """Set up; none of these is owned."""
         self._redis: Any = redis
         self.registry = registry
         self._membership = membership
         self._script = self._redis.register_script(read_lua("relay.registry", "provisional"))
 
     async def add(self, account: bytes, network: str) -> Claimed:
-        """Give an account a provisional id. In a full pool it replaces the oldest of the network that holds the most.
+        """Allocate a provisional id for an account. A full pool evicts the oldest id of the network that holds the
+        most.
 
         Raises:
             RegistryFull: no further id can be allocated.
@@ -57,7 +57,7 @@ class ProvisionalIds:
         return Claimed(twin_id, twin_id == reserved)
 
     async def id_of(self, account: bytes) -> int | None:
-        """The provisional id of an account that has no id in the registry."""
+        """Return the account's provisional id, or `None` if it has none or is already in the registry."""
         entry = await answer_of(self._redis.hget(PROVISIONAL_ACCOUNTS, account.hex()))
         if entry is None:
             return None
@@ -69,12 +69,12 @@ class ProvisionalIds:
         return None
 
     async def keep(self, record: SignedTwin) -> bool:
-        """Replace the record of a provisional id; false if its account does not hold that id.
+        """Store the record of a provisional id; return false if its account does not hold that id.
 
         Versions are not compared: a client that cannot read its provisional record starts again at 1.
 
         Raises:
-            InvalidSignature: the twin did not sign this.
+            InvalidSignature: the twin did not sign the record.
         """
         twin = record.twin
         if await self.id_of(twin.account) != twin.id:
@@ -84,14 +84,15 @@ class ProvisionalIds:
         return bool(await self._change("record", twin.account, twin.id, stored))
 
     async def record(self, twin_id: int) -> SignedTwin | None:
-        """The record of a provisional id."""
+        """Return the record of a provisional id, or `None`."""
         stored = await answer_of(self._redis.hget(PROVISIONAL_RECORDS, str(twin_id)))
         return None if stored is None else SignedTwin.from_json(orjson.loads(stored))
 
     async def confirm(self, record: SignedTwin, ticket: str | None) -> Refusal | None:
-        """Move a provisional twin that has proven its identity into the registry; returns why not.
+        """Move an authenticated provisional twin into the registry. Return a `Refusal` on failure, otherwise `None`.
 
-        It is admitted as a new twin: an id on the operator's list does not help, since anybody may have drawn it.
+        The twin is admitted as a new one: an id on the operator's list does not count, because any client could have
+        got it.
         """
         twin, membership = record.twin, self._membership
         admitted = await membership.admit(twin.id if twin.id in membership.rule.suspended else None, ticket)
@@ -117,10 +118,9 @@ class ProvisionalIds:
 
 
 class ProvisionalSignIn:
-    """The lookup for signing in, and for nothing else: twins of the registry, and provisional ones."""
+    """Twin lookup for authentication only, which finds provisional twins as well as registered ones."""
 
     def __init__(self, registry: CachedRegistry, pool: ProvisionalIds) -> None:
-        """Wrap the relay's lookup."""
         self._registry = registry
         self._pool = pool
         self.peek = registry.peek
@@ -132,13 +132,13 @@ class ProvisionalSignIn:
         return await self._just_confirmed(twin_id) if record is None else record.twin
 
     async def _just_confirmed(self, twin_id: int) -> Twin | None:
-        """Read past the cache, which may say "absent" of a twin that another session has just moved out of the pool."""
+        """Look a twin up bypassing the cache, which may miss one that another session has just confirmed."""
         if (twin := await self._pool.registry.get(twin_id)) is not None:
             self._registry.invalidate(twin)
         return twin
 
     async def confirm(self, twin: Twin, ticket: str | None) -> Refusal | None:
-        """Make sure that a twin whose token is valid is in the registry; returns why it is not."""
+        """Ensure that an authenticated twin is in the registry. Return a `Refusal` on failure, otherwise `None`."""
         try:
             known = await self._registry.get(twin.id)
             if known is None and (record := await self._pool.record(twin.id)) is not None:

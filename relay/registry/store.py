@@ -1,7 +1,7 @@
-"""The registry of twins that a relay hosts, in its Redis or Valkey.
+"""Storage of the hosted twin registry in Redis or Valkey.
 
-Ids are allocated from 1 and belong to an account for good. A record becomes visible when its twin has signed it; each
-further version must be greater. Scripts in the store keep both rules, so any number of relay processes can share it.
+Ids are allocated from 1 and belong to an account permanently. A record becomes visible when its twin has signed it, and
+each new version must be greater. Lua scripts enforce both rules, so any number of relay processes can share the data.
 """
 
 import asyncio
@@ -30,13 +30,13 @@ from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailabl
 from rmb_peer.runtime.logs import event, get_logger
 
 CLAIM_KEEP_S = 24 * 3600.0
-"""How long an id waits for its first record; then the account must claim again."""
+"""Time for which a claimed id is kept without a record; after that the account must claim again."""
 
 WATCH_POLL_S = 1.0
-"""How often `watch` asks for changes of other processes: one small read. Those of this process are seen at once."""
+"""Interval at which `watch` polls for changes by other processes. Changes by this process are seen immediately."""
 
 StoreScript = Callable[..., Awaitable[Any]]
-"""Runs a script with `keys` and `args`."""
+"""Callable that runs a Lua script with `keys` and `args`."""
 
 _WATCH_BATCH = 500
 _CLAIMS_FORGOTTEN_AT_ONCE = 100
@@ -49,10 +49,10 @@ class IdNotYours(RegistryRefused):
 
 
 class VersionNotGreater(RegistryRefused):
-    """A record of this or a later version is already here.
+    """Error for a record whose version is not greater than the stored one.
 
     Attributes:
-        current: the version that is here.
+        current: the stored version.
     """
 
     def __init__(self, twin_id: int, current: int) -> None:
@@ -61,7 +61,7 @@ class VersionNotGreater(RegistryRefused):
 
 
 class RegistryClosed(RegistryRefused):
-    """Only the operator gives ids."""
+    """Error for a new claim at a registry where only the operator allocates ids."""
 
 
 class RegistryFull(RegistryRefused):
@@ -70,11 +70,11 @@ class RegistryFull(RegistryRefused):
 
 @dataclass(frozen=True, slots=True)
 class Claimed:
-    """The answer to a claim.
+    """The result of claiming a twin id.
 
     Attributes:
         id: the account's twin id.
-        new: whether it was allocated just now.
+        new: whether this claim allocated the id.
     """
 
     id: int
@@ -83,14 +83,14 @@ class Claimed:
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """A piece of the feed of changes, in which each twin appears once, at its latest change.
+    """A page of the registry's change feed, in which each twin appears once, at its latest change.
 
     Attributes:
-        feed: name of the numbering; when it differs from the last one seen, start again from 0.
-        next: number to ask after for what follows.
-        records: the records, as they are now, as JSON.
-        restored: whether the store has not come as far as the number that was asked after, since it was restored from a
-            backup. `feed` has another name then, so that the asker starts again.
+        feed: the feed's identifier; if it differs from the last one seen, start again from 0.
+        next: the change number to pass as `after` for the next page.
+        records: the current records, as JSON.
+        restored: whether `after` is ahead of the feed because Redis was restored from a backup. `feed` then has another
+            value, so that the caller starts again.
     """
 
     feed: str
@@ -100,16 +100,16 @@ class Changes:
 
     @property
     def twins(self) -> list[SignedTwin]:
-        """The records, read."""
+        """The changed records, parsed."""
         return _read_all(self.records)
 
 
 class RegistryStore(Registry):
-    """A registry on a Redis connection, which it does not own. Every call may raise `RegistryUnavailable`.
+    """Twin registry stored in Redis. The caller owns the client. Any method may raise `RegistryUnavailable`.
 
     Attributes:
-        next_change: set when a record changes; then another event takes its place. Changes of other processes are
-            noticed while `watch` runs.
+        next_change: set when a record changes, and then replaced by a new event. Changes by other processes are
+            detected while `watch` runs.
     """
 
     def __init__(
@@ -121,7 +121,7 @@ class RegistryStore(Registry):
         clock: Callable[[], float] = time.time,
         watch_poll_s: float = WATCH_POLL_S,
     ) -> None:
-        self._redis: Any = redis  # the types of both clients' commands differ without need
+        self._redis: Any = redis  # the plain and cluster clients have needlessly different types
         self._twins_max = twins_max
         self._claim_keep_s = claim_keep_s
         self._clock = clock
@@ -134,11 +134,11 @@ class RegistryStore(Registry):
         self._replace_script = self._script(read_lua("relay.registry", "replace_record"))
 
     def _script(self, source: str) -> StoreScript:
-        """Every write is one script that depends on its arguments alone: `agreed` runs the same on several stores."""
+        """Register a write script. Each must be deterministic, because `replicated` runs it on every replica."""
         script: StoreScript = self._redis.register_script(source)
         return script
 
-    # --- the contract of `Registry` -----------------------------------------------------------------------------------
+    # --- `Registry` ---------------------------------------------------------------------------------------------------
 
     async def get(self, twin_id: int) -> Twin | None:
         record = await self.signed(twin_id)
@@ -162,7 +162,7 @@ class RegistryStore(Registry):
             try:
                 await self.store(sign_twin(twin, signer))
             except VersionNotGreater:
-                continue  # another process wrote in between; its version is greater, so this ends
+                continue  # another process wrote a greater version meanwhile; retry on top of it
             return twin
 
     async def watch(self) -> AsyncIterator[Twin]:
@@ -181,7 +181,7 @@ class RegistryStore(Registry):
             failed = False
             if feed not in ("", changes.feed):
                 feed, after = changes.feed, 0
-                self.stir()  # gateways that wait for changes write their records again
+                self.stir()  # long-polling gateways then write their records again
                 continue
             feed, after = changes.feed, changes.next
             if changes.records and not next_change.is_set():
@@ -192,21 +192,21 @@ class RegistryStore(Registry):
                 await until_happened(self._watch_poll_s, next_change)
 
     async def close(self) -> None:
-        """Nothing to release: the connection is not owned."""
+        """Do nothing: the caller owns the Redis client."""
 
-    # --- for the host -------------------------------------------------------------------------------------------------
+    # --- for the hosting relay ----------------------------------------------------------------------------------------
 
     async def claim(self, account: bytes, *, may_be_new: bool = True) -> Claimed:
-        """The id of an account, allocated when it has none.
+        """Return the account's twin id, allocating one if it has none.
 
-        The caller has checked that the account asks for it. An id without a record is not visible to others.
+        The caller must have verified that the account requested it. An id without a record is not visible to others.
 
         Args:
-            account: its public key.
-            may_be_new: whether it may get an id if it has none.
+            account: the account's public key.
+            may_be_new: whether a new id may be allocated.
 
         Raises:
-            RegistryClosed: it may not.
+            RegistryClosed: the account has no id and `may_be_new` is false.
             RegistryFull: no further id can be allocated.
         """
         now = self._clock()
@@ -265,25 +265,28 @@ class RegistryStore(Registry):
         return RegistryFull(f"this registry is full ({self._twins_max} twins): ask its operator to raise --twins-max")
 
     async def store(self, record: SignedTwin, *, returning: bool = False) -> bool:
-        """Keep a record that its twin has signed.
+        """Store a record signed by its twin.
 
         Args:
-            record: the record.
-            returning: whether an account without an id may have this one if nobody else has it. So a registry that lost
-                its data gets its twins back under the ids by which others know them.
+            record: the signed record.
+            returning: whether an account without an id may take the record's id if that is free. This lets a registry
+                that lost its data get its twins back under their old ids.
 
         Returns:
-            whether it is the first of this twin.
+            whether this is the twin's first record.
 
         Raises:
-            InvalidSignature: the twin did not sign this.
+            InvalidSignature: the twin did not sign the record.
             IdNotYours: the id was not allocated to the account.
-            VersionNotGreater: this or a later version is already here.
+            VersionNotGreater: this or a later version is already stored.
         """
         return await self._store(record, self._twins_max if returning else 0)
 
     async def _store(self, record: SignedTwin, return_max: int) -> bool:
-        """`return_max` bounds the id, and the number of accounts, for an account without an id; 0 rejects it."""
+        """Verify and store a record, and return whether it is the twin's first.
+
+        For an account without an id, `return_max` bounds the id and the number of accounts; 0 rejects such an account.
+        """
         record.verify()
         twin = record.twin
         outcome, current = await answer_of(
@@ -302,7 +305,7 @@ class RegistryStore(Registry):
                     twin.id,
                     twin.account.hex(),
                     twin.version,
-                    orjson.dumps(record.with_prekey(b"").to_json()),  # its gateway brings that, and it is checked then
+                    orjson.dumps(record.with_prekey(b"").to_json()),  # prekeys are stored and verified separately
                     return_max,
                     "".join(f"{root.account.hex()} " for root in twin.roots),
                     "".join(f"{key.key.hex()} " for key in twin.keys),
@@ -317,10 +320,10 @@ class RegistryStore(Registry):
         return outcome in (b"created", "created")
 
     async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
-        """Show a prekey in its twin's record, if it supersedes the one there: anybody can repeat an old one.
+        """Add a prekey to its twin's record if it supersedes the current one; old prekeys can be replayed.
 
         Raises:
-            InvalidSignature: no key of the twin has signed it.
+            InvalidSignature: no key of the twin has signed the prekey.
             IdNotYours: there is no such twin.
         """
         if (change := await self._with_prekey(twin_id, prekey)) is not None:
@@ -329,7 +332,7 @@ class RegistryStore(Registry):
             self.stir()
 
     async def _with_prekey(self, twin_id: int, prekey: bytes) -> tuple[bytes, bytes] | None:
-        """The stored record, and what it becomes; `None` if it stays."""
+        """Return the stored record and its replacement with the new prekey, or `None` if the prekey is not newer."""
         stored, now_s = await self.record(twin_id), int(self._clock())
         record = _read(stored, twin_id)
         if stored is None or record is None:
@@ -341,73 +344,72 @@ class RegistryStore(Registry):
         return stored, orjson.dumps(record.with_prekey(prekey).to_json())
 
     async def by_other_key(self, key: bytes) -> SignedTwin | None:
-        """The record that lists this as working key or former root, or has listed it lately."""
+        """Return the record that lists, or recently listed, `key` as a working key or former root; or `None`."""
         twin_id = await answer_of(self._redis.hget(keys.REGISTRY_KEYS, key.hex()))
         return None if twin_id is None else await self.signed(int(twin_id))
 
     async def id_of_signer(self, key: bytes) -> int | None:
-        """The id of an account, or of a working key that counts now."""
+        """Return the twin id for an account or a currently valid working key, or `None`."""
         if (twin_id := await self.id_of(key)) is not None:
             return twin_id
         record = await self.by_other_key(key)
         return record.twin.id if record and key in record.twin.signers(int(self._clock())) else None
 
     async def catch_up(self) -> None:
-        """Wait until reads see everything that was confirmed before, anywhere. With one store they always do."""
+        """Wait until reads see all acknowledged writes. Does nothing here, because a single Redis is always current."""
 
     def stir(self) -> None:
-        """Wake those who wait for `next_change`."""
+        """Wake all tasks that wait for `next_change`."""
         happened, self.next_change = self.next_change, asyncio.Event()
         happened.set()
 
     async def signed(self, twin_id: int) -> SignedTwin | None:
-        """The record of a twin with its signature."""
+        """Return the signed record of a twin, or `None`."""
         return _read(await self.record(twin_id), twin_id)
 
     async def signed_by_account(self, account: bytes) -> SignedTwin | None:
-        """The record of an account with its signature."""
+        """Return the signed record of an account's twin, or `None`."""
         twin_id = await self.id_of(account)
         return None if twin_id is None else await self.signed(twin_id)
 
     async def id_of(self, account: bytes) -> int | None:
-        """The id of an account, with a record or without."""
+        """Return the twin id of an account, even if it has no record yet, or `None`."""
         twin_id = await answer_of(self._redis.hget(keys.REGISTRY_ACCOUNTS, account.hex()))
         return None if twin_id is None else int(twin_id)
 
     async def record(self, twin_id: int) -> bytes | None:
-        """The record of a twin with its signature, as JSON. What only passes records on need not read them."""
+        """Return the signed record of a twin as unparsed JSON, or `None`."""
         stored: bytes | None = await answer_of(self._redis.hget(keys.REGISTRY_RECORDS, str(twin_id)))
         return stored
 
     async def many(self, twin_ids: Sequence[int]) -> list[SignedTwin]:
-        """The records of those twins that have one, in the order asked for."""
+        """Return the signed records of the given twins, in order, skipping twins that have none."""
         return _read_all(await self.records(twin_ids))
 
     async def listed(self, after: int, limit: int) -> list[int]:
         return [record.twin.id for record in await self.page(after, limit)]
 
     async def page(self, after: int, limit: int) -> list[SignedTwin]:
-        """Up to `limit` records of twins with an id greater than `after`, by id."""
+        """Return up to `limit` records of twins with an id greater than `after`, sorted by id."""
         records, _ = await self.record_page(after, limit)
         return _read_all(records)
 
     async def records(self, twin_ids: Sequence[int]) -> list[bytes]:
-        """The records of those twins that have one, as JSON, in the order asked for."""
+        """Return the records of the given twins as JSON, in order, skipping twins that have none."""
         if not twin_ids:
             return []
         stored = await answer_of(self._redis.hmget(keys.REGISTRY_RECORDS, [str(twin_id) for twin_id in twin_ids]))
         return [record for record in stored if record is not None]
 
     async def record_page(self, after: int, limit: int) -> tuple[list[bytes], int | None]:
-        """Up to `limit` records of twins with an id greater than `after`, as JSON, by id; and after which id more may
-        follow."""
+        """Return up to `limit` JSON records with an id greater than `after`, and the next page's cursor or `None`."""
         ids = await answer_of(self._redis.zrangebyscore(keys.REGISTRY_IDS, f"({after}", "+inf", start=0, num=limit))
         return await self.records([int(twin_id) for twin_id in ids]), int(ids[-1]) if len(ids) == limit else None
 
     # --- for the operator ---------------------------------------------------------------------------------------------
 
     async def delete(self, twin_id: int) -> bool:
-        """Delete the record of a twin and free its account; whether there was one. The id is not given again."""
+        """Delete a twin's record and free its account; return whether it existed. The id is not reused."""
         deleted = await answer_of(
             self._delete_script(
                 keys=[
@@ -423,11 +425,11 @@ class RegistryStore(Registry):
         return bool(deleted)
 
     async def changes(self, after: int | None, limit: int) -> Changes:
-        """Up to `limit` twins that changed after a number, oldest change first.
+        """Return the twins that changed after change number `after`, oldest change first.
 
         Args:
-            after: `next` of the previous piece; 0 for all twins; `None` to learn the number of now.
-            limit: how many at most.
+            after: `next` of the previous page; 0 for all twins; `None` to get only the current number.
+            limit: the maximum number of twins.
         """
         pipe = self._redis.pipeline(transaction=False)
         pipe.set(keys.REGISTRY_FEED, secrets.token_hex(8), nx=True)
@@ -447,7 +449,7 @@ class RegistryStore(Registry):
 
 
 async def until_happened(timeout_s: float, happened: asyncio.Event) -> None:
-    """Wait for an event, or for so long."""
+    """Wait until the event is set or `timeout_s` has passed, without raising on timeout."""
     try:
         async with asyncio.timeout(timeout_s):
             await happened.wait()
@@ -456,13 +458,12 @@ async def until_happened(timeout_s: float, happened: asyncio.Event) -> None:
 
 
 async def answer_of(call: object) -> Any:
-    """Wait for a command; failures of the store become the contract's.
+    """Await a Redis command and return its result, converting failures to `RegistryUnavailable`.
 
-    redis-py types its commands for the synchronous client, too (`Awaitable[X] | X`); here they are always awaitable.
-
-    It sends through `asyncio.wait_for`, which on Python 3.11 loses a cancellation that arrives just as the sending ends
-    (CPython issue 86296). The command then succeeds, and a cancelled `watch` would go on for ever. The task still
-    counts the cancellation, so it is repeated here.
+    redis-py also types its commands for the synchronous client (`Awaitable[X] | X`); here they are always awaitable.
+    It sends through `asyncio.wait_for`, which on Python 3.11 loses a cancellation that arrives just as the send ends
+    (CPython issue 86296). The command then succeeds, and a cancelled `watch` would run for ever. The task still counts
+    the cancellation, so it is raised again here.
     """
     task = asyncio.current_task()
     before = task.cancelling() if task else 0

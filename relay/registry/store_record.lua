@@ -1,15 +1,15 @@
--- Stores a signed record if the id belongs to its account and its version is greater than the one here.
--- An account without an id may return to one that nobody has: this registry may have lost its data.
+-- Stores a signed record if the id belongs to its account and its version is greater than the stored one.
+-- An account without an id may reclaim a free id, because this registry may have lost its data.
 -- KEYS: accounts, claims, records, ids, changes, number of the last change, last id, other keys
--- ARGV: id, account, version, the record as JSON, most accounts if the account may return to this id, else 0, its
---   former accounts and its working keys, each with a blank behind it
--- Returns: `created`, `updated`, `old` or `not yours`; for `old` the version that is here, else 0
+-- ARGV: id, account, version, the record as JSON, the maximum number of accounts if the account may reclaim this id
+--   (else 0), its former accounts, and its working keys, each followed by a space
+-- Returns: `created`, `updated`, `old` or `not yours`; for `old` the stored version, else 0
 local accounts, claims, records, ids, changes, last_change, last_id, keys = unpack(KEYS)
 local id, account, version, record, accounts_max = ARGV[1], ARGV[2], ARGV[3], ARGV[4], tonumber(ARGV[5])
 local roots, working_keys = ARGV[6], ARGV[7]
 local KEYS_KEPT = 32
 
--- Revoked keys stay for a while, so that a gateway with one is told why, and does not become a new twin.
+-- Revoked keys stay indexed for a while, so that a gateway with one gets an error and does not become a new twin.
 local function index_keys()
     local kept, seen = {}, {}
     for key in (working_keys .. roots):gmatch('%x+') do redis.call('HSET', keys, key, id) end

@@ -1,1 +1,1 @@
-"""One registry of twins that several relays keep in the log of a px cluster (docs/guides/shared-registry.md)."""
+"""A twin registry replicated across several relays through a px log (docs/guides/shared-registry.md)."""

@@ -1,7 +1,7 @@
--- Marks the ids up to one as given, and gives that one to an account if neither belongs to somebody else.
+-- Marks all ids up to the given one as allocated, and assigns that id to the account if both are free.
 -- KEYS: accounts, claims, last id, records
 -- ARGV: id, account or '', time
--- Returns: 1 if the id had not been given before, else nothing
+-- Returns: 1 if the id had not been allocated before, else nothing
 local accounts, claims, last_id, records = unpack(KEYS)
 local id, account, now = unpack(ARGV)
 if tonumber(redis.call('GET', last_id) or '0') >= tonumber(id) then return end

@@ -1,6 +1,6 @@
--- Begins an empty copy of a cluster's registry, unless that has happened. What was here is put aside, unless something
--- still is.
--- KEYS: the position, the feed, then for each key of the registry: its name, and its name aside; the accounts first
+-- Starts an empty replica of a cluster's registry; idempotent. Existing keys are renamed to their backup names, unless
+-- a backup already exists.
+-- KEYS: the position, the feed, then per registry key: its name and its backup name; the accounts first
 -- ARGV: the feed
 if redis.call('GET', KEYS[2]) == ARGV[1] and redis.call('HEXISTS', KEYS[1], 'number') == 1 then return end
 local keep = redis.call('EXISTS', KEYS[4]) == 0

@@ -1,6 +1,6 @@
-"""Changes of the registry as entries of the log, and how each ended. Pure.
+"""Encoding of registry changes as log entries, and of their outcomes. Performs no I/O.
 
-An entry carries everything that decides its outcome, also the clock and the limit of the relay that took it.
+Applying an entry is deterministic: it carries all inputs, including the clock and limit of the relay that accepted it.
 """
 
 from typing import Any, NamedTuple
@@ -14,12 +14,15 @@ from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryRefused
 
 FORMAT = "registry/1"
-"""Members with another one are refused. It changes with anything that decides an outcome: the scripts of the hosted
-registry, the fields of a record, and which signatures are valid."""
+"""Version of the replicated state machine; px members with another version are rejected.
+
+It must change with anything that affects an outcome: the hosted registry's scripts, the fields of a record, and which
+signatures are valid.
+"""
 
 
 class Claim(NamedTuple):
-    """An account asks for an id; see `RegistryStore.claim`."""
+    """Log entry that requests an id for an account; see `RegistryStore.claim`."""
 
     account: bytes
     may_be_new: bool
@@ -28,7 +31,7 @@ class Claim(NamedTuple):
 
 
 class Update(NamedTuple):
-    """A twin's next record; see `RegistryStore.store`."""
+    """Log entry that stores a new version of a twin's record; see `RegistryStore.store`."""
 
     record: SignedTwin
     returning: bool
@@ -37,9 +40,9 @@ class Update(NamedTuple):
 
 
 class Adopt(NamedTuple):
-    """An account keeps the id that it had in an earlier registry, unless ids have been given that far.
+    """Log entry that gives an account the id it had in an earlier registry, unless allocation has reached that id.
 
-    Without an account the ids up to this one are only marked as given.
+    Without an account, it only marks the ids up to this one as allocated.
     """
 
     twin_id: int
@@ -48,7 +51,7 @@ class Adopt(NamedTuple):
 
 
 class NewPrekey(NamedTuple):
-    """A gateway's next prekey; see `RegistryStore.store_prekey`."""
+    """Log entry that stores a gateway's new prekey; see `RegistryStore.store_prekey`."""
 
     twin_id: int
     prekey: bytes
@@ -59,7 +62,7 @@ Entry = Claim | Update | Adopt | NewPrekey
 
 
 def encode(entry: Entry) -> bytes:
-    """An entry as JSON, which `px tail` shows."""
+    """Serialise a log entry as JSON, which `px tail` can show."""
     match entry:
         case Claim(account, may_be_new, now_s, most):
             return orjson.dumps({"claim": account.hex(), "new": may_be_new, "now": float(now_s), "max": most})
@@ -72,7 +75,7 @@ def encode(entry: Entry) -> bytes:
 
 
 def decode(data: bytes) -> Entry | None:
-    """The entry; `None` for anything else that was put into the log."""
+    """Parse a log entry, or return `None` if the data is not a valid registry entry."""
     try:
         match orjson.loads(data):
             case {"claim": str(account), "new": bool(new), "now": float(now_s), "max": int(most)}:
@@ -90,17 +93,17 @@ def decode(data: bytes) -> Entry | None:
 
 
 def write_outcome(outcome: object) -> bytes:
-    """What applying an entry returned or raised, for the process that waits for it."""
+    """Serialise the value or error that resulted from applying an entry, for the process that submitted it."""
     if isinstance(outcome, RmbError):
         return orjson.dumps({"error": type(outcome).__name__, "args": outcome.args, "fields": vars(outcome)})
     return orjson.dumps({"value": outcome})
 
 
 def read_outcome(stored: bytes) -> Any:
-    """What was returned, as JSON values.
+    """Parse an outcome from `write_outcome`, and return its value.
 
     Raises:
-        RmbError: what was raised.
+        RmbError: the outcome is an error.
     """
     outcome = orjson.loads(stored)
     if "value" in outcome:
@@ -123,5 +126,5 @@ def _account(text: str) -> bytes:
 
 
 def _time(now_s: float) -> float:
-    """Within what every store reads as a score."""
+    """Clamp and round a timestamp to a value that every Redis accepts as a sorted-set score."""
     return round(min(max(now_s, 0.0), 2.0**40), 3)

@@ -1,4 +1,4 @@
-"""Keeps the copy in the store at the end of the log, wherever it finds it."""
+"""Applies the px log to the registry replica in Redis, from whatever position the replica is at."""
 
 import asyncio
 import logging
@@ -16,7 +16,7 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 
 LOOK_S = 1.0
-"""So often the store is looked at while nothing is agreed: it may have lost its data."""
+"""Interval for checking the replica while the log is idle, because Redis may have lost its data."""
 
 RETRY_S = 0.1
 
@@ -24,18 +24,18 @@ _LOG = get_logger("relay.registry")
 
 
 class CannotFollow(Exception):
-    """The operator has to decide; the text says what."""
+    """Error for a replica that cannot follow the log without operator action; the message explains what to do."""
 
 
 class Follower:
-    """Applies what one member hears.
+    """Task that applies one px member's committed entries to the replica in Redis.
 
     Attributes:
-        number: of the last entry that the copy was seen to have.
+        number: the last entry that the replica is known to have applied.
     """
 
     def __init__(self, redis: Any, node: Node, log: RegistryLog, socket: Path, changed: Callable[[], None]) -> None:
-        """`socket` is noted in the store for commands; `changed` is called when entries were applied."""
+        """Create the follower. `socket` is stored in Redis for CLI commands; `changed` is called after new entries."""
         self._redis = redis
         self._node = node
         self._log = log
@@ -45,10 +45,10 @@ class Follower:
         self.number = 0
 
     async def run(self) -> None:
-        """Work until cancelled; a store that is down is waited for.
+        """Keep the replica up to date until cancelled, retrying while Redis is unavailable.
 
         Raises:
-            CannotFollow: the copy is left as it is.
+            CannotFollow: operator action is needed; the replica is left unchanged.
         """
         if not self._node.status()["cluster"]:
             event(_LOG, logging.INFO, "the registry waits for the other relays; `px status` says who is missing")
@@ -94,9 +94,9 @@ class Follower:
         await self._apply_all(copy)
 
     async def _log_went_back(self, position: Position) -> bool:
-        """Return whether the copy has applied an entry that the log lacks."""
+        """Return whether the replica has applied an entry that the log lacks."""
         log, number = self._log, position.number
-        if number > log.last:  # only a majority can tell a member that lags from a cluster that went back
+        if number > log.last:  # only a quorum read distinguishes a lagging member from a cluster rollback
             self.number = number
             await self._node.read()
         if number > log.last:
@@ -108,7 +108,10 @@ class Follower:
         self._socket_noted = True
 
     async def _check_no_clash(self) -> None:
-        """Two registries cannot be joined: mail and admission of one twin 7 would go to the other."""
+        """Raise `CannotFollow` if Redis holds a standalone registry and the replicated one is already in use.
+
+        Merging them would give one twin's messages and admission to another twin with the same id.
+        """
         is_copy = await answer_of(self._redis.exists(keys.AGREED_POSITION))
         if self._log.last and not is_copy and await answer_of(self._redis.exists(keys.REGISTRY_ACCOUNTS)):
             raise CannotFollow(

@@ -1,6 +1,6 @@
--- Replaces the registry by a checkpoint that was written beside it, if the store has lost no piece of that.
--- KEYS: the count of pieces written, then for each key of the registry: its name, and its name beside
--- ARGV: how many pieces there are
+-- Replaces the registry with a staged checkpoint, provided that Redis has lost none of its chunks.
+-- KEYS: the count of chunks written, then per registry key: its name and its staging name
+-- ARGV: the number of chunks
 if (redis.call('GET', KEYS[1]) or '0') ~= ARGV[1] then error('ELSEWHERE pieces of the checkpoint are lost') end
 redis.call('DEL', KEYS[1])
 for i = 2, #KEYS, 2 do

@@ -1,4 +1,4 @@
-"""The registry as its px member holds it: a checkpoint of the copy in the store, and the entries behind that."""
+"""The registry's state in a px member: a checkpoint of the replica, and the log entries after it."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,19 +8,19 @@ from relay.registry.replicated.entries import FORMAT
 from rmb_peer.px.node import NodeError
 
 TAIL_BYTES_MIN = 4 << 20
-"""A new checkpoint is due when the entries behind the last one are larger than this, and than that one."""
+"""Minimum size of the log tail for a new checkpoint; the tail must also exceed the last checkpoint's size."""
 
 _HEAD = Struct("<QI")
 _LENGTH = Struct("<I")
 
 
 class RegistryLog:
-    """An `Application` of px. It only keeps entries, so a store that is slow or away holds up no vote.
+    """The px `Application` of the registry. It only buffers entries, so a slow or unavailable Redis delays no vote.
 
     Attributes:
-        base: the number that the checkpoint stands for.
-        checkpoint: see `Copy.dump`.
-        grown: set when there is more.
+        base: the number of the last entry that the checkpoint covers.
+        checkpoint: the replica's state at `base`; see `Copy.dump`.
+        grown: set when entries or a snapshot arrive.
     """
 
     name = FORMAT
@@ -39,20 +39,20 @@ class RegistryLog:
 
     @property
     def wants_checkpoint(self) -> bool:
-        """Whether one is due."""
+        """Whether the log tail is large enough for a new checkpoint."""
         return self._tail_bytes > TAIL_BYTES_MIN and self._tail_bytes > sum(map(len, self.checkpoint))
 
     def entry(self, number: int) -> bytes:
-        """One of those behind the checkpoint."""
+        """Return the log entry with the given number, which must be after the checkpoint."""
         return self._tail[number - self.base - 1]
 
     def compact(self, number: int, checkpoint: list[bytes]) -> None:
-        """Replace the entries up to a number by what they have built."""
+        """Replace the entries up to `number` by a checkpoint of their result."""
         if self.base < number <= self.last:
             self._replace(number, checkpoint, self._tail[number - self.base :])
 
     def apply(self, number: int, data: bytes) -> None:
-        """See `Application`."""
+        """Append a committed entry to the tail; raise `NodeError` if its number is not the next one."""
         if number != self.last + 1:
             raise NodeError(
                 f"entry {number} follows a snapshot that ends at {self.last}; move the data directory aside"
@@ -62,12 +62,12 @@ class RegistryLog:
         self.grown.set()
 
     def snapshot(self) -> Callable[[], bytes]:
-        """See `Application`."""
+        """Return a function that serialises the current checkpoint and tail as a px snapshot."""
         head, frames = _HEAD.pack(self.base, len(self.checkpoint)), self.checkpoint + self._tail
         return lambda: b"".join([head, *(part for frame in frames for part in (_LENGTH.pack(len(frame)), frame))])
 
     def load(self, state: bytes) -> None:
-        """See `Application`."""
+        """Replace the checkpoint and tail with the contents of a px snapshot."""
         base, pieces = _HEAD.unpack_from(state)
         frames, at = [], _HEAD.size
         while at < len(state):

@@ -1,4 +1,4 @@
-"""The px member of a relay. Of several processes one runs it, and another takes over when that one ends."""
+"""The relay's px cluster member. One of the relay's processes runs it, and another takes over if that one exits."""
 
 import asyncio
 import fcntl
@@ -22,7 +22,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 ENTRY_BYTES_MIN = 32 * 1024
-"""A member must take twice the largest record that the REST interface does."""
+"""Minimum px message size limit: twice the largest record that the REST API accepts."""
 
 TAKE_OVER_S = 0.2
 
@@ -31,10 +31,10 @@ _LOG = get_logger("relay.registry")
 
 
 def member_settings(registry: str) -> Settings:
-    """Read the configuration file that `--registry` names.
+    """Load the px member's settings from the file named by `--registry px:FILE`.
 
     Raises:
-        BadRequest: it cannot be used.
+        BadRequest: the file or its credentials are unusable.
     """
     config = Path(registry.removeprefix(REGISTRY_PX))
     try:
@@ -48,19 +48,19 @@ def member_settings(registry: str) -> Settings:
 
 
 class RelayMember:
-    """Takes part in the cluster, and keeps the copy in the store current."""
+    """The relay's member of the px cluster, which votes and keeps the registry replica in Redis up to date."""
 
     def __init__(self, settings: Settings, redis: Store, changed: Callable[[], None]) -> None:
-        """`changed` is called when this process has applied entries."""
+        """Create the member. `changed` is called whenever this process has applied entries."""
         self._settings = settings
         self._redis = redis
         self._changed = changed
         self._running: tuple[Node, RegistryLog, Follower] | None = None
 
     def state(self) -> tuple[bool, int]:
-        """Whether the member runs in this process and reaches a majority, and how many entries the copy lacks.
+        """Return whether the member runs in this process and has a quorum, and the replica's lag in entries.
 
-        The count is negative while the copy is ahead of the member.
+        The lag is negative while the replica is ahead of the member.
         """
         if self._running is None:
             return False, 0
@@ -69,10 +69,12 @@ class RelayMember:
 
     @asynccontextmanager
     async def running(self, tasks: asyncio.TaskGroup) -> AsyncIterator[None]:
-        """Start, or stand by. If the member fails later, that is logged, and the relay goes on with its copy.
+        """Run the member, or stand by if another process runs it.
+
+        A later failure of the member is logged, and the relay keeps serving from its replica.
 
         Raises:
-            BadRequest: it cannot start.
+            BadRequest: the member cannot start.
         """
         data = self._settings.data
         try:
@@ -102,7 +104,7 @@ class RelayMember:
         return answers
 
     async def _run(self, lock: IO[bytes]) -> str:
-        """Take part as soon as no other process does. Returns why that has ended."""
+        """Acquire the lock and run the px member until it stops; return the reason."""
         while not _take(lock):  # noqa: ASYNC110 - another process holds it
             await asyncio.sleep(TAKE_OVER_S)
         try:
@@ -128,7 +130,7 @@ class RelayMember:
                 ended.result()
         finally:
             self._running = None
-            node.stop()  # it must hand the lead over and close its journal, however often we are cancelled
+            node.stop()  # must transfer leadership and close its journal, even if cancelled repeatedly
             while not (voting.done() and following.done()):
                 with suppress(asyncio.CancelledError):
                     await end_tasks([following])

@@ -1,6 +1,6 @@
-"""Brings the twins that a store had before its copy began into the log, under the ids by which others know them.
+"""Migrates twins that Redis held before it became a replica into the log, keeping their ids.
 
-They are those of a hosted registry that becomes an agreed one, or those that a recovered cluster has lost.
+These are the twins of a standalone registry that is being replicated, or twins that a recovered cluster has lost.
 """
 
 import asyncio
@@ -27,12 +27,12 @@ _LOG = get_logger("relay.registry")
 async def bring_in_earlier(
     redis: Any, submit: Callable[[bytes], Awaitable[int]], apply_all: Callable[[], Awaitable[None]]
 ) -> None:
-    """Submit what a current copy lacks, and forget what was put aside. It may be interrupted and begun again.
+    """Submit the earlier twins that the up-to-date replica lacks, then delete the earlier keys. Safe to restart.
 
     Args:
-        redis: the store.
-        submit: gets an entry agreed; calls keep their order.
-        apply_all: applies what is agreed to the copy.
+        redis: the Redis client.
+        submit: commits an entry to the log; entries keep the order of the calls.
+        apply_all: applies all committed entries to the replica.
     """
 
     async def agree(some: Iterable[entries.Entry]) -> None:
@@ -62,7 +62,7 @@ async def bring_in_earlier(
 
 
 async def _lacking_accounts(redis: Any) -> list[tuple[int, bytes]]:
-    """Earlier ids with their accounts, where the copy says something else; by id."""
+    """Return the earlier (id, account) pairs that are missing or different in the replica, sorted by id."""
     lacking = []
     async for page in pages(redis.hscan, keys.REGISTRY_ACCOUNTS + EARLIER):
         copied = await answer_of(redis.hmget(keys.REGISTRY_ACCOUNTS, [account for account, _ in page]))

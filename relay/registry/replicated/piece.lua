@@ -1,6 +1,6 @@
--- Writes a piece of a checkpoint beside the registry, and counts it if it is the next one.
--- KEYS: the count of pieces written, the key
--- ARGV: seconds after which both go, the place of this piece from 0, the command, its arguments
+-- Writes a checkpoint chunk to a staging key, and counts it if it is the next one.
+-- KEYS: the count of chunks written, the staging key
+-- ARGV: TTL of both keys, the chunk's index from 0, the command, its arguments
 redis.call(ARGV[3], KEYS[2], unpack(ARGV, 4))
 redis.call('EXPIRE', KEYS[2], ARGV[1])
 if (redis.call('GET', KEYS[1]) or '0') == ARGV[2] then redis.call('INCR', KEYS[1]) end

@@ -1,4 +1,4 @@
-"""The agreed registry as every process of a relay uses it: reads from the copy, writes through the px member."""
+"""The replicated registry as each relay process uses it: reads from the local replica, writes through px."""
 
 import asyncio
 import secrets
@@ -24,7 +24,7 @@ from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 from rmb_peer.runtime.tasks import end_tasks
 
 AGREE_S_MAX = 4.0
-"""Longest wait for the other relays: a new leader stands within a second, and clients wait longer than this."""
+"""Timeout for px operations: a new leader is elected within a second, and clients wait longer than this."""
 
 NO_DELETING = "no relay can delete from a registry that several keep: `rmb-relay twins suspend` shuts twins out here"
 
@@ -35,7 +35,10 @@ _NO_MAJORITY = "the relays that keep this registry cannot agree now: this one re
 
 
 class AgreedRegistry(RegistryStore):
-    """What the copy has is believed. That it lacks something is believed only when it is known to be current."""
+    """`RegistryStore` that commits writes through px and reads from the local replica.
+
+    A record found in the replica is returned immediately. A miss is reported only after the replica has caught up.
+    """
 
     def __init__(
         self,
@@ -46,7 +49,7 @@ class AgreedRegistry(RegistryStore):
         clock: Callable[[], float] = time.time,
         watch_poll_s: float = WATCH_POLL_S,
     ) -> None:
-        """`socket` is that of the relay's member."""
+        """Create the registry; `socket` is the Unix socket of the relay's px member."""
         super().__init__(redis, twins_max=twins_max, clock=clock, watch_poll_s=watch_poll_s)
         self._socket = socket
         self._idle_clients: list[tuple[str, int]] = []
@@ -66,7 +69,7 @@ class AgreedRegistry(RegistryStore):
 
     async def _reserve(self) -> int:
         async with _in_time(), self._reserving:
-            while True:  # until no other process or relay was faster
+            while True:  # retry if another process or relay reserved the id first
                 await self.catch_up()
                 twin_id = int(await answer_of(self._redis.get(keys.REGISTRY_LAST_ID)) or 0) + 1
                 while await answer_of(self._redis.hexists(keys.REGISTRY_RECORDS, str(twin_id))):
@@ -77,14 +80,14 @@ class AgreedRegistry(RegistryStore):
                     return twin_id
 
     async def _store(self, record: SignedTwin, return_max: int) -> bool:
-        record.verify()  # every relay does it again; this keeps forgeries out of the log
+        record.verify()  # each replica verifies again; this keeps forgeries out of the log
         first = await self._agree(entries.Update(record, return_max > 0, self._clock(), return_max or self._twins_max))
         self.stir()
         return bool(first)
 
     async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
-        await self.catch_up()  # another relay may just have taken the key that signed it
-        if await self._with_prekey(twin_id, prekey) is not None:  # keeps forgeries and repeats out of the log
+        await self.catch_up()  # another relay may just have stored the key that signed it
+        if await self._with_prekey(twin_id, prekey) is not None:  # keeps forgeries and duplicates out of the log
             await self._agree(entries.NewPrekey(twin_id, prekey, self._clock()))
             self.stir()
 
@@ -119,7 +122,7 @@ class AgreedRegistry(RegistryStore):
         return await read()
 
     async def _current_cluster(self) -> str:
-        """The id of the cluster, once the copy is current. All who ask during one round share the next."""
+        """Wait until the replica has caught up, and return the cluster id. Concurrent callers share one quorum read."""
         if self._next_round is None:
             self._next_round = asyncio.create_task(self._round())
             self._rounds.add(self._next_round)
@@ -145,19 +148,23 @@ class AgreedRegistry(RegistryStore):
                         )
                         if at.number == number or at.number <= await line.read():
                             return cluster
-                        await asyncio.sleep(RETRY_S)  # the log went back; the follower rebuilds the copy
+                        await asyncio.sleep(RETRY_S)  # the log was rolled back; the follower rebuilds the replica
             except RegistryUnavailable as error:
                 return error
 
     async def _agree(self, entry: entries.Entry) -> Any:
-        """The outcome of an entry. Nothing is handed in without a majority, where it would pile up."""
+        """Commit an entry and return its outcome. Nothing is submitted without a quorum, so entries cannot pile up."""
         feed = SHARED_FEED_PREFIX + await self._current_cluster()
         async with _in_time(), connected(self._socket) as line:
             name = keys.agreed_outcome(feed, await self._submit(line, entries.encode(entry)))
             return entries.read_outcome(await _poll(lambda: answer_of(self._redis.get(name)), bool))
 
     async def _submit(self, line: MemberSocket, data: bytes) -> int:
-        """Client ids are used again, because every member remembers each; not one whose last message is in doubt."""
+        """Submit data to the px member and return its log number.
+
+        Client ids are reused, because every member remembers each one; an id whose last message is in doubt is
+        discarded.
+        """
         while True:
             client, seq = self._idle_clients.pop() if self._idle_clients else (secrets.token_hex(16), 1)
             try:
@@ -170,7 +177,7 @@ class AgreedRegistry(RegistryStore):
 
 @asynccontextmanager
 async def _in_time() -> AsyncIterator[None]:
-    """The texts reach strangers, so they name no path."""
+    """Apply the px timeout, and convert failures to `RegistryUnavailable` with messages safe for untrusted clients."""
     try:
         async with asyncio.timeout(AGREE_S_MAX):
             yield
@@ -181,7 +188,7 @@ async def _in_time() -> AsyncIterator[None]:
 
 
 async def _poll(read: Callable[[], Awaitable[T]], is_done: Callable[[T], object]) -> T:
-    """Wait for something that another process may bring about."""
+    """Call `read` with exponential backoff until `is_done` accepts the result, and return that result."""
     pause_s = _POLL_S_FIRST
     while not is_done(found := await read()):
         await asyncio.sleep(pause_s)

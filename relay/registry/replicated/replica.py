@@ -1,4 +1,4 @@
-"""A relay's copy of the agreed registry: the keys of a hosted one, written by its scripts in the order of the log."""
+"""A relay's replica of the replicated registry: the keys of a hosted one, written by its scripts in log order."""
 
 import asyncio
 import secrets
@@ -20,35 +20,36 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 
 OUTCOME_S = 60
-"""How long the outcome of an entry waits for the process that handed it in."""
+"""TTL of an entry's outcome, which the submitting process reads from Redis."""
 
 OUTCOMES_MAX = 100_000
-"""More than are written in that time."""
+"""Upper bound on the number of outcomes written within `OUTCOME_S`."""
 
 LOADING_S = 3600
 PIECE = 500
-"""Elements of a key in one piece of a checkpoint."""
+"""Maximum number of elements of a Redis key per checkpoint chunk or batch."""
 
 EARLIER = ":earlier"
-"""Behind the name of a key of the registry: what it held before the copy began, until that is in the log."""
+"""Suffix of registry keys that hold the data from before replication, until that is migrated into the log."""
 
 DATA_KEYS = sorted(
     (key for name, key in vars(keys).items() if name.startswith("REGISTRY_") and key != keys.REGISTRY_FEED),
     key=lambda key: key != keys.REGISTRY_ACCOUNTS,
 )
-"""All that entries build, the accounts first."""
+"""The registry keys that log entries modify, with the accounts key first."""
 
 _PIECE_BYTES_MAX = 32 << 20
 _HERE = "relay.registry.replicated"
 
 
 class Position(NamedTuple):
-    """How far a copy is.
+    """A replica's position in the log.
 
     Attributes:
-        cluster: whose log it follows; empty if it is no copy, or came from a backup, whose keys differ in age.
-        number: of the last entry applied.
-        whole: whether it has caught up since it began. Until then it may hold records that were replaced long ago.
+        cluster: the id of the px cluster; empty if Redis holds no replica, or was restored from a backup, whose keys
+            differ in age.
+        number: the number of the last applied entry.
+        whole: whether the replica has caught up since it was created. Until then it may hold long-outdated records.
         checksum: see `checksum_of`; empty if it is not known for this number.
     """
 
@@ -59,12 +60,12 @@ class Position(NamedTuple):
 
 
 def checksum_of(number: int, data: bytes) -> str:
-    """Return what tells an entry from another one that got the same number."""
+    """Return a checksum that distinguishes different log entries with the same number."""
     return f"{number}:{zlib.crc32(data)}"
 
 
 async def position_of(redis: Any) -> Position:
-    """That of the copy in a store."""
+    """Read the log position of the replica in this Redis."""
     pipe = redis.pipeline(transaction=False)
     pipe.get(keys.REGISTRY_FEED)
     pipe.hmget(keys.AGREED_POSITION, ["number", "whole", "checksum"])
@@ -77,10 +78,11 @@ async def position_of(redis: Any) -> Position:
 
 
 class Copy(RegistryStore):
-    """Writes the copy, for one caller at a time.
+    """Writer of the registry replica, for one caller at a time.
 
-    Every write names the position that it expects, and raises `RegistryUnavailable` at another one. So no entry is
-    applied twice or left out, whichever process dies, and however many members share the store.
+    Every write states the position that it expects, and raises `RegistryUnavailable` at any other. So no entry is
+    applied
+    twice or skipped, whichever process dies and however many members share the Redis.
     """
 
     def __init__(self, redis: Store, cluster: str) -> None:
@@ -108,24 +110,24 @@ class Copy(RegistryStore):
         return run
 
     async def begin(self) -> None:
-        """Begin empty; the keys that were here get `EARLIER` behind their names."""
+        """Start an empty replica, renaming the existing registry keys with the suffix `EARLIER`."""
         names = [keys.AGREED_POSITION, keys.REGISTRY_FEED, *_beside(EARLIER)]
         await answer_of(self._begin(keys=names, args=[self._feed]))
 
     async def abandon(self, number: int) -> None:
-        """Give up a copy of entries that the log no longer has, with their outcomes; `begin` must follow."""
+        """Discard the position and outcomes of a replica whose entries the log has lost. Call `begin` next."""
         for first in range(number, max(0, number - OUTCOMES_MAX), -PIECE):
             names = [keys.agreed_outcome(self._feed, one) for one in range(first, max(0, first - PIECE), -1)]
             await answer_of(self._redis.unlink(*names))
         await answer_of(self._redis.hdel(keys.AGREED_POSITION, "number"))
 
     async def mark_whole(self, number: int) -> None:
-        """Let it be read."""
+        """Mark the replica, which must be at entry `number`, as caught up and readable."""
         self._at = self._next = number
         await answer_of(self._mark_whole(keys=[keys.AGREED_POSITION]))
 
     async def apply(self, number: int, data: bytes) -> None:
-        """Apply the next entry, and leave its outcome in the store."""
+        """Apply the next log entry, and store its outcome in Redis."""
         self._at, self._next, self._checksum = number - 1, number, checksum_of(number, data)
         try:
             outcome = await self._outcome_of(entries.decode(data))
@@ -155,7 +157,7 @@ class Copy(RegistryStore):
         return await self.store(entry.record, returning=entry.returning)
 
     async def dump(self, number: int) -> list[bytes]:
-        """A checkpoint of the copy at this number: commands that build it, each as compressed JSON."""
+        """Return a checkpoint of the replica at entry `number`: the Redis commands that rebuild it, as zlib JSON."""
         checkpoint = []
         for key in DATA_KEYS:
             async for command, words in self._commands(key):
@@ -177,7 +179,7 @@ class Copy(RegistryStore):
                 yield "ZADD", [word for member, score in scored for word in (b"%r" % score, member)]
 
     async def load(self, at: int, number: int, checkpoint: Sequence[bytes]) -> None:
-        """Replace the copy, which is at one number, by the checkpoint of a later one."""
+        """Replace the replica, which is at entry `at`, with the checkpoint of the later entry `number`."""
         suffix = f":loading:{secrets.token_hex(8)}"
         count = keys.AGREED_POSITION + suffix
         for place, piece in enumerate(checkpoint):
@@ -188,11 +190,11 @@ class Copy(RegistryStore):
 
 
 class BadCheckpoint(Exception):
-    """A checkpoint holds what no honest member would have written."""
+    """Error for a checkpoint that is malformed or contains data that no honest member would write."""
 
 
 async def pages(scan: Any, key: str) -> AsyncIterator[list[tuple[bytes, Any]]]:
-    """The pairs of a hash or sorted set, up to `PIECE` at a time; `scan` is a client's `hscan` or `zscan`."""
+    """Yield the pairs of a hash or sorted set, up to `PIECE` at a time; `scan` is a client's `hscan` or `zscan`."""
     cursor = None
     while cursor != 0:
         cursor, found = await answer_of(scan(key, cursor or 0, count=PIECE))
@@ -206,7 +208,10 @@ def _beside(suffix: str) -> list[str]:
 
 
 def _read_piece(piece: bytes) -> tuple[str, str, list[bytes]]:
-    """It may come from another owner's member, so it may write only the registry, and only what twins have signed."""
+    """Decode and validate a checkpoint chunk, and return its key, command and arguments.
+
+    The chunk may come from another operator's member, so it may write only registry keys and correctly signed records.
+    """
     try:
         key, command, texts = orjson.loads(zlib.decompressobj().decompress(piece, _PIECE_BYTES_MAX))
         words = [str(text).encode("latin-1") for text in texts]

@@ -1,7 +1,7 @@
--- Runs the function `rule`, which stands before this text, and moves the position of the copy: both or neither.
--- KEYS: the position, the feed, then those of the rule
--- ARGV: the feed and the number that the caller expects, the number afterwards and its checksum, then those of the rule
--- Returns: what the rule returns; an error if the copy is somewhere else
+-- Atomically runs the function `rule`, which is prepended to this script, and advances the replica's position.
+-- KEYS: the position, the feed, then the keys of `rule`
+-- ARGV: the expected feed and entry number, the new number and its checksum, then the arguments of `rule`
+-- Returns: the result of `rule`; an error if the replica is at another position
 if redis.call('GET', KEYS[2]) ~= ARGV[1] or redis.call('HGET', KEYS[1], 'number') ~= ARGV[2] then
     return redis.error_reply('ELSEWHERE the copy of the registry has moved')
 end
