@@ -1,4 +1,4 @@
-"""Where an envelope goes: to a twin here, to another relay, or back with an error."""
+"""Routing of envelopes: to a local twin, to another relay, or back to the sender as an error."""
 
 from rmb_peer.runtime.former_names import keep_former_names
 

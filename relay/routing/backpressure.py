@@ -1,4 +1,4 @@
-"""When the next frame of a sender may be read: senders are slowed down before anything overflows."""
+"""Backpressure on senders: reading is throttled before any queue overflows."""
 
 import asyncio
 from typing import Any
@@ -9,30 +9,30 @@ from relay.routing.fair_scheduler import SHORT_TURN
 from rmb_peer.registry.lookup_queue import LookupQueue
 
 PAUSE_S_MIN = 0.005
-"""Shorter pauses are added up: timers are not exact below this."""
+"""Minimum throttling delay; shorter delays are accumulated, because timers are not that precise."""
 
 TOGETHER_S = 0.01
-"""Long pauses end at multiples of this, so that one call to the store serves several senders."""
+"""Long delays end at multiples of this, so that one Redis call serves several senders."""
 
 SPARSE_S = 0.25
-"""A sender whose turn has lasted so long is not busy: it gets the next one without waiting."""
+"""Turn duration above which a sender counts as light, and gets its next turn without queueing."""
 
 
 class Backpressure:
-    """The reading of one sender.
+    """Flow control for one sender, which decides when its next frame may be read.
 
     Attributes:
-        pause_s: how long the sender has to pause for those that are behind; grows with what it sends.
-        turn_left: envelopes until it needs another turn, see `turns`.
+        pause_s: the accumulated delay that the sender owes because its receivers are lagging.
+        turn_left: the number of envelopes until the sender needs a new turn; see `fair_scheduler`.
     """
 
     def __init__(self, exchange: Exchange, lookups: LookupQueue[Any], allowance: Allowance | None) -> None:
-        """Start without any debt.
+        """Create the flow control for a new connection.
 
         Args:
-            exchange: what all sessions share.
-            lookups: envelopes of this sender that wait for a look-up.
-            allowance: how fast it may send; `None` for no limit.
+            exchange: the routing dependencies shared by all sessions.
+            lookups: this sender's envelopes that wait for a registry lookup.
+            allowance: the sender's rate limit; `None` for no limit.
         """
         self.pause_s = 0.0
         self.turn_left = SHORT_TURN
@@ -44,7 +44,7 @@ class Backpressure:
 
     @property
     def has_room(self) -> bool:
-        """Whether `room` need not be asked."""
+        """Whether the next frame may be read without awaiting `room`."""
         exchange = self._exchange
         if self.turn_left <= 0:
             return False
@@ -54,18 +54,18 @@ class Backpressure:
         return self.pause_s < PAUSE_S_MIN and self._lookups.has_room and exchange.delivery.has_room and others_have_room
 
     def reads_on(self) -> bool:
-        """`has_room`, asked before each frame that is read at once: the sender is not slowed down any more."""
+        """Return `has_room`, and if it is true, record that the sender is no longer throttled."""
         if not self.has_room:
             return False
         self._slowed_since_s = None
         return True
 
     async def room(self, held_since_s: float | None = None) -> None:
-        """Wait while more of this sender's envelopes are held than may be, or it sends too fast.
+        """Wait until the lookup, mailbox and outbox queues have capacity, and the sender is within its rate and turn.
 
         Args:
-            held_since_s: since when what comes next has been waiting, by the event loop's clock; `None` if that cannot
-                be known, because it is still in the kernel.
+            held_since_s: the event loop time since which the next envelopes have been queued; `None` if unknown,
+                because they are still in the kernel's buffer.
         """
         exchange = self._exchange
         await self._lookups.room()
@@ -86,11 +86,11 @@ class Backpressure:
             self._turn_began_s = exchange.now_s()
 
     async def _slow_down(self, debt_s: float, held_since_s: float | None) -> None:
-        """The twin sends too fast: wait until it owes nothing, but for `slow_s_max` at most.
+        """Throttle a sender that exceeds its rate until its token bucket recovers, for at most `slow_s_max`.
 
-        What has been held back for that long is read, and refused. Where that time cannot be known, it is taken to be
-        as long as the client has been slowed down: its pings wait behind its envelopes. No window bounds what such a
-        client sends, so it takes turns with all others like it.
+        Envelopes delayed for that long are read and rejected. If their queueing time is unknown, the duration of the
+        throttling is used instead, because the client's pings wait behind its envelopes. No window bounds such a
+        client, so it takes turns with all others that exceed their rate.
         """
         assert self._exchange.rates is not None
         now_s = asyncio.get_running_loop().time()

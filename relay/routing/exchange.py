@@ -1,4 +1,4 @@
-"""What all connections, and the posts of other relays, share."""
+"""The dependencies that routing needs, shared by all connections and federation posts."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -18,22 +18,22 @@ from rmb_peer.registry.lookup import TwinLookup
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """What all connections, and the posts of other relays, share.
+    """Container of the routing dependencies shared by all connections and federation posts.
 
     Attributes:
-        delivery: the way into mailboxes.
-        lookup: who is twin N.
-        domains: the names of this relay, normalised.
-        limiter: rate limits, if there are any.
-        metrics: counts.
-        now_s: Unix seconds.
-        federation: the way to other relays; `None` for none.
-        rates: how fast twins may send, if that is limited.
-        presence: where sessions are that are not connected to this process.
-        epochs: numbers senders that may have come from another process.
-        admission: who may have a mailbox here.
-        senders: where the twins that signed in here come from.
-        turns: of senders that are busy.
+        delivery: appends to mailboxes.
+        lookup: resolves twin ids to records.
+        domains: the normalised names of this relay.
+        limiter: the fixed-window rate limits, if any.
+        metrics: the counters to update.
+        now_s: returns the Unix time in seconds.
+        federation: forwards envelopes to other relays; `None` if disabled.
+        rates: the per-twin token buckets, if any.
+        presence: locates sessions that are connected to other processes.
+        epochs: numbers the senders that may have come from another process.
+        admission: decides which twins may have a mailbox here.
+        senders: the client addresses of authenticated twins, for sender quotas.
+        turns: the fair scheduler for busy senders.
     """
 
     delivery: Delivery

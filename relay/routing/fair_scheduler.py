@@ -1,39 +1,38 @@
-"""Busy senders take turns, so that one who sends little never waits behind what all of them have.
+"""Round-robin scheduling of busy senders, so that a light sender never queues behind their whole backlog.
 
-What is counted are envelopes that cost much: those that are stored, forwarded or refused. One sender goes on in each
-turn of the event loop. In a crowd the next one also waits for the store: so their backlog stays in their own
-connections, and not in the queue to the store, which everybody shares.
+Only costly envelopes count: those that are stored, forwarded or rejected. One sender proceeds per event loop iteration.
+Under contention the next sender also waits for Redis, so backlogs stay in the senders' own connections and not in the
+shared Redis queue.
 """
 
 import asyncio
 from collections.abc import Callable
 
 CROWD = 4
-"""Senders that wait. Fewer get long turns and fill large batches, which is cheaper."""
+"""Number of queued senders that counts as contention. Fewer senders get long turns, whose batches are cheaper."""
 
 LONG_TURN, SHORT_TURN = 64, 8
-"""Envelopes."""
+"""Envelopes per turn, without and with contention."""
 
 UNSTORED_MAX = 32
-"""Envelopes on their way to the store at which a crowd waits: about three milliseconds of a store's time."""
+"""Number of in-flight appends at which contending senders wait: about three milliseconds of Redis time."""
 
 LOOKS_MAX, LOOK_S = 3, 0.001
-"""Longest wait for the store before a turn: one that is far away, or syncs every write, needs larger batches."""
+"""Number and length of the waits for Redis before a turn; bounded because a remote or fsyncing Redis needs batches."""
 
 
 class Turns:
-    """Those of one process."""
+    """Round-robin scheduler for the busy senders of one process."""
 
     def __init__(self) -> None:
-        """Begin with nobody."""
         self._line = asyncio.Lock()
         self._waiting = 0
 
     async def take(self, unstored: Callable[[], int]) -> int:
-        """Wait behind the others; the answer is how many envelopes the turn has.
+        """Wait for this sender's turn, and return the number of envelopes that it may send.
 
         Args:
-            unstored: envelopes that are on their way to the store.
+            unstored: returns the number of in-flight mailbox appends.
         """
         self._waiting += 1
         try:

@@ -1,7 +1,7 @@
-"""Who may send what, and where it goes when its destination is not connected here.
+"""Sender policies: which envelopes a sender may send, and where they go if the destination is not connected here.
 
-`Routing` asks a policy at these two points; everything else is the same for all senders. `ClientPolicy` is for clients
-that signed in; `relay.federation.inbound.link_policy` has the one for other relays. A policy does no I/O.
+`Routing` consults a policy for these two decisions; everything else is the same for all senders. `ClientPolicy` is for
+authenticated clients; `relay.federation.inbound.link_policy` has the one for other relays. A policy performs no I/O.
 """
 
 from dataclasses import dataclass
@@ -29,11 +29,11 @@ from rmb_peer.registry.lookup_queue import LookupResult
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """The envelope goes into the outbox of one of the twin's relays.
+    """Routing decision to put an envelope in the outbox for one of the destination twin's relays.
 
     Attributes:
         twin: the destination.
-        absent_here: the twin uses this relay, too, but is not connected here; only its other relays can help.
+        absent_here: the twin also uses this relay but is not connected here, so only its other relays qualify.
     """
 
     twin: Twin
@@ -41,46 +41,40 @@ class Forward:
 
 
 class SenderPolicy(Protocol):
-    """The rules for one sender.
+    """Interface for the authorisation and routing rules of one sender.
 
     Attributes:
-        allowance: how fast it may send; `None` for no limit.
-        via: the relay that it is; `None` for a client.
+        allowance: the sender's rate limit; `None` for no limit.
+        via: the sending relay; `None` for a client.
     """
 
     allowance: Allowance | None
     via: Via | None
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
-        """Count an envelope that came; say why this sender may not send it, if it may not."""
+        """Count a received envelope, and return a `Refusal` if this sender may not send it, otherwise `None`."""
         ...
 
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
-        """Say where an envelope goes when its destination is connected to no process; `None` for its mailbox here.
+        """Decide the route of an envelope whose destination is not connected: forward, reject, or `None` to store it.
 
         Args:
-            envelope: it.
-            twin: the record of the destination, `None` if it has none, or why nobody knows.
+            envelope: the envelope.
+            twin: the destination's record, `None` if it has none, or the lookup error.
         """
         ...
 
     def refused(self, envelope: Envelope, refusal: Refusal) -> None:
-        """An envelope that was read is refused, now or after waiting."""
+        """Record that an envelope of this sender was rejected, immediately or after a wait."""
         ...
 
 
 class ClientPolicy:
-    """The rules for a client that signed in (spec rmb 6.3, 6.4)."""
+    """The `SenderPolicy` for an authenticated client (spec rmb 6.3, 6.4)."""
 
     via: Via | None = None
 
     def __init__(self, owner: Address, exchange: Exchange) -> None:
-        """Start for a session that has just signed in.
-
-        Args:
-            owner: who signed in.
-            exchange: what all sessions share.
-        """
         self.allowance = None if exchange.rates is None else exchange.rates[owner.twin]
         self._twin, self._session = owner
         self._limiter = exchange.limiter
@@ -89,7 +83,11 @@ class ClientPolicy:
         self._admission = exchange.admission
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:
-        """Steps 3 and 4 of spec rmb 6.3. An envelope without a source has twin 0, which nobody signs in as."""
+        """Return a `Refusal` if the rate limit is exceeded or the source is not this session (spec rmb 6.3, steps 3,
+        4).
+
+        An envelope without a source has twin 0, which matches no session.
+        """
         limiter = self._limiter
         if limiter is not None and not limiter.unlimited and not limiter.allow(self._twin, size_bytes, now_s):
             return RATE_LIMITED
@@ -99,10 +97,10 @@ class ClientPolicy:
         return None
 
     def place(self, envelope: Envelope, twin: LookupResult) -> Forward | Refusal | None:
-        """Steps 2 to 5 of spec rmb 6.4.
+        """Decide whether to forward, reject or store (`None`) an envelope for an absent twin (spec rmb 6.4, steps 2-5).
 
-        A twin of this relay that is absent may be at another relay of its record (spec rmb 10.8). Only `fail-fast`
-        envelopes go there: that relay delivers them or says no, and neither stores them nor hands them on.
+        An absent twin of this relay may be connected to another relay in its record (spec rmb 10.8). Only `fail-fast`
+        envelopes are forwarded there: that relay delivers or rejects them, and never stores or forwards them.
         """
         if isinstance(twin, RegistryUnavailable):
             return lookup_failed(twin.detail)
@@ -117,4 +115,4 @@ class ClientPolicy:
         return Forward(twin, absent_here=True) if len(twin.relays) > 1 and federation.reaches(twin) else refusal
 
     def refused(self, envelope: Envelope, refusal: Refusal) -> None:
-        """Nothing follows from it for later envelopes."""
+        """Do nothing: a rejection does not affect a client's later envelopes."""

@@ -1,6 +1,6 @@
-"""Takes the envelopes of a client that speaks rmb.1: one in each frame.
+"""Intake of envelopes from an rmb.1 client, one per frame.
 
-Nothing is acknowledged. A request that fails is answered with an error envelope; responses cannot be (spec rmb 6.3).
+Nothing is acknowledged. A failed request gets an error envelope; a failed response cannot (spec rmb 6.3).
 """
 
 from collections.abc import Callable, Coroutine
@@ -17,11 +17,11 @@ from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 
 
 class Rmb1Intake:
-    """The frames of one session. A ticket is the number of a frame, from 1.
+    """Router of the frames of one rmb.1 session. A ticket here is a frame's sequence number, from 1.
 
     Attributes:
-        frames: how many came.
-        backpressure: says when the next one may be read.
+        frames: the number of frames received.
+        backpressure: decides when the next frame may be read.
     """
 
     def __init__(
@@ -32,15 +32,15 @@ class Rmb1Intake:
         spawn: Callable[[Coroutine[None, None, None]], object],
         dealt_with: Callable[[int], None],
     ) -> None:
-        """Start for a session that has just signed in.
+        """Create the intake for a newly authenticated session.
 
         Args:
-            owner: who signed in.
-            exchange: what all connections share.
-            reply: sends an envelope to this very connection, without any mailbox.
-            spawn: runs a look-up, which has to end even if the connection ends first.
-            dealt_with: hears, once for each frame that is an envelope, that a killed relay would not lose it any more:
-                it is stored, or it will not be and its sender is being told.
+            owner: the session's address.
+            exchange: the routing dependencies shared by all connections.
+            reply: sends an envelope to this connection, bypassing the mailbox.
+            spawn: runs a registry lookup, which must complete even if the connection ends first.
+            dealt_with: called once per envelope, with its frame number, when a relay crash can no longer lose it: it is
+                stored, or it was rejected and its sender is being notified.
         """
         policy = ClientPolicy(owner, exchange)
         self._routing = Routing(exchange, policy, self, spawn)
@@ -53,10 +53,10 @@ class Rmb1Intake:
         self._dealt_with = dealt_with
 
     def frame(self, data: bytes) -> Envelope:
-        """Take one binary frame, and return what it holds.
+        """Parse and route one binary frame, and return its envelope.
 
         Raises:
-            InvalidPayloadData: it is no envelope; the connection has to end (step 2).
+            InvalidPayloadData: the frame is not an envelope; the connection must be closed (step 2).
         """
         envelope = parse_envelope(data)
         self.frames += 1
@@ -70,22 +70,22 @@ class Rmb1Intake:
     # --- `Answers` ----------------------------------------------------------------------------------------------------
 
     def pong(self, envelope: Envelope, ticket: int) -> None:
-        """Send it back to this connection and nobody else."""
+        """Echo an envelope ping back to this connection only."""
         self._reply(turn_ping(envelope).SerializeToString())
         self._dealt_with(ticket)
 
     def stored(self, ticket: int) -> None:
-        """The next pong says so."""
+        """Mark a frame as stored, so that the next pong can acknowledge it."""
         self._dealt_with(ticket)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """Tell the requester; only requests are answered."""
+        """Send an error envelope to the sender of a rejected request; other envelopes get none."""
         if envelope.WhichOneof("message") != "request":
             self._dealt_with(ticket)
             return
         error = relay_error(envelope.uid, refusal.text, int(self._exchange.now_s()), self._owner).SerializeToString()
         if refusal.reason == STORE_FAILED:
-            self._reply(error)  # the store is what fails; the connection may still stand
+            self._reply(error)  # bypass the mailbox: Redis is failing
             self._dealt_with(ticket)
             return
 
@@ -97,9 +97,9 @@ class Rmb1Intake:
         self._exchange.delivery.deliver_then(self._owner, error, ERROR_LIFETIME_S, on_stored)
 
     def leave(self, ticket: int) -> bool:
-        """Never: most clients of rmb.1 do not send again."""
+        """Return false: most rmb.1 clients do not resend, so an envelope cannot be left to them."""
         return False
 
     def hand_over(self, envelope: Envelope, data: bytes, session: Session, ticket: int) -> bool:
-        """Never: the pong promises that a killed relay would not lose it."""
+        """Return false: rmb.1 has no direct delivery, because a pong promises that the envelope survives a crash."""
         return False

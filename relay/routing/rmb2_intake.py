@@ -1,6 +1,6 @@
-"""Takes the envelopes of a sender that speaks rmb.2: each of them ends, and the sender hears how.
+"""Intake of envelopes from an rmb.2 sender, which receives an outcome for each.
 
-Refusals carry the texts of rmb.1, reach the sender of a response, too, and say when to try again.
+Rejections use the texts of rmb.1, also reach the senders of responses, and include a retry delay.
 """
 
 from collections.abc import Callable, Coroutine
@@ -21,7 +21,7 @@ from rmb_peer.protocol.link.outcomes import IS_SAFE
 
 
 class Rmb2Intake:
-    """The envelopes of one connection; a ticket is the number of one on its link."""
+    """Router of the envelopes of one rmb.2 connection. A ticket here is an envelope's sequence number on the link."""
 
     def __init__(
         self,
@@ -34,16 +34,16 @@ class Rmb2Intake:
         send_back: Callable[[DirectEnvelope], None] | None = None,
         since: Callable[[], int] = lambda: 0,
     ) -> None:
-        """Start for a connection that was just made.
+        """Create the intake for a new connection.
 
         Args:
-            exchange: what all connections share.
+            exchange: the routing dependencies shared by all connections.
             policy: the rules for this sender.
-            sender: hears how each envelope has ended.
-            spawn: runs a look-up, which has to end even if the connection ends first.
-            message_bytes_max: larger envelopes are refused.
-            send_back: sends a pong to this connection; not needed where the policy refuses pings.
-            since: when the sender came to this process; see `SenderEpochs`. It becomes known a moment later.
+            sender: receives the outcome of each envelope.
+            spawn: runs a registry lookup, which must complete even if the connection ends first.
+            message_bytes_max: larger envelopes are rejected.
+            send_back: sends a pong to this connection; not needed if the policy rejects pings.
+            since: returns the sender's epoch, which becomes known shortly after it connects; see `SenderEpochs`.
         """
         self._routing = Routing(exchange, policy, self, spawn)
         self._backpressure = self._routing.backpressure
@@ -57,19 +57,19 @@ class Rmb2Intake:
 
     @property
     def has_room(self) -> bool:
-        """Whether `room` would not wait."""
+        """Whether more envelopes can be accepted without backpressure."""
         return self._backpressure.has_room
 
     async def room(self, held_since_s: float | None = None) -> None:
-        """Wait until more may be taken; see `Backpressure.room`."""
+        """Wait until more envelopes can be accepted; see `Backpressure.room`."""
         await self._backpressure.room(held_since_s)
 
     def take(self, envelopes: list[tuple[int, bytes]]) -> None:
-        """Take what one frame held: numbers and bytes."""
+        """Check the rate and size of the (number, bytes) envelopes of one frame, then parse and route them."""
         now_s = self._exchange.now_s()
         now, allowance, route = int(now_s), self._allowance, self._routing.take
         if allowance is not None and allowance.take_all(len(envelopes), sum(len(data) for _, data in envelopes), now_s):
-            allowance = None  # all is paid for
+            allowance = None  # the whole frame is already charged
         for number, data in envelopes:
             if allowance is not None and (too_fast := allowance.take(len(data), now_s)):
                 self._refuse_unread(too_fast, number)
@@ -90,28 +90,31 @@ class Rmb2Intake:
     # --- `Answers` ----------------------------------------------------------------------------------------------------
 
     def pong(self, envelope: Envelope, ticket: int) -> None:
-        """The ping has ended when its pong is on the link."""
+        """Echo an envelope ping back; the ping is acknowledged once its pong is on the link."""
         assert self._send_back is not None
         self._send_back(DirectEnvelope(turn_ping(envelope).SerializeToString(), 0, self._sender, ticket))
 
     def stored(self, ticket: int) -> None:
-        """It is safe."""
+        """Acknowledge a stored envelope as SAFE."""
         self._sender.settle(ticket, IS_SAFE)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """Say why, and when to try again."""
+        """Reject an envelope with its reason and retry delay."""
         if refusal is RATE_LIMITED:
             now_s = self._exchange.now_s()
             refusal = replace(refusal, retry_after_ms=int((WINDOW_S - now_s % WINDOW_S) * 1000) + 1)
         self._sender.refuse(ticket, refusal)
 
     def leave(self, ticket: int) -> bool:
-        """It does not end on this link."""
+        """Leave an envelope unacknowledged, so that its sender resends it; always return true."""
         self._sender.leave()
         return True
 
     def hand_over(self, envelope: Envelope, data: bytes, session: Session, ticket: int) -> bool:
-        """The sender keeps it until the far client has settled it."""
+        """Try to deliver an envelope directly from memory; return false if it must be stored instead.
+
+        The sender keeps the envelope until the receiving client has acknowledged it.
+        """
         assert session.handover is not None
         direct = DirectEnvelope(data, envelope.timestamp + envelope.expiration, self._sender, ticket, self._via)
         if not session.handover.offer(direct, self._since()):

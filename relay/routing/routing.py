@@ -1,8 +1,8 @@
-"""Decides about each envelope of one sender, in the order of spec rmb 6.3 and 6.4, and carries that out.
+"""Routes each envelope of one sender, in the order of spec rmb 6.3 and 6.4.
 
-Every envelope follows this path, regardless of its sender and protocol. What differs comes in as parts: the rules
-for the sender (`policy`), and how it hears what happened (`Answers`: `rmb1_intake`, `rmb2_intake`). Nothing here waits,
-except for look-ups: envelopes wait for those in order, destination by destination.
+Every envelope follows this path, regardless of its sender and protocol. Two parts are pluggable: the sender's rules
+(`policy`), and how outcomes are reported to it (`Answers`: `rmb1_intake`, `rmb2_intake`). Nothing here blocks; an
+envelope that needs a registry lookup is queued in order, per destination.
 """
 
 import asyncio
@@ -26,34 +26,34 @@ from rmb_peer.registry.lookup_queue import LookupQueue, LookupResult
 
 
 class Answers(Protocol):
-    """How a sender hears what happened to its envelopes. A ticket is the number of one of them."""
+    """Interface for reporting routing outcomes to a sender. A ticket here is an envelope's sequence number."""
 
     def pong(self, envelope: Envelope, ticket: int) -> None:
-        """It is an envelope ping, to be sent back (spec rmb 6.5)."""
+        """Echo an envelope ping back to its sender (spec rmb 6.5)."""
         ...
 
     def stored(self, ticket: int) -> None:
-        """It is in a mailbox or an outbox."""
+        """Report that the envelope is stored in a mailbox or an outbox."""
         ...
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """It goes nowhere."""
+        """Report that the envelope was rejected."""
         ...
 
     def leave(self, ticket: int) -> bool:
-        """Leave an envelope to its sender, who sends it again on its next connection; false when it cannot."""
+        """Leave an envelope unacknowledged for its sender to resend; return false if the sender cannot resend."""
         ...
 
     def hand_over(self, envelope: Envelope, data: bytes, session: Session, ticket: int) -> bool:
-        """Give it to a connected session without storing it; false when it has to be stored."""
+        """Deliver an envelope directly to a connected session; return false if it must be stored instead."""
         ...
 
 
 class Routing:
-    """The envelopes of one sender.
+    """Router for the envelopes of one sender.
 
     Attributes:
-        backpressure: says when the next frame may be read.
+        backpressure: decides when the next frame may be read.
     """
 
     def __init__(
@@ -63,13 +63,13 @@ class Routing:
         answers: Answers,
         spawn: Callable[[Coroutine[None, None, None]], object],
     ) -> None:
-        """Start for a connection that was just made.
+        """Create the router for a new connection.
 
         Args:
-            exchange: what all connections share.
+            exchange: the routing dependencies shared by all connections.
             policy: the rules for this sender.
-            answers: tells it what happened.
-            spawn: runs a look-up, which has to end even if the connection ends first.
+            answers: reports outcomes to the sender.
+            spawn: runs a registry lookup, which must complete even if the connection ends first.
         """
         self._exchange = exchange
         self._delivery = exchange.delivery
@@ -80,17 +80,17 @@ class Routing:
             LookupWithPresence(exchange.lookup, exchange.presence), self._on_lookup, spawn
         )
         self._left: set[Address] | None = None
-        """While the relay stops: destinations whose envelopes were left to the sender."""
+        """During shutdown, the destinations whose envelopes were left to the sender to resend."""
         self.backpressure = Backpressure(exchange, self._lookups, policy.allowance)
 
     def take(self, envelope: Envelope, data: bytes, ticket: int, now_s: int) -> None:
-        """Steps 3 to 7 of spec rmb 6.3.
+        """Validate and route one envelope (spec rmb 6.3, steps 3 to 7).
 
         Args:
-            envelope: what came, as far as it was read.
-            data: its bytes; they are forwarded as they came, never re-serialised (spec rmb 2.2).
-            ticket: its number.
-            now_s: Unix seconds.
+            envelope: the envelope, parsed at least as far as routing needs.
+            data: its bytes, which are forwarded unchanged and never re-serialised (spec rmb 2.2).
+            ticket: its sequence number.
+            now_s: the Unix time in seconds.
         """
         destination = Address.from_message(envelope.destination)
         refusal = self._policy.refuse(envelope, destination, len(data), now_s)
@@ -106,9 +106,10 @@ class Routing:
             self.refuse(envelope, refusal, ticket)
 
     def refuse(self, envelope: Envelope, refusal: Refusal, ticket: int) -> None:
-        """Refuse an envelope that was read, and say so to its sender.
+        """Reject an envelope and notify its sender.
 
-        A destination that left because this relay stops is not offline: it is connecting elsewhere.
+        A destination that disconnected because this relay is shutting down is not offline but reconnecting elsewhere,
+        so its envelopes are left to the sender if possible.
         """
         if refusal is OFFLINE and self._delivery.gone:
             destination = destination_of(envelope)
@@ -120,10 +121,10 @@ class Routing:
         self._policy.refused(envelope, refusal)
         self._answers.refuse(envelope, refusal, ticket)
 
-    # --- where it goes (spec rmb 6.4) ---------------------------------------------------------------------------------
+    # --- choosing the route (spec rmb 6.4) ----------------------------------------------------------------------------
 
     def _route(self, envelope: Envelope, data: bytes, destination: Address, ticket: int) -> None:
-        """Envelopes that wait for a look-up of the same destination come first, or the order would change."""
+        """Route an envelope now, or queue it behind a registry lookup for its destination twin, preserving order."""
         if not self._lookups.busy(destination.twin):
             session = self._session_of(destination)
             if session is not None:
@@ -132,7 +133,7 @@ class Routing:
             twin = self._exchange.lookup.peek(destination.twin)
             if not isinstance(twin, NotCached):
                 place = self._policy.place(envelope, twin)
-                # Before it is refused or sent away, the store is asked whether another process has the destination.
+                # Before rejecting or forwarding, ask Redis whether the destination is on another process.
                 if place is None or self._exchange.presence.peek(destination) is not None:
                     self._exchange.metrics.cache_hits += 1
                     self._to_absent(envelope, data, destination, place, ticket)
@@ -170,10 +171,10 @@ class Routing:
             self.refuse(envelope, place, ticket)
 
     def _leave(self, envelope: Envelope, destination: Address, ticket: int) -> bool:
-        """Leave an envelope to its sender, because this relay stops; false when the sender would not send it again.
+        """Leave an envelope to its sender during shutdown; return false if the sender would not resend it.
 
-        What is stored here waits until the relay is started again; another relay may deliver it now. Once one envelope
-        for a destination was left, later ones are, too, or they would overtake it.
+        A stored envelope would wait until this relay restarts, whereas another relay may deliver it now. Once one
+        envelope for a destination is left, all later ones are too, or they would overtake it.
         """
         if not self._answers.leave(ticket):
             return False
@@ -184,7 +185,7 @@ class Routing:
         return True
 
     def _forward(self, envelope: Envelope, data: bytes, place: Forward, ticket: int) -> None:
-        """Into the outbox of another relay."""
+        """Put an envelope in the outbox for another relay, and report the outcome to the sender."""
         federation = self._exchange.federation
         assert federation is not None
 
@@ -203,7 +204,7 @@ class Routing:
         put.add_done_callback(on_put)
 
     def _store(self, envelope: Envelope, data: bytes, destination: Address, how: str, ticket: int) -> None:
-        """Into the destination's mailbox, from where a connected session gets it at once."""
+        """Append an envelope to the destination's mailbox, and report the outcome to the sender."""
         lifetime_s = envelope_ttl_s(envelope, int(self._exchange.now_s())) or 0
 
         def on_stored(stored: Receipt | Exception) -> None:
