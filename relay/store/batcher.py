@@ -1,7 +1,7 @@
-"""Batches store operations of concurrent tasks into one round trip.
+"""Batches the Redis operations of concurrent tasks into one round trip.
 
-Everything submitted in one turn of the event loop leaves together; what is submitted while a batch travels leaves in
-the next. One batch at a time also keeps the order.
+All items submitted in one event loop iteration are sent together; items submitted while a batch is in flight go in the
+next. Only one batch is in flight at a time, which also preserves order.
 """
 
 import asyncio
@@ -13,11 +13,11 @@ from typing import Generic, TypeVar
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 Then = Callable[[Result | Exception], None]
-"""Told how an item ended."""
+"""Callback that receives an item's result or exception."""
 
 
 class Batcher(Generic[Item, Result]):
-    """One queue, one worker. Run `run` as a task."""
+    """FIFO queue whose single worker executes the items in batches. Run `run` as a task."""
 
     def __init__(
         self,
@@ -30,16 +30,16 @@ class Batcher(Generic[Item, Result]):
         held_items_max: int,
         held_bytes_max: int,
     ) -> None:
-        """Set up an idle batcher.
+        """Create an idle batcher.
 
         Args:
-            execute: carries a batch out; one result or exception per item, in order. It raises nothing.
-            size_of: bytes of one item, with whatever overhead it costs to hold.
-            closed: makes the error of items that were not carried out before the end.
-            batch_items_max: items in one batch.
-            batch_bytes_max: a batch ends with the item that reaches this.
-            held_items_max: `room` waits while more items than this are held, in the queue or in flight.
-            held_bytes_max: the same for their bytes.
+            execute: executes a batch and returns one result or exception per item, in order. It must not raise.
+            size_of: returns the memory size of an item in bytes, including overhead.
+            closed: creates the error for items that are still pending at shutdown.
+            batch_items_max: the maximum number of items per batch.
+            batch_bytes_max: a batch ends with the item that reaches this size.
+            held_items_max: `room` waits while more items than this are queued or in flight.
+            held_bytes_max: `room` waits while more bytes than this are queued or in flight.
         """
         self._execute = execute
         self._size_of = size_of
@@ -60,21 +60,21 @@ class Batcher(Generic[Item, Result]):
 
     @property
     def held_bytes(self) -> int:
-        """Bytes in the queue and in flight."""
+        """The total size of the queued and in-flight items."""
         return self._held_bytes
 
     def submit(self, item: Item) -> "asyncio.Future[Result]":
-        """Queue an item; the future has its result."""
+        """Queue an item, and return a future for its result."""
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         self.submit_then(item, partial(settle, future))
         return future
 
     def submit_then(self, item: Item, then: Then[Result]) -> None:
-        """Queue an item without a future, which costs more than all else here.
+        """Queue an item with a result callback, which is much cheaper than a future.
 
         Args:
-            item: to be carried out.
-            then: told once how it ended, in the order of the items.
+            item: the operation to execute.
+            then: called once with the result; callbacks run in submission order.
         """
         if self._closed:
             then(self._closed_error())
@@ -87,11 +87,11 @@ class Batcher(Generic[Item, Result]):
 
     @property
     def has_room(self) -> bool:
-        """Whether `room` would not wait."""
+        """Whether the pending items are within the count and size limits."""
         return self._roomy.is_set()
 
     async def room(self) -> None:
-        """Wait until what is held is within the bounds."""
+        """Wait until the pending items are within the count and size limits (backpressure)."""
         if not self._roomy.is_set():
             await self._roomy.wait()
 
@@ -100,7 +100,7 @@ class Batcher(Generic[Item, Result]):
         await self._idle.wait()
 
     async def run(self) -> None:
-        """Carry out batches until cancelled; then the remaining items fail."""
+        """Execute batches until cancelled, then fail the remaining items."""
         batch: list[tuple[Item, Then[Result]]] = []
         try:
             while True:
@@ -108,7 +108,7 @@ class Batcher(Generic[Item, Result]):
                 batch = self._next_batch()
                 results = await self._execute([item for item, _ in batch])
                 assert len(results) == len(batch)
-                told, batch = batch, []  # a callback may cancel us: nobody is told twice
+                told, batch = batch, []  # a callback may cancel this task: never call one twice
                 for (_, then), result in zip(told, results, strict=True):
                     _tell(then, result)
                 self._release(told)
@@ -146,16 +146,16 @@ class Batcher(Generic[Item, Result]):
 
 
 def _tell(then: Then[Result], result: Result | Exception) -> None:
-    """Call back. As in an event loop, an exception is reported and does not reach the others."""
+    """Call a result callback, passing any exception to the event loop's exception handler."""
     try:
         then(result)
-    except Exception as error:  # noqa: BLE001 - whatever it is, it is reported
+    except Exception as error:  # noqa: BLE001  # reported to the loop's handler
         report = {"message": "the callback of an item in a batch failed", "exception": error}
         asyncio.get_running_loop().call_exception_handler(report)
 
 
 def settle(future: "asyncio.Future[Result]", result: Result | Exception) -> None:
-    """Give a future its result, unless it was cancelled."""
+    """Set a future's result or exception, unless the future is already done."""
     if future.done():
         return
     if isinstance(result, Exception):

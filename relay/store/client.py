@@ -1,6 +1,6 @@
-"""Connections to the store, which is one server or a cluster.
+"""Redis clients for a single server or a cluster, with retry and grouping helpers.
 
-On a cluster a script may touch the keys of one slot only. All keys of a twin share a slot (`keys`), so work on many
+On a cluster a script may touch the keys of only one slot. All keys of a twin share a slot (`keys`), so work on many
 twins is split by twin there (`by_group`); on a single server it is not.
 """
 
@@ -36,14 +36,14 @@ Store = Redis | RedisCluster
 
 
 class _Cluster(RedisCluster):
-    """The library's client, whose calls fail as what they are, and wait when there are more than connections.
+    """redis-py's cluster client, with calls queued at the connection limit and with proper connection errors.
 
-    When it loses one server it closes all connections, also those that other calls are using at that moment; these then
-    fail by `AttributeError` or `RuntimeError`, from a stream that is gone.
+    When redis-py loses one server it closes all connections, including those in use. The calls on them then fail with
+    `AttributeError` or `RuntimeError`, which this class converts.
     """
 
     def __init__(self, **options: Any) -> None:
-        super().__init__(max_connections=2 * CONNECTIONS_MAX, **options)  # pipelines take theirs without asking here
+        super().__init__(max_connections=2 * CONNECTIONS_MAX, **options)  # pipelines bypass the semaphore
         self._free = asyncio.Semaphore(CONNECTIONS_MAX)
 
     async def execute_command(self, *args: Any, **kwargs: Any) -> Any:
@@ -55,45 +55,45 @@ class _Cluster(RedisCluster):
 
 
 STORE_ERRORS = (RedisError, RedisClusterException, OSError)
-"""Everything by which a call can fail."""
+"""All exception types that a Redis call can raise."""
 
 _NOT_NOW = (ClusterDownError, TryAgainError, AskError, RedisClusterException, *DEMOTED)
-"""A cluster that is finding out who has which slot, and a failover: a new connection may reach the new primary."""
+"""Transient errors of a cluster reconfiguration or a failover; a new connection may reach the new primary."""
 
 CALLS_MAX = 16
-"""Simultaneous calls to a cluster for one piece of work: enough to keep some nodes busy."""
+"""Maximum concurrent cluster calls for one batch; enough to keep several nodes busy."""
 
 CONNECT_S_MAX = 2.0
-"""The store is close by."""
+"""Timeout for connecting to Redis; short, because Redis is nearby."""
 
 REPEATS = 3
-"""Times that a call is sent again when its connection fails, unless the caller repeats it."""
+"""Number of automatic retries after a connection failure, unless the caller handles retries itself."""
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 
 def says_no(error: BaseException) -> bool:
-    """Whether the store has answered, and asking again will not help."""
+    """Return whether the error is a permanent error reply from Redis, so that retrying will not help."""
     return isinstance(error, ResponseError) and not isinstance(error, _NOT_NOW)
 
 
 def is_cluster(store: Store) -> bool:
-    """Whether keys are spread over several servers."""
+    """Return whether the client is connected to a Redis cluster."""
     return isinstance(store, RedisCluster)
 
 
 def connect(urls: Sequence[str], *, cluster: bool, timeout_s: float | None, once: bool = False) -> Store:
-    """A connection, which is made when it is first used.
+    """Create a Redis client, which connects on first use.
 
     Args:
-        urls: of the server; of some servers of a cluster, any of which tells about the others.
-        cluster: whether it is one.
-        timeout_s: longest wait for one answer.
-        once: whether commands are sent once only, because the caller repeats them with care.
+        urls: the server's URL, or those of some seed nodes of a cluster.
+        cluster: whether Redis is a cluster.
+        timeout_s: the timeout for one reply.
+        once: disable automatic retries, because the caller retries safely itself.
 
     Raises:
-        ValueError: it is no URL of a store.
+        ValueError: a URL is invalid.
     """
     if not cluster:
         repeats = 0 if once else REPEATS
@@ -115,12 +115,13 @@ def connect(urls: Sequence[str], *, cluster: bool, timeout_s: float | None, once
 
 
 def connect_for_news(store: Store, urls: Sequence[str]) -> Redis:
-    """A connection for subscriptions, which waits for messages without limit. On a cluster it leads to a random server:
-    each passes messages on to all others.
+    """Create a pub/sub client without a read timeout.
+
+    On a cluster it connects to a random node, because every node receives all publications.
 
     Args:
-        store: the connection for everything else.
-        urls: of the server, or some of the cluster.
+        store: the client for ordinary commands.
+        urls: the server's URL, or those of some cluster nodes.
     """
     url = urls[0]
     known = store.get_nodes() if isinstance(store, RedisCluster) else []
@@ -136,15 +137,15 @@ def connect_for_news(store: Store, urls: Sequence[str]) -> Redis:
 
 
 async def server_of(urls: Sequence[str], timeout_s: float) -> StoreServer:
-    """What kind of server the store is. One that reads its file, as after a reboot, is waited for.
+    """Return a description of the Redis server, waiting while it loads its data, as after a reboot.
 
     Args:
-        urls: as for `connect`; the first that answers tells.
-        timeout_s: longest wait for one answer.
+        urls: as for `connect`; the first server that responds is used.
+        timeout_s: the timeout for one reply.
 
     Raises:
-        RedisError: none answers, or the login is refused.
-        ValueError: it is no URL of a store.
+        RedisError: no server responds, or authentication fails.
+        ValueError: a URL is invalid.
     """
     failure = RedisError("no URL")
     for url in urls:
@@ -159,8 +160,9 @@ async def server_of(urls: Sequence[str], timeout_s: float) -> StoreServer:
 
 
 async def detect_cluster(url: str, timeout_s: float) -> bool:
-    """Whether the server behind a URL is part of a cluster. One that does not answer counts as a single server: the
-    next call will say what is wrong.
+    """Return whether the server at `url` is part of a cluster.
+
+    Return false if it does not respond; the next call will report that error.
     """
     try:
         async with asyncio.timeout(timeout_s):
@@ -172,13 +174,13 @@ async def detect_cluster(url: str, timeout_s: float) -> bool:
 async def persist(
     send: Callable[[], Awaitable[Result]], give_up_at: float | None, log: logging.Logger, retry_s: tuple[float, float]
 ) -> Result:
-    """Send until the store answers. A refusal by the store is raised at once.
+    """Call `send` with exponential backoff until Redis responds. A permanent error reply is raised immediately.
 
     Args:
-        send: does it once.
-        give_up_at: when the error is raised nevertheless, by the event loop's clock; `None` for never.
-        log: gets a line for each failure.
-        retry_s: the first pause, and the longest; see `Backoff`.
+        send: makes one attempt.
+        give_up_at: the event loop time after which the error is raised; `None` to retry for ever.
+        log: receives a warning for each failure.
+        retry_s: the initial and maximum retry delay; see `Backoff`.
     """
     backoff = Backoff(*retry_s, random.random)
     while True:
@@ -199,9 +201,9 @@ async def by_group(
     group_of: Callable[[Item], Hashable],
     call: Callable[[Sequence[Item]], Awaitable[Sequence[Result]]],
 ) -> list[Result]:
-    """Carry out items group by group, some groups at once; the results in the order of the items.
+    """Process items with one call per group, several groups concurrently; return the results in item order.
 
-    Items of one group keep their order, and travel together.
+    The items of one group keep their order.
     """
     groups: dict[Hashable, list[int]] = {}
     for index, item in enumerate(items):

@@ -1,36 +1,36 @@
-"""Every key of the relay's store.
+"""The names of all Redis keys and channels of the relay.
 
-On a single server mailboxes have the names that other relays give them, so that a store can be shared (spec rmb 6.7).
-On a cluster all keys of one twin carry the hash tag `{<twin>}`, so that one script can touch them. The hosted registry
-has one hash tag, and keeps apart from the hash `twin` of another implementation (spec rmb 7.4).
+On a single server, mailboxes have the same names as in other relay implementations, so that they can share a Redis
+(spec rmb 6.7). On a cluster all keys of one twin carry the hash tag `{<twin>}`, so that one script can touch them. The
+hosted registry has one hash tag, and does not use the hash `twin` of another implementation (spec rmb 7.4).
 """
 
 from rmb_peer.protocol.address import Address
 
 
 def mailbox_key(owner: Address, *, cluster: bool = False) -> str:
-    """The stream that holds the undelivered envelopes of one session."""
+    """Return the key of the stream that holds a session's undelivered envelopes."""
     twin = f"{{{owner.twin}}}" if cluster else str(owner.twin)
     return f"stream:{twin}" if owner.session is None else f"stream:{twin}:{owner.session}"
 
 
 def stored_key(twin: int) -> str:
-    """How much is stored for a twin: a hash of counts."""
+    """Return the key of the hash that counts a twin's stored envelopes and bytes."""
     return f"relay.stored:{{{twin}}}"
 
 
 def shares_key(owner: Address) -> str:
-    """Who has sent what waits in a mailbox: a hash of counts."""
+    """Return the key of the hash that counts a mailbox's contents per sender, for sender quotas."""
     return f"relay.shares:{{{owner.twin}}}:{mailbox_field(owner)}"
 
 
 def mailbox_field(owner: Address) -> str:
-    """The field of `stored_key` that counts one mailbox."""
+    """Return the field of the `stored_key` hash that counts this mailbox."""
     return "m" if owner.session is None else f"m:{owner.session}"
 
 
 def owner_of_field(twin: int, field: bytes) -> Address | None:
-    """The mailbox that a field counts; `None` when it counts something else."""
+    """Return the mailbox owner for a field of the `stored_key` hash, or `None` if it is not a mailbox field."""
     kind, colon, session = field.partition(b":")
     if kind != b"m":
         return None
@@ -41,7 +41,7 @@ def owner_of_field(twin: int, field: bytes) -> Address | None:
 
 
 def owner_of_mailbox(key: bytes) -> Address | None:
-    """The reverse of `mailbox_key`, for both layouts; `None` when it is no such key."""
+    """Parse a mailbox key of either layout into its owner; return `None` for any other key."""
     kind, _, rest = key.partition(b":")
     twin, colon, session = rest.partition(b":")
     number = _read_twin(twin[1:-1] if twin.startswith(b"{") and twin.endswith(b"}") else twin)
@@ -54,7 +54,7 @@ def owner_of_mailbox(key: bytes) -> Address | None:
 
 
 def twin_of_stored(key: bytes) -> int | None:
-    """The reverse of `stored_key`; `None` when it is no such key."""
+    """Parse a `stored_key` into its twin id; return `None` for any other key."""
     if not (key.startswith(b"relay.stored:{") and key.endswith(b"}")):
         return None
     return _read_twin(key[len(b"relay.stored:{") : -1])
@@ -67,99 +67,100 @@ def _read_twin(text: bytes) -> int | None:
 
 
 def dropped_key(process: str, twin: int | None = None) -> str:
-    """A list of what was dropped for appends of a process, until it has told the requesters; on a cluster, of those for
-    one twin."""
+    """Return the key of the list of entries that a process evicted and has not reported yet; per twin on a cluster."""
     return f"relay.dropped.{process}" if twin is None else f"relay.dropped.{process}:{{{twin}}}"
 
 
 def presence_key(twin: int) -> str:
-    """Where the sessions of a twin are connected: a hash, session to process and generation."""
+    """Return the key of the hash that maps a twin's sessions to their process and registration number."""
     return f"relay.presence:{{{twin}}}"
 
 
 def outbox_key(domain: str) -> str:
-    """The stream of envelopes that wait for another relay."""
+    """Return the key of the stream of envelopes queued for another relay."""
     return f"relay.outbox:{{{domain}}}"
 
 
 def outbox_state_key(domain: str) -> str:
-    """What is known about an outbox and its relay: a hash of bytes, health, and what the operator has asked for."""
+    """Return the key of the hash with an outbox's size, its relay's health, and the operator's flags."""
     return f"relay.outbox.state:{{{domain}}}"
 
 
 def outbox_lease_key(domain: str) -> str:
-    """The process that empties an outbox, for a few seconds at a time."""
+    """Return the key of the short lease that names the process delivering an outbox."""
     return f"relay.outbox.lease:{{{domain}}}"
 
 
 def outbox_marker_key(domain: str, process: str) -> str:
-    """The result of the last batch that a process put into an outbox, so that a repetition only reads it."""
+    """Return the key that stores the result of a process's last outbox batch, to deduplicate retries."""
     return f"relay.outbox.put:{{{domain}}}:{process}"
 
 
 def moved_key(mailbox: str) -> str:
-    """The relay in whose outbox the last envelopes are that left a mailbox, because its twin uses other relays."""
+    """Return the key that names the relay whose outbox received the last envelopes migrated from a mailbox."""
     return f"relay.moved:{{{mailbox}}}"
 
 
 OUTBOX_CALLS = "relay.outbox.calls"
-"""The channel on which processes tell each other that something was put into an outbox."""
+"""Pub/sub channel on which processes announce new outbox entries."""
 
 
 def presence_field(session: str | None) -> str:
-    """Which session, in that hash. Absent and empty ids are two sessions."""
+    """Return a session's field in the presence hash. An absent and an empty session id are different sessions."""
     return "-" if session is None else f"={session}"
 
 
 def appended_key(process: str, twin: int | None = None) -> str:
-    """The number and the result of a process's last batch of appends; on a cluster, of those for one twin."""
+    """Return the key that stores the number and result of a process's last append batch; per twin on a cluster."""
     return f"relay.appended.{process}" if twin is None else f"relay.appended.{process}:{{{twin}}}"
 
 
 def process_channel(process: str) -> str:
-    """The channel on which a process is told about its sessions."""
+    """Return the pub/sub channel on which a process receives notifications about its sessions."""
     return f"relay.process.{process}"
 
 
 def lease_key(name: str) -> str:
-    """The holder of a lease: a string that expires."""
+    """Return the key of a lease: an expiring string that names the holder."""
     return f"relay.lease:{{{name}}}"
 
 
 FORMAT = "relay.format"
-"""The version of the data: a hash (`rmb_peer/store/data_format.py`)."""
+"""Hash: the version of the stored data format (`rmb_peer/store/data_format.py`)."""
 
 EARLIER = "relay.earlier"
-"""Unix millisecond, written once. Mail stored before it may come from a release that did not check signatures, and is
-not dropped for lack of one."""
+"""String: a Unix time in milliseconds, written once.
+
+Envelopes stored before it may come from a release that did not check signatures, and are not dropped for lacking one.
+"""
 
 OURS = (b"stream:", b"relay.", b"rmb:registry:", b"{relay.processes}")
-"""Begin the names of all keys of a relay."""
+"""Prefixes of all Redis keys of a relay."""
 
 STORED = "relay.stored"
-"""How much is stored in all: a hash of counts."""
+"""Hash: the total number and size of stored envelopes."""
 
 OUTBOXES = "relay.outboxes"
-"""The set of relays for which something waits, or waited."""
+"""Set: the relays that have or had an outbox."""
 
 OUTBOX_SHARES = "relay.outboxes.shares"
-"""What each sender has waiting for other relays: a hash of counts."""
+"""Hash: each sender's usage of the outboxes, for sender quotas."""
 
 IDENTITY = "relay.identity"
-"""The secret seed of the relay, in hex, unless it is kept in a file."""
+"""String: the relay's secret seed in hex, unless that is kept in a file."""
 
 
 ABOUT = "relay.about"
-"""What the relay on this store is called, for commands such as `invite`: JSON."""
+"""String: the relay's name and details as JSON, for commands such as `invite`."""
 
 INVITATIONS = "relay.invitations"
-"""Hash: SHA-256 of a ticket, in hex, to its name and last day as JSON."""
+"""Hash: SHA-256 of a ticket, in hex, to its name and expiry as JSON."""
 
 INVITED = "relay.invited"
-"""Hash: `<SHA-256 of a ticket>:<twin>` to the Unix second when the twin first came with it."""
+"""Hash: `<SHA-256 of a ticket>:<twin>` to the Unix second at which the twin first presented the ticket."""
 
 TICKET_HOLDERS = "relay.ticket-holders"
-"""Hash: twin to the SHA-256 of the ticket that it showed last, in hex."""
+"""Hash: twin to the SHA-256 of the last ticket that it presented, in hex."""
 
 PROVISIONAL_ACCOUNTS = "relay.provisional:{ids}:accounts"
 """Hash: account in hex to `<provisional id> <network of the client>`."""
@@ -168,43 +169,42 @@ PROVISIONAL_RECORDS = "relay.provisional:{ids}:records"
 """Hash: provisional id to signed record as JSON."""
 
 TICKET_CHANGES = "relay.ticket-changes"
-"""How often a twin has shown another ticket than before, or an invitation was taken back."""
+"""Counter: incremented when a twin presents a different ticket, or an invitation is revoked."""
 
 
 def posted_key(digest: str) -> str:
-    """The result of a post of another relay, for a few minutes."""
+    """Return the key that caches the result of another relay's post for a few minutes, for deduplication."""
     return f"relay.posted:{{{digest}}}"
 
 
 AWAITED = "relay.awaited"
-"""The requests that were posted to other relays and may be answered without a signature: a sorted set, by the second
-until which they wait."""
+"""Sorted set, by expiry in Unix seconds: requests posted to other relays, whose responses may be unsigned."""
 
 
 def peer_key(name: str) -> str:
-    """The public key of another relay, for a day."""
+    """Return the key that caches another relay's public key for a day."""
     return f"relay.peer:{{{name}}}"
 
 
 def twin_key(twin_id: int) -> str:
-    """The record of a twin as a registry elsewhere last had it: a string that expires."""
+    """Return the key of the expiring string that caches a twin's record from a remote registry."""
     return f"relay.twin:{{{twin_id}}}"
 
 
 PROCESSES = "relay.processes"
-"""The living processes: a sorted set, by the millisecond until which their entry holds."""
+"""Sorted set: the live relay processes, scored by the expiry of their heartbeat in milliseconds."""
 
 JOINS = "{relay.processes}.joins"
-"""How many processes have started so far. In the same slot as `PROCESSES`."""
+"""Counter: the total number of process starts. In the same slot as `PROCESSES`."""
 
 PROCESSES_CHANNEL = "relay.processes"
-"""The channel on which a starting process announces itself."""
+"""Pub/sub channel on which a starting process announces itself."""
 
 SUSPENDED = "relay.suspended"
-"""The set of twins that the operator has shut out."""
+"""Set: the twins that the operator has suspended."""
 
 SUSPENSIONS = "relay.suspensions"
-"""How often that set has changed."""
+"""Counter: the number of changes to the set of suspended twins."""
 
 _REGISTRY = "rmb:registry:{v1}:"
 
@@ -212,13 +212,13 @@ REGISTRY_ACCOUNTS = _REGISTRY + "accounts"
 """Hash: account in hex to id."""
 
 REGISTRY_KEYS = _REGISTRY + "keys"
-"""Hash: working key or former root in hex to id, also revoked ones; and id to its last 32 of these."""
+"""Hash: working key or former root (hex, including revoked ones) to twin id; and twin id to its last 32 such keys."""
 
 REGISTRY_CLAIMS = _REGISTRY + "claims"
 """Sorted set: accounts with an id and no record, by time of the claim."""
 
 REGISTRY_LAST_ID = _REGISTRY + "last-id"
-"""The id allocated last."""
+"""Counter: the last allocated twin id."""
 
 REGISTRY_RECORDS = _REGISTRY + "records"
 """Hash: id to signed record as JSON."""
@@ -230,16 +230,15 @@ REGISTRY_CHANGES = _REGISTRY + "changes"
 """Sorted set: ids with a record, by number of their last change."""
 
 REGISTRY_LAST_CHANGE = _REGISTRY + "last-change"
-"""The number of the last change."""
+"""Counter: the number of the registry's last change."""
 
 REGISTRY_FEED = _REGISTRY + "feed"
-"""Random name of this numbering; another one means that Redis was reset."""
+"""String: the random identifier of the change feed; a new one means that Redis was reset."""
 
 AGREED_POSITION = _REGISTRY + "px"
-"""Hash, where these keys are a copy of an agreed registry: `number` of the last entry applied, `whole`, and the
-`socket` of the px member."""
+"""Hash, only in a replica: the `number` of the last applied entry, the `whole` flag, and the px member's `socket`."""
 
 
 def agreed_outcome(feed: str, number: int) -> str:
-    """String, for a minute: how an entry of the log ended."""
+    """Return the key that holds the outcome of a replicated log entry for a minute."""
     return f"{AGREED_POSITION}:outcome:{feed}:{number}"

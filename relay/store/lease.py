@@ -1,11 +1,11 @@
-"""A lease: work on the store that one process at a time may do.
+"""A lease (a distributed lock with expiry) for work that only one process may do at a time.
 
-A key in the store names the holder and expires; the holder renews it. So another process takes over some seconds after
-the holder died, was paused, or lost the store. The holder stops *before* the key can expire: it counts from the moment
-it asked, by its own clock, so slow answers make its lease shorter and never longer.
+An expiring Redis key names the holder, which renews it. So another process takes over a few seconds after the holder
+dies, is paused, or loses Redis. The holder stops *before* the key can expire: it measures from the moment it sent its
+request, on its own clock, so slow replies only shorten its lease.
 
-A process that is paused for longer than the lease, in the middle of one step, finishes that step when it resumes. So
-work asks `held` before each step, and each step must be harmless when it is done twice.
+A process that is paused for longer than the lease in the middle of a step finishes that step when it resumes. So the
+work must check `held` before each step, and each step must be idempotent.
 """
 
 import asyncio
@@ -20,18 +20,17 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 LEASE_S = 5.0
-"""How long a lease lasts without being renewed: the longest gap when a holder dies, and nearly the longest stall of a
-store that its holder survives."""
+"""Lease duration without renewal: the maximum failover time, and roughly the longest Redis stall a holder survives."""
 
 _STOP_EARLY = 0.2
-"""The holder stops when this part of the lease is left, so that it has stopped when another one starts."""
+"""Safety margin: the holder stops when this fraction of the lease is left, before another process can start."""
 
 _RENEW = """
 if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) end
 if redis.call('PTTL', KEYS[1]) > ARGV[2] + 60000 then redis.call('PEXPIRE', KEYS[1], ARGV[2] + 60000) end
 return 0
 """
-"""Also shortens the lease of another holder that would last too long because the store's clock was set back."""
+"""Lua script that renews a lease. It also shortens another holder's lease after Redis's clock was set back."""
 
 RELEASE = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('DEL', KEYS[1])"
 
@@ -39,10 +38,10 @@ _LOG = get_logger("relay.lease")
 
 
 class Lease:
-    """The right to do one kind of work. Run `keep` as a task.
+    """A Redis lease that grants one process the exclusive right to do a named job. Run `keep` as a task.
 
     Attributes:
-        name: of the work, such as `outbox:relay.example.org`.
+        name: the job's name, such as `outbox:relay.example.org`.
     """
 
     def __init__(
@@ -53,31 +52,31 @@ class Lease:
         lease_s: float = LEASE_S,
         now_s: Callable[[], float] | None = None,
     ) -> None:
-        """Set up, not held.
+        """Create the lease without acquiring it.
 
         Args:
-            store: the connection; not owned.
-            name: of the work.
-            lease_s: how long the lease lasts without being renewed.
-            now_s: monotonic seconds; the event loop's by default.
+            store: the Redis client; the caller closes it.
+            name: the job's name.
+            lease_s: the lease duration without renewal.
+            now_s: returns monotonic seconds; the event loop's clock by default.
         """
         self.name = name
-        self._store: Any = store  # the types of both clients' commands differ without need
+        self._store: Any = store  # the plain and cluster clients have needlessly different types
         self._key = lease_key(name)
-        self._holder = secrets.token_hex(8)  # not the process: two leases of one name exclude each other anywhere
+        self._holder = secrets.token_hex(8)  # per instance, so exclusion also holds within one process
         self._lease_s = lease_s
         self._now_s = now_s or asyncio.get_running_loop().time
         self._until_s = 0.0
 
     @property
     def held(self) -> bool:
-        """Whether the lease is certainly ours at this moment."""
+        """Whether this instance certainly holds the lease at this moment."""
         return self._now_s() < self._until_s
 
     async def take(self) -> bool:
-        """Take the lease if it is free, or renew it if it is ours; whether it is ours now.
+        """Acquire the lease if it is free, or renew it if already held; return whether it is held now.
 
-        When the store does not answer, a lease that we hold lasts until its end.
+        If Redis does not respond, a held lease stays valid until it expires.
         """
         asked_s = self._now_s()
         try:
@@ -92,7 +91,7 @@ class Lease:
         return self.held
 
     async def release(self) -> None:
-        """Give the lease up, so that others need not wait for its end. Harmless when it is not ours."""
+        """Release the lease, so that others need not wait for its expiry. Does nothing if it is not held."""
         self._until_s = 0.0
         try:
             async with asyncio.timeout(self._lease_s / 3):
@@ -101,11 +100,11 @@ class Lease:
             event(_LOG, logging.DEBUG, "a lease runs out by itself", name=self.name, reason=type(error).__name__)
 
     async def keep(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Do the work whenever the lease is ours, until cancelled.
+        """Compete for the lease and run `work` while it is held, until cancelled.
 
         Args:
-            work: started when the lease was taken; cancelled when it is lost. When it returns, the lease is given up,
-                and taken again after a pause. What it raises ends `keep`.
+            work: started when the lease is acquired, and cancelled when it is lost. If it returns, the lease is
+                released and acquired again after a delay. Its exceptions propagate.
         """
         try:
             while True:
@@ -120,7 +119,7 @@ class Lease:
         working = asyncio.create_task(work())
         renewing = asyncio.create_task(self._renew())
         try:
-            while self.held and not working.done():  # also while the store does not answer `_renew`
+            while self.held and not working.done():  # expires even if `_renew` gets no reply
                 await asyncio.wait((working,), timeout=max(0.0, self._until_s - self._now_s()))
         finally:
             await end_tasks((working, renewing))

@@ -1,15 +1,15 @@
-"""Reads scripts for the store, which are files in Lua beside the modules that call them."""
+"""Loads Redis Lua scripts from the files next to the modules that call them."""
 
 from importlib.resources import files
 
 
 def read_lua(package: str, *names: str, **constants: int) -> str:
-    """The text of a script.
+    """Return the source of a Lua script, concatenated from package files.
 
     Args:
-        package: where its files are.
-        names: of the files, without `.lua`; they are put together in this order.
-        constants: stand for `<name>` in the text.
+        package: the package that contains the files.
+        names: the file names without `.lua`, in order.
+        constants: values that replace `<name>` in the source.
     """
     folder = files(package)
     text = "\n".join(folder.joinpath(f"{name}.lua").read_text(encoding="utf-8") for name in names)

@@ -1,8 +1,7 @@
-"""Calls the scripts that are needed for every batch.
+"""Execution of the Lua scripts on the hot path, which run for every batch.
 
-A single server is reached by our own pipelined connection, which costs a fraction of the library's client; a cluster by
-the library's client, which knows the slots. Neither repeats a call that may have been carried out: that is left to the
-caller.
+A single server is reached through rmb-peer's own pipelined connection, which costs a fraction of redis-py's client. A
+cluster is reached through redis-py, which knows the slots. Neither retries a call that may have run; the caller does.
 """
 
 from collections.abc import Callable, Sequence
@@ -18,18 +17,18 @@ from rmb_peer.store.script import KeyedScript
 
 
 class ScriptCalls(Protocol):
-    """Scripts on one store. Any number of callers at once."""
+    """Interface for running Lua scripts on Redis. Calls may be concurrent."""
 
     async def run(
         self, script: KeyedScript, keys: Sequence[str], arguments: Sequence[str | bytes | int], *, large: bool = False
     ) -> Any:
-        """Run a script, and load it first where the store does not know it.
+        """Run a script and return its reply, loading the script first if Redis does not have it.
 
         Args:
-            script: which one.
-            keys: KEYS; on a cluster they share a slot.
+            script: the script.
+            keys: KEYS; on a cluster they must share a slot.
             arguments: ARGV.
-            large: whether an argument may be so large that it should not be copied (`wire.LARGE_BYTES`).
+            large: whether an argument may be too large to copy (`wire.LARGE_BYTES`).
 
         Raises:
             RedisError, RedisClusterException, OSError: see `client.STORE_ERRORS`.
@@ -37,18 +36,17 @@ class ScriptCalls(Protocol):
         ...
 
     async def close(self) -> None:
-        """Release what was opened for the calls; calls that are in flight fail."""
+        """Close the connections opened for script calls; in-flight calls fail."""
         ...
 
 
 class ServerCalls(ScriptCalls):
-    """Calls to a single server."""
+    """`ScriptCalls` for a single Redis server, over a dedicated pipelined connection."""
 
     def __init__(self, redis: Redis) -> None:
-        """Nothing is connected yet.
+        """Copy the address, credentials and timeout from `redis`, which is not used for calls.
 
-        Args:
-            redis: has the address of the server, the login and the longest wait; it is not used for calls.
+        Connects on first use.
         """
         answer_s_max = redis.connection_pool.connection_kwargs.get("socket_timeout") or ANSWER_S_MAX
         self._client = StoreClient(StoreAddress.of(redis), answer_s_max=answer_s_max)
@@ -63,11 +61,11 @@ class ServerCalls(ScriptCalls):
 
 
 class LibraryCalls(ScriptCalls):
-    """Calls to a cluster, by the library's client."""
+    """`ScriptCalls` for a Redis cluster, through redis-py's client."""
 
     def __init__(self, store: Store) -> None:
-        """Set up; the client is not owned."""
-        self._store: Any = store  # the types of both clients' commands differ without need
+        """Use `store` for all calls; the caller closes it."""
+        self._store: Any = store  # the plain and cluster clients have needlessly different types
         self._scripts: dict[KeyedScript, Callable[..., Any]] = {}
 
     async def run(
@@ -79,13 +77,9 @@ class LibraryCalls(ScriptCalls):
         return await run(keys=keys, args=arguments)
 
     async def close(self) -> None:
-        """Nothing to release: the client is not owned."""
+        """Do nothing: the caller owns the Redis client."""
 
 
 def script_calls(store: Store) -> ScriptCalls:
-    """The way to run scripts on a store.
-
-    Args:
-        store: a client of it, which must not repeat calls by itself.
-    """
+    """Return the `ScriptCalls` implementation for a Redis client, which must have automatic retries disabled."""
     return ServerCalls(store) if isinstance(store, Redis) else LibraryCalls(store)

@@ -1,6 +1,6 @@
-"""Settings of several processes and the store they share, with their flags.
+"""Settings and flags for running several relay processes on one Redis.
 
-No client of a store is imported here: every command reads flags, and few open a store.
+This module imports no Redis client: every command parses flags, but few connect to Redis.
 """
 
 import argparse
@@ -9,30 +9,29 @@ from dataclasses import dataclass
 from rmb_peer.runtime.settings import Several, flag_type, list_type
 
 CLUSTER_SCHEMES = ("redis", "rediss")
-"""A cluster has no Unix sockets."""
+"""URL schemes allowed for a cluster, which has no Unix sockets."""
 
 PROCESSES_MAX = 64
-"""More than machines have cores to spare."""
+"""Maximum value of `--processes`; more than machines usually have spare cores."""
 
 BEAT_S = 1.0
-"""How often a process renews its entry among the living: one small call."""
+"""Interval between a process's heartbeats to Redis; each is one small call."""
 
 LIFE_S = 5.0
-"""How long that entry holds: the sessions of a killed process count as connected for so long. Longer than most stalls
-of a store."""
+"""Validity of a heartbeat; a killed process's sessions count as connected this long. Longer than most Redis stalls."""
 
 CHECK_S = 5.0
-"""How often all sessions are checked while other processes live: an envelope whose notice was lost is late by this."""
+"""Interval for checking all sessions while other processes are alive; bounds the delay after a lost notification."""
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Intervals in seconds.
+    """Presence intervals, in seconds.
 
     Attributes:
-        beat_s: see `BEAT_S`.
-        life_s: see `LIFE_S`.
-        check_s: see `CHECK_S`.
+        beat_s: the interval between heartbeats.
+        life_s: the validity of a heartbeat.
+        check_s: the interval between checks of all sessions.
     """
 
     beat_s: float = BEAT_S
@@ -41,7 +40,7 @@ class Timing:
 
 
 def add_process_flags(parser: argparse.ArgumentParser) -> None:
-    """`--processes` and `--redis-cluster`."""
+    """Add the `--processes` and `--redis-cluster` flags to `parser`."""
     parser.add_argument(
         "--processes",
         type=flag_type(_count),
