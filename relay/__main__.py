@@ -1,4 +1,4 @@
-"""`python -m relay` is `rmb-relay`."""
+"""Entry point for `python -m relay`, which is equivalent to `rmb-relay`."""
 
 import sys
 

@@ -90,21 +90,21 @@ _LOG = get_logger("relay")
 
 
 class RelayApp:
-    """One relay: `async with RelayApp(config) as relay: ...`.
+    """A running relay, as an async context manager: `async with RelayApp(config) as relay: ...`.
 
     Attributes:
-        address: `host:port` that it listens on.
-        url: where a client on this machine connects, `ws://host:port`.
-        metrics: its counters.
-        reloads: who takes a changed configuration over.
-        admin_address: `host:port` of metrics and health, if that is another one.
-        process: its name among all that share the store.
-        mailboxes: its store, once it has started.
-        error_replies: tells requesters what was dropped, once it has started.
-        identity: its key, once it has started.
-        federation: its way to other relays, once it has started; `None` for none.
-        readiness: what `/readyz` says, once it has started.
-        presence: where the sessions of all processes are, once it has started.
+        address: the `host:port` that the relay listens on.
+        url: the URL for clients on this machine, `ws://host:port`.
+        metrics: the relay's counters.
+        reloads: the callbacks that apply a reloaded configuration.
+        admin_address: the `host:port` of metrics and health checks, if they have a separate port.
+        process: this process's unique name among all that share the same Redis.
+        mailboxes: the mailbox store; set at startup.
+        error_replies: notifies requesters of dropped requests; set at startup.
+        identity: the relay's signing key; set at startup.
+        federation: forwards envelopes to other relays; set at startup, `None` if disabled.
+        readiness: the state that `/readyz` reports; set at startup.
+        presence: the directory of the sessions of all processes; set at startup.
     """
 
     def __init__(
@@ -115,13 +115,13 @@ class RelayApp:
         now_s: Callable[[], float] = time.time,
         probe_seed: bytes | None = None,
     ) -> None:
-        """Prepare; nothing happens before it is entered.
+        """Create the relay without starting it.
 
         Args:
-            config: what the operator decided.
-            lookup: answers who is twin N, instead of what `config.registry` says.
-            now_s: tells Unix seconds.
-            probe_seed: 32 bytes that all processes on one port share, see `ProbeIdentity`.
+            config: the operator's settings.
+            lookup: a twin lookup to use instead of the one that `config.registry` specifies.
+            now_s: returns the Unix time in seconds.
+            probe_seed: 32 bytes shared by all processes on one port; see `ProbeIdentity`.
         """
         self.reloads = Reloads(config)
         self._probe_identity = ProbeIdentity(probe_seed)
@@ -148,10 +148,10 @@ class RelayApp:
         self.presence: RedisPresence
 
     async def __aenter__(self) -> Self:
-        """Start.
+        """Start the relay.
 
         Raises:
-            StartFailed: it cannot.
+            StartFailed: the relay cannot start.
         """
         try:
             await self._start(self._stack)
@@ -161,7 +161,7 @@ class RelayApp:
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:
-        """Shut down gracefully."""
+        """Shut the relay down gracefully."""
         await self._stack.aclose()  # without the exception: the task group would wrap it
 
     async def _start(self, stack: AsyncExitStack) -> None:
@@ -323,7 +323,7 @@ class RelayApp:
     ) -> None:
         """Serve metrics and health checks. A separate admin port stays open during the drain, for monitoring."""
         for name in ("drain_s", "drain_notice_s"):
-            self.reloads.on_change(f"operating.{name}", lambda _: None)  # looked up when they are needed
+            self.reloads.on_change(f"operating.{name}", lambda _: None)  # read on demand
         operating = self._config.operating
         admin = web.Application()
         self._add_status_page(app if operating.admin_host is None else admin, own_name, readiness, invitations)
@@ -417,7 +417,7 @@ class RelayApp:
     def _keep_house(
         self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup, earlier_ms: int
     ) -> tuple[Mailboxes, Janitor]:
-        """What has waited for too long is left out and dropped, whether anybody reads it or not."""
+        """Build the expiry-filtered view of the mailboxes, and the janitor that expires entries in unread ones."""
         age_s = self._config.retention.age_s
         self._dropping = Dropping(self.error_replies, self.metrics, age_s)
         sieve = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
@@ -537,16 +537,16 @@ class RelayApp:
         assert runner.server is not None
         entrance = Listener(runner.server, limits, self.metrics, occupancy=occupancy, certificates=certificates)
         await entrance.open(listener)
-        stack.callback(listener.close)  # or those who come while we stop would wait in its queue
+        stack.callback(listener.close)  # otherwise clients would wait in the accept queue during shutdown
         stack.push_async_callback(entrance.close)
 
 
 def _places(config: RelayConfig, domains: frozenset[str]) -> Places:
-    """Where other relays are.
+    """Build the address policy that determines where and whether to connect to other relays.
 
     Args:
-        config: the operator's rules.
-        domains: the names of this relay, normalised.
+        config: the operator's settings.
+        domains: the normalised names of this relay.
     """
     rules = config.federation
     return Places(
@@ -559,5 +559,5 @@ def _places(config: RelayConfig, domains: frozenset[str]) -> Places:
 
 
 def _nobody(data: bytes, via: Via | None = None) -> str:
-    """Who pays where one sender may fill everything."""
+    """Return no payers; used when per-sender quotas are disabled."""
     return ""

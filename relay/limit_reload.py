@@ -1,6 +1,6 @@
-"""Which limits count at once when the configuration is read again, and how. See `reload`.
+"""Applies changed limits when the configuration is reloaded.
 
-What changes together is taken over together: a rule for admission without its list would send everybody away.
+Related settings are applied together: an admission rule without its list would disconnect every client.
 """
 
 from relay.delivery.sessions import Sessions
@@ -17,7 +17,7 @@ RATES = tuple(f"limits.{name}" for name in ("rate_messages", "rate_bytes", "slow
 
 
 def admit_again(server: Server, reloads: Reloads[RelayConfig]) -> None:
-    """Read who may sign in from what is configured now.
+    """Reread the admission lists of the current configuration and apply them to the server.
 
     Raises:
         AdmissionFileBad: a file cannot be used.
@@ -34,7 +34,7 @@ def reload_limits(
     server: Server,
     certificates: Certificates | None,
 ) -> None:
-    """Say who takes which limit over."""
+    """Register the callbacks that apply changed limits, admission lists and certificates on a reload."""
     reloads.on_changes(RATES, lambda config: rates.change(rates_of(config)))
     reloads.on_change("limits.sessions_per_twin", sessions.limit_per_twin)
     reloads.on_change("limits.connections_per_address", lambda most: setattr(occupancy, "most", most))
@@ -47,13 +47,13 @@ def reload_limits(
 
 
 def rates_of(config: RelayConfig) -> Rates:
-    """How fast twins may send."""
+    """Return the configured per-twin rate limits."""
     limits = config.limits
     return Rates(limits.rate_messages, limits.rate_bytes, limits.slow_s_max)
 
 
 def admission_of(config: RelayConfig) -> Admission:
-    """Who may sign in; files are read now.
+    """Return the configured admission rule, reading its twin and ticket files.
 
     Raises:
         AdmissionFileBad: a file cannot be used.

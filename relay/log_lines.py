@@ -1,4 +1,4 @@
-"""Log lines about envelopes and sessions, made safe: strangers choose what is in them."""
+"""Log helpers that sanitise envelope and session fields, which untrusted clients control."""
 
 import logging
 
@@ -7,13 +7,13 @@ from rmb_peer.protocol.envelope import Envelope, destination_of, source_of
 from rmb_peer.runtime.logs import event, get_logger
 
 UID_CHARS_LOGGED_MAX = 64
-"""Senders choose their uids; a log line need not hold more of one."""
+"""Maximum logged length of a uid or address, because senders choose them."""
 
 _LOG = get_logger("relay")
 
 
 def log_routed(envelope: Envelope, how: str, reason: str | None = None) -> None:
-    """The line that tracing follows: where an envelope went."""
+    """Log the routing decision for an envelope at debug level, for message tracing."""
     if not _LOG.isEnabledFor(logging.DEBUG):
         return
     event(
@@ -30,6 +30,6 @@ def log_routed(envelope: Envelope, how: str, reason: str | None = None) -> None:
 
 
 def printable(address: Address) -> str:
-    """An address for logs: session ids are chosen by strangers and may hold line breaks, or be long."""
+    """Return an address truncated and escaped for the log; untrusted session ids may be long or contain newlines."""
     text = str(address)[:UID_CHARS_LOGGED_MAX]
     return text if text.isprintable() else ascii(text)
