@@ -203,7 +203,7 @@ class RelayApp:
         self.presence = await self._open_presence(stack, tasks, store_url, sessions, epochs)
         senders = Senders(lookup=lookup)
         stack.push_async_callback(end_tasks, [tasks.create_task(senders.run())])
-        payers = senders.payers if config.retention.sender_share < 100 else _nobody
+        payers = senders.payers if config.retention.sender_share < 100 else _no_payers
         delivery = Delivery(
             stored,
             sessions,
@@ -216,13 +216,13 @@ class RelayApp:
         )
         self.error_replies = ErrorReplies(delivery, lookup, domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
-        mailboxes, janitor = self._keep_house(stack, store_url, stored, lookup, await read_earlier_ms(client))
+        mailboxes, janitor = self._open_retention(stack, store_url, stored, lookup, await read_earlier_ms(client))
         stack.push_async_callback(end_tasks, [tasks.create_task(EvictionWatch(client, self.metrics.evicting).run())])
         self.identity = identity = await open_identity(config.inbound.key_file, client)
         own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
         awaited = AwaitedAnswers(client, self._now_s)
         here = MailHere(mailboxes, Upkeep(client), delivery, partial(Lease, client))
-        places = _places(config, domains)
+        places = _address_policy(config, domains)
         self.federation = await self._open_federation(
             stack, tasks, store_url, here, lookup, places, domains, own_name, awaited, payers
         )
@@ -259,7 +259,7 @@ class RelayApp:
             senders=senders,
             admission=admission,
         )
-        await self._tell_commands(invitations, port, identity)
+        await self._publish_relay_info(invitations, port, identity)
         session_log = SessionLog(lambda: len(sessions))
         stack.callback(session_log.end)
         server = Server(
@@ -304,11 +304,16 @@ class RelayApp:
         others = {"admin": self.admin_address} if self.admin_address else {}
         event(_LOG, logging.INFO, "listening", address=self.address, domains=sorted(domains), **others)
 
-    async def _tell_commands(self, invitations: Invitations, port: int, identity: RelayIdentity) -> None:
+    async def _publish_relay_info(self, invitations: Invitations, port: int, identity: RelayIdentity) -> None:
         try:
             await invitations.tell(about_relay(self._config, port, identity.public_key))
         except STORE_ERRORS as error:
-            event(_LOG, logging.WARNING, "`rmb-relay invite` will not know this relay", reason=reason_of(error))
+            event(
+                _LOG,
+                logging.WARNING,
+                "cannot store this relay's details for `rmb-relay invite`",
+                reason=reason_of(error),
+            )
 
     async def _give_notice(self, readiness: Readiness) -> None:
         """Report not ready and keep serving for the notice period, so that load balancers stop sending traffic."""
@@ -380,7 +385,7 @@ class RelayApp:
             loop.call_soon_threadsafe(server.admit, admission_of(self.reloads.config))
 
         lists = [path for path in (limits.admit_file, limits.ticket_file) if path is not None]
-        self._watched = [WatchedFiles("who may sign in", lists, read_again)] if lists else []
+        self._watched = [WatchedFiles("admission lists", lists, read_again)] if lists else []
         if certificates is not None:
             self._watched.append(WatchedFiles("certificate", certificates.files, certificates.reload))
         watching = [tasks.create_task(files.run()) for files in self._watched]
@@ -400,8 +405,8 @@ class RelayApp:
             process=self.process,
             retention=self._config.retention,
             on_poison=self._count_poison,
-            on_dropped=self._made_room,
-            on_full=self._full,
+            on_dropped=self._on_evicted,
+            on_full=self._on_mailbox_full,
             now_s=self._now_s,
             stored_bytes=lambda: self.metrics.stored.bytes,
             append_s_max=self._config.store_patience_s,
@@ -409,38 +414,38 @@ class RelayApp:
         try:
             await mailboxes.ping()
         except MailboxFailed as error:
-            raise StartFailed(f"cannot use the store given by {self._redis.flag}: {error.__cause__ or error}") from None
+            raise StartFailed(f"cannot use the Redis given by {self._redis.flag}: {error.__cause__ or error}") from None
         stack.push_async_callback(mailboxes.close)
         tasks.create_task(mailboxes.run())
         return mailboxes
 
-    def _keep_house(
+    def _open_retention(
         self, stack: AsyncExitStack, url: str, stored: RedisMailboxes, lookup: RefreshingLookup, earlier_ms: int
     ) -> tuple[Mailboxes, Janitor]:
         """Build the expiry-filtered view of the mailboxes, and the janitor that expires entries in unread ones."""
         age_s = self._config.retention.age_s
         self._dropping = Dropping(self.error_replies, self.metrics, age_s)
-        sieve = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
+        expiry_filter = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
         client = self._redis.connect(stack, url, timeout_s=None)
         self._janitor = Janitor(
             Upkeep(client),
-            sieve(partial(is_forged, lookup)),
+            expiry_filter(partial(is_forged, lookup)),
             Lease(client, "mailboxes"),
             self.metrics.set_stored,
             self._now_s,
             on_twin=self._found_mail,
         )
-        return ExpiringMailboxes(stored, sieve()), self._janitor
+        return ExpiringMailboxes(stored, expiry_filter()), self._janitor
 
     def _found_mail(self, twin: int) -> None:
         if self.federation is not None:
             self.federation.moved_mail.found(twin)
 
-    def _made_room(self, data: bytes) -> None:
+    def _on_evicted(self, data: bytes) -> None:
         if self._dropping is not None:
             self._dropping.made_room(data)
 
-    def _full(self, owner: Address, limit: Limit) -> None:
+    def _on_mailbox_full(self, owner: Address, limit: Limit) -> None:
         if self._janitor is not None:
             self._janitor.read_soon(owner, limit)
 
@@ -513,7 +518,7 @@ class RelayApp:
         try:
             await presence.start()
         except STORE_ERRORS as error:
-            raise StartFailed(f"cannot use the store given by {self._redis.flag}: {error}") from None
+            raise StartFailed(f"cannot use the Redis given by {self._redis.flag}: {error}") from None
         stack.push_async_callback(presence.close)
         tasks.create_task(presence.run())
         return presence
@@ -541,7 +546,7 @@ class RelayApp:
         stack.push_async_callback(entrance.close)
 
 
-def _places(config: RelayConfig, domains: frozenset[str]) -> Places:
+def _address_policy(config: RelayConfig, domains: frozenset[str]) -> Places:
     """Build the address policy that determines where and whether to connect to other relays.
 
     Args:
@@ -558,6 +563,6 @@ def _places(config: RelayConfig, domains: frozenset[str]) -> Places:
     )
 
 
-def _nobody(data: bytes, via: Via | None = None) -> str:
+def _no_payers(data: bytes, via: Via | None = None) -> str:
     """Return no payers; used when per-sender quotas are disabled."""
     return ""

@@ -41,7 +41,7 @@ def reload_limits(
     reloads.on_changes(ADMISSION, lambda config: _admit(server, config))
     limits = reloads.config.limits
     if limits.admit_file or limits.ticket_file:
-        reloads.on_reload("lists of who may sign in", lambda: admit_again(server, reloads))
+        reloads.on_reload("admission lists", lambda: admit_again(server, reloads))
     if certificates is not None:
         reloads.on_reload("certificate", certificates.reload)
 

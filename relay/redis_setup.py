@@ -40,7 +40,7 @@ class RedisSetup:
             folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
             valkey = await EmbeddedValkey.start(folder, memory_bytes_max=bytes_max)
         except (EmbeddedServerFailed, OSError) as error:
-            raise StartFailed(f"cannot start the embedded store: {error}") from None
+            raise StartFailed(f"cannot start the embedded Redis: {error}") from None
         stack.push_async_callback(valkey.stop)
         tasks.create_task(valkey.keep_running())
         return valkey.url
@@ -50,19 +50,19 @@ class RedisSetup:
         try:
             server = await server_of(self._config.redis_cluster or (url,), STORE_TIMEOUT_S)
         except ValueError as error:
-            raise StartFailed(f"{self.flag} is no URL of a store: {error}") from None
+            raise StartFailed(f"{self.flag} is not a valid Redis URL: {error}") from None
         except STORE_ERRORS as error:
-            raise StartFailed(f"cannot use the store given by {self.flag}: {reason_of(error)}") from None
+            raise StartFailed(f"cannot use the Redis given by {self.flag}: {reason_of(error)}") from None
         if server.too_old is not None:
-            raise StartFailed(f"cannot use the store given by {self.flag}: {server.too_old}")
+            raise StartFailed(f"cannot use the Redis given by {self.flag}: {server.too_old}")
         self.cluster = bool(self._config.redis_cluster) or server.is_cluster
         async with AsyncExitStack() as stack:
             try:
-                await check_format(self.connect(stack, url), FORMAT, "the store")
+                await check_format(self.connect(stack, url), FORMAT, "Redis")
             except DataUnfit as error:
                 raise StartFailed(str(error)) from None
             except STORE_ERRORS as error:
-                raise StartFailed(f"cannot use the store given by {self.flag}: {reason_of(error)}") from None
+                raise StartFailed(f"cannot use the Redis given by {self.flag}: {reason_of(error)}") from None
 
     def connect(
         self, stack: AsyncExitStack, url: str, *, once: bool = False, timeout_s: float | None = STORE_TIMEOUT_S
@@ -72,7 +72,7 @@ class RedisSetup:
         try:
             client = connect(urls, cluster=self.cluster, timeout_s=timeout_s, once=once)
         except ValueError as error:
-            raise StartFailed(f"{self.flag} is no URL of a store: {error}") from None
+            raise StartFailed(f"{self.flag} is not a valid Redis URL: {error}") from None
         stack.push_async_callback(client.aclose)
         return client
 

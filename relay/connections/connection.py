@@ -88,7 +88,7 @@ class Connection:
         self._ended: asyncio.Future[End] = self._loop.create_future()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
-        self._may_go_on = SingleWaiterEvent()
+        self._upgrade_done = SingleWaiterEvent()
         self._helpers: list[asyncio.Task[None]] = []
         """Tasks that run alongside the reader."""
         self._tasks: asyncio.TaskGroup
@@ -122,7 +122,7 @@ class Connection:
 
     def go_on(self) -> None:
         """Allow reading and writing; called once aiohttp has finished with the upgrade request."""
-        self._may_go_on.set()
+        self._upgrade_done.set()
 
     def stop(self) -> None:
         """End the connection because the relay is shutting down."""
@@ -151,7 +151,7 @@ class Connection:
                 return
             self.peer.opened()
             await self.peer.ready(self._ended)
-            await self._may_go_on.wait()
+            await self._upgrade_done.wait()
             async with asyncio.TaskGroup() as self._tasks:
                 end = await self._serve()
         finally:
@@ -160,7 +160,7 @@ class Connection:
 
     async def _refuse(self, code: int, refusal: Refusal) -> None:
         self._metrics.refusals[refusal.reason] += 1
-        await self._may_go_on.wait()
+        await self._upgrade_done.wait()
         await self.socket.close(code, refusal.text)
 
     def _leave(self) -> None:
@@ -178,7 +178,7 @@ class Connection:
             self._leave()
             await self._protocol.wind_up(end, reader, self._helpers)
             await end_tasks([reader])
-            await self._say_goodbye(end)
+            await self._close_socket(end)
         finally:
             if self._timer is not None:
                 self._timer.cancel()
@@ -196,7 +196,7 @@ class Connection:
         self._helpers.append(helper)
         return helper
 
-    async def _say_goodbye(self, end: End) -> None:
+    async def _close_socket(self, end: End) -> None:
         async def on_frame(heard: Heard) -> None:
             if end.listen and heard[0] == BINARY:
                 await self._protocol.late_frame(heard[1])

@@ -31,8 +31,8 @@ class End:
 
 LOST = End("connection lost", "closed")
 CLIENT_CLOSED = End("closed by the client", "closed")
-SILENT = End("no answer to a ping", "closed")
-STUCK = End("takes nothing any more", "back_pressure_timeout")
+SILENT = End("ping timed out", "closed")
+STUCK = End("client stopped reading", "back_pressure_timeout")
 SUPERSEDED = End("superseded by a newer connection", "cancelled", SUPERSEDED_CODE, listen=True)
 SHUTDOWN = End("relay is shutting down; retry after 2 s", "cancelled", WSCloseCode.GOING_AWAY, flush=True, listen=True)
 NOT_ADMITTED = End("twin is no longer admitted: ask the relay's operator", "cancelled", WSCloseCode.POLICY_VIOLATION)

@@ -57,7 +57,7 @@ class Judge:
         found: list[tuple[int, bytes]] = []
         for event in self._protocol.events_received():
             if isinstance(event, Frame):
-                self._take(event, found)
+                self._add_frame(event, found)
         self._protocol.data_to_send()  # discard the automatic replies
         error = self._protocol.parser_exc
         if error is not None and self.broken is None:
@@ -65,7 +65,7 @@ class Judge:
             self.broken = Broken(code, "message is too large" if isinstance(error, PayloadTooBig) else str(error))
         return found
 
-    def _take(self, frame: Frame, found: list[tuple[int, bytes]]) -> None:
+    def _add_frame(self, frame: Frame, found: list[tuple[int, bytes]]) -> None:
         if frame.opcode is Opcode.CLOSE:
             self.closed = True
             found.append((CLOSE, bytes(frame.data)))

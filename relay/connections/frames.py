@@ -84,7 +84,7 @@ class Frames(Generic[Entry]):
         """Envelopes of queued frames, with their arrival time; bounded by the window."""
         self._inbox_filled = SingleWaiterEvent()
         self._working = False
-        self._patient = True
+        self._may_delay_acks = True
         """Whether acknowledgements may be delayed to piggyback on outgoing envelopes."""
         self._timer: asyncio.TimerHandle | None = None
         """Delayed-acknowledgement timer. Not cancelled after an early send: an occasional idle wakeup is cheaper."""
@@ -166,9 +166,9 @@ class Frames(Generic[Entry]):
                 if pump is not None:
                     pump()
                 wait_s = link.wait_s(loop.time())
-                if wait_s and self._patient:
+                if wait_s and self._may_delay_acks:
                     if self._timer is None:
-                        self._timer = loop.call_later(wait_s, self._waited)
+                        self._timer = loop.call_later(wait_s, self._on_ack_timer)
                     continue
                 while (frame := link.take_frame()) is not None:
                     await self._send(frame)
@@ -185,14 +185,14 @@ class Frames(Generic[Entry]):
             if self._timer is not None:
                 self._timer.cancel()
 
-    def _waited(self) -> None:
+    def _on_ack_timer(self) -> None:
         self._timer = None
         self.wake.set()
 
     async def flush(self, reader: "asyncio.Task[None]") -> bool:
         """Wait briefly until nothing is in flight, while `reader` and `write` still run; return false on timeout."""
         reader.add_done_callback(lambda _: self._quiet.set())
-        self._patient = False
+        self._may_delay_acks = False
         self.wake.set()
         self._quiet.clear()
         try:

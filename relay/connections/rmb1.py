@@ -57,7 +57,7 @@ Only a registry outage delays an envelope for this long.
 """
 
 REFUSED_AS_NO_ENVELOPE = "no_envelope"
-_ANSWERS = ("response", "error")
+_RESPONSE_KINDS = ("response", "error")
 _UID_TAG = Envelope.DESCRIPTOR.fields_by_name["uid"].number << 3 | 2
 """The protobuf tag byte of the envelope's `uid` field (length-delimited)."""
 
@@ -118,7 +118,7 @@ class Rmb1(LinkProtocol):
         self._connection.reading_paused = True
         await self._intake.backpressure.room()
         self._connection.reading_paused = False
-        await self._replies_room()  # caused by the client, so the ping timeout keeps running
+        await self._wait_for_reply_capacity()  # caused by the client, so the ping timeout keeps running
 
     def frame(self, data: bytes) -> End | None:
         """Route the envelope in a frame; a response also acknowledges its request.
@@ -130,7 +130,7 @@ class Rmb1(LinkProtocol):
         except InvalidPayloadData:
             self._exchange.metrics.refusals[REFUSED_AS_NO_ENVELOPE] += 1
             return NO_ENVELOPE
-        if self._written_ids and envelope.WhichOneof("message") in _ANSWERS:
+        if self._written_ids and envelope.WhichOneof("message") in _RESPONSE_KINDS:
             entry_id = self._written_ids.get(envelope.uid.encode())
             self._confirm([] if entry_id is None else self._connection.heartbeat.read(entry_id))
         return None
@@ -154,19 +154,19 @@ class Rmb1(LinkProtocol):
             return
         if len(self._holds) == PINGS_HELD_MAX:
             self._holds.pop(0).cancel()
-        self._holds.append(asyncio.get_running_loop().call_later(PONG_HELD_S_MAX, self._hold_no_longer, before))
+        self._holds.append(asyncio.get_running_loop().call_later(PONG_HELD_S_MAX, self._release_pongs, before))
 
     def _dealt_with(self, number: int) -> None:
         self._pongs.dealt_with(number)
         if self._pongs.answerable():
-            self._answer_soon()
+            self._schedule_pongs()
 
-    def _hold_no_longer(self, messages: int) -> None:
+    def _release_pongs(self, messages: int) -> None:
         self._pongs.hold_no_longer(messages)
         if self._pongs.answerable():
-            self._answer_soon()
+            self._schedule_pongs()
 
-    def _answer_soon(self) -> None:
+    def _schedule_pongs(self) -> None:
         self._pong_soon.set()
         if not self._ponging and not self._connection.ending:
             self._ponging = True  # started lazily: tasks dominate the memory cost of a session
@@ -263,7 +263,7 @@ class Rmb1(LinkProtocol):
         for payload in self._pongs.take_answerable():
             await self._connection.pong(payload)
 
-    async def _replies_room(self) -> None:
+    async def _wait_for_reply_capacity(self) -> None:
         while len(self._replies) >= REPLIES_MAX or self._replies_bytes >= REPLIES_BYTES_MAX:
             self._replies_out.clear()
             await self._replies_out.wait()

@@ -57,7 +57,7 @@ class Rmb2(LinkProtocol):
         self._frames = frames
         self._intake = intake
         self._handover = handover
-        self._heard = False
+        self._first_frame_seen = False
         self._closing = False
 
     @classmethod
@@ -121,8 +121,8 @@ class Rmb2(LinkProtocol):
         if isinstance(heard, End):
             return heard
         if self._handover is not None:
-            if not self._heard:
-                self._heard = True
+            if not self._first_frame_seen:
+                self._first_frame_seen = True
                 self._bound_window()
             if heard.ended:
                 self._handover.settled(heard.ended)
@@ -136,8 +136,10 @@ class Rmb2(LinkProtocol):
 
     def _bound_window(self) -> None:
         outgoing = self._frames.link.outgoing
-        said = outgoing.window
-        outgoing.window = Window(min(said.messages, IN_FLIGHT.messages), min(said.size_bytes, IN_FLIGHT.size_bytes))
+        advertised = outgoing.window
+        outgoing.window = Window(
+            min(advertised.messages, IN_FLIGHT.messages), min(advertised.size_bytes, IN_FLIGHT.size_bytes)
+        )
         self._frames.wake.set()
 
     async def late_frame(self, data: bytes) -> None:
@@ -179,7 +181,7 @@ class Rmb2(LinkProtocol):
         """
         self._closing = True
         if end.flush and not await self._frames.flush(reader):
-            event(_LOG, logging.DEBUG, "not everything has ended", peer=self._connection.peer.name)
+            event(_LOG, logging.DEBUG, "closing with unacknowledged envelopes", peer=self._connection.peer.name)
         await end_tasks(helpers)
         if self._handover is not None:
             self._handover.give_back()

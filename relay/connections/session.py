@@ -142,7 +142,7 @@ class ClientSession(Peer):
             await asyncio.wait((self._entering,))
         if self.handover is not None:
             await self.handover.all_stored()
-        pauses = Backoff(READ_RETRY_S_FIRST, READ_RETRY_S_MAX, random.random)
+        backoff = Backoff(READ_RETRY_S_FIRST, READ_RETRY_S_MAX, random.random)
         level = logging.WARNING
         while True:
             try:
@@ -150,4 +150,4 @@ class ClientSession(Peer):
             except MailboxFailed as error:
                 event(_LOG, level, "mailbox cannot be read, trying again", session=self.name, reason=str(error))
                 level = logging.DEBUG
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())

@@ -43,14 +43,14 @@ class SessionLog:
         if quiet:
             event(_LOG, logging.DEBUG, "session opened", **fields)
         else:
-            self._opened += not self._say("session opened", fields)
+            self._opened += not self._log("session opened", fields)
 
     def closed(self, quiet: bool, **fields: Any) -> None:
         """Log a closed session; only at debug level if `quiet` is set."""
         if quiet:
             event(_LOG, logging.DEBUG, "session closed", **fields)
         else:
-            self._closed += not self._say("session closed", fields)
+            self._closed += not self._log("session closed", fields)
 
     def end(self) -> None:
         """End the current period and log its summary, if any."""
@@ -58,7 +58,7 @@ class SessionLog:
             self._timer.cancel()
             self._on_period()
 
-    def _say(self, text: str, fields: dict[str, Any]) -> bool:
+    def _log(self, text: str, fields: dict[str, Any]) -> bool:
         """Log at info level, or at debug level once the period's limit is reached. Return whether info was used."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._period_s, self._on_period)

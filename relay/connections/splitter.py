@@ -113,7 +113,7 @@ class Splitter:
             if size_bytes >= _LENGTH_16:
                 start += 2 if size_bytes == _LENGTH_16 else 8
                 if end < start:
-                    self._begun(data[at:], found)
+                    self._partial_header(data[at:], found)
                     return
                 size_bytes = (_UINT16 if size_bytes == _LENGTH_16 else _UINT64).unpack_from(data, at + 2)[0]
             start += _KEY_BYTES
@@ -141,7 +141,7 @@ class Splitter:
                 self._payload = bytearray(data[start:])
             at = stop
 
-    def _begun(self, head: bytes, found: list[tuple[int, bytes]]) -> None:
+    def _partial_header(self, head: bytes, found: list[tuple[int, bytes]]) -> None:
         """Buffer a header whose length field is incomplete, or pass it through as `RAW` if it is already invalid."""
         if head[1] & _MASKED and head[0] & _OPCODE in _OPCODES:
             self._head = head

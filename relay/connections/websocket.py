@@ -97,15 +97,15 @@ class ClientSocket:
     __slots__ = (
         "_broken",
         "_closing",
-        "_heard",
-        "_held_up",
-        "_judge",
+        "_fallback",
         "_lost",
         "_message_bytes_max",
         "_outgoing",
+        "_reading_paused",
+        "_received",
+        "_reported_bytes_max",
         "_sent_bytes",
         "_splitter",
-        "_told_bytes_max",
         "_transport",
         "_unread_bytes",
         "_waiter",
@@ -118,14 +118,14 @@ class ClientSocket:
         self.protocol = protocol
         self._transport = transport
         self._message_bytes_max = message_bytes_max
-        self._told_bytes_max = told_bytes_max
+        self._reported_bytes_max = told_bytes_max
         self._outgoing = FrameWriter(transport)
         self._splitter = Splitter(message_bytes_max)
-        self._judge: Judge | None = None
-        self._heard: list[Heard] = []
+        self._fallback: Judge | None = None
+        self._received: list[Heard] = []
         """Queue of received frames. A list, because an empty deque is larger than the rest of this object."""
         self._unread_bytes = 0
-        self._held_up = False
+        self._reading_paused = False
         self._lost = False
         self._broken: Broken | None = None
         self._closing = False
@@ -174,16 +174,16 @@ class ClientSocket:
     @property
     def unread(self) -> int:
         """The number of received frames that `receive` can return without waiting."""
-        return len(self._heard)
+        return len(self._received)
 
     async def receive(self) -> Heard:
         """Return the next frame (including pings and pongs), or `LOST` or `BROKEN`.
 
         Only one task may wait at a time.
         """
-        while not self._heard:
+        while not self._received:
             if self._broken is not None:
-                return await self._tell_broken(self._broken)
+                return await self._close_on_violation(self._broken)
             if self._lost:
                 return LOST, b""
             self._waiter = asyncio.get_running_loop().create_future()
@@ -191,10 +191,10 @@ class ClientSocket:
                 await self._waiter
             finally:
                 self._waiter = None
-        heard = self._heard.pop(0)
+        heard = self._received.pop(0)
         self._unread_bytes -= len(heard[1]) + FRAME_OVERHEAD_BYTES
-        if self._held_up and self._unread_bytes <= UNREAD_BYTES_MAX // 2:
-            self._held_up = False
+        if self._reading_paused and self._unread_bytes <= UNREAD_BYTES_MAX // 2:
+            self._reading_paused = False
             if not self._transport.is_closing():
                 self._transport.resume_reading()
         return heard
@@ -242,7 +242,7 @@ class ClientSocket:
         """
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
-                await self._say_close(code, text)
+                await self._send_close(code, text)
                 while (heard := await self.receive())[0] not in (CLOSE, LOST, BROKEN):
                     await on_frame(heard)
         except (TimeoutError, ConnectionError):
@@ -253,7 +253,7 @@ class ClientSocket:
         """Respond to the client's Close frame and close the socket."""
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
-                await self._say_close(WSCloseCode.OK, "")
+                await self._send_close(WSCloseCode.OK, "")
         except (TimeoutError, ConnectionError):
             self._transport.abort()
         self._finish()
@@ -266,16 +266,16 @@ class ClientSocket:
 
     def feed_data(self, data: bytes) -> tuple[bool, bytes]:
         """Parse and queue received bytes. Always return `(False, b"")`, which tells aiohttp to keep reading."""
-        heard, before = self._heard, len(self._heard)
+        heard, before = self._received, len(self._received)
         for frame in self._splitter.feed(data):
             if frame[0] != RAW:
                 heard.append(frame)
-            elif self._pass_on(frame[1]):
+            elif self._parse_raw(frame[1]):
                 break
         for _, payload in heard[before:] if before else heard:
             self._unread_bytes += len(payload) + FRAME_OVERHEAD_BYTES
         if self._unread_bytes > UNREAD_BYTES_MAX and not self._transport.is_closing():
-            self._held_up = True
+            self._reading_paused = True
             self._transport.pause_reading()
         if heard or self._broken is not None:
             self._wake_reader()
@@ -288,13 +288,13 @@ class ClientSocket:
 
     # --- internals ----------------------------------------------------------------------------------------------------
 
-    def _pass_on(self, data: bytes) -> bool:
+    def _parse_raw(self, data: bytes) -> bool:
         """Feed raw bytes to the fallback parser. Return true after a Close frame or a protocol violation."""
-        if self._judge is None:
-            self._judge = Judge(self._message_bytes_max)
-        self._heard += self._judge.feed(data)
-        if self._judge.closed or self._judge.broken is not None:
-            self._broken = self._judge.broken
+        if self._fallback is None:
+            self._fallback = Judge(self._message_bytes_max)
+        self._received += self._fallback.feed(data)
+        if self._fallback.closed or self._fallback.broken is not None:
+            self._broken = self._fallback.broken
             self._splitter.pass_all_on()
             return True
         return False
@@ -311,20 +311,20 @@ class ClientSocket:
             self._outgoing.flush()
             await drained(self.protocol)
 
-    async def _say_close(self, code: int, text: str) -> None:
+    async def _send_close(self, code: int, text: str) -> None:
         await self._send_frame(close_payload(code, text), CLOSE)
         self._closing = True
 
-    async def _tell_broken(self, broken: Broken) -> Heard:
+    async def _close_on_violation(self, broken: Broken) -> Heard:
         """Send a Close frame for a protocol violation, wait briefly for the disconnect, and return `BROKEN`."""
         reason = broken.reason
         if broken.code == WSCloseCode.MESSAGE_TOO_BIG:
-            reason = f"message is too large: at most {self._told_bytes_max} bytes are accepted"
+            reason = f"message is too large: at most {self._reported_bytes_max} bytes are accepted"
         text = reason.encode()[:CLOSE_TEXT_BYTES_MAX].decode(errors="ignore")
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
                 if not self._closing:
-                    await self._say_close(broken.code, text)
+                    await self._send_close(broken.code, text)
                 await _Sink(self._transport).gone
         except (TimeoutError, ConnectionError):
             self._transport.abort()

@@ -71,7 +71,7 @@ class Delivery:
         self.session = sessions.get
         self.draining = False
         self.gone: set[Address] = set()
-        self._under_way: dict[Address, int] = {}
+        self._in_flight: dict[Address, int] = {}
         """Number of in-flight appends per mailbox; mailboxes with none are omitted."""
         self._unstored = 0
 
@@ -99,7 +99,7 @@ class Delivery:
 
     def under_way(self, owner: Address) -> int:
         """Return the number of in-flight appends to the owner's mailbox."""
-        return self._under_way.get(owner, 0) if self._under_way else 0
+        return self._in_flight.get(owner, 0) if self._in_flight else 0
 
     def unstored(self) -> int:
         """Return the number of in-flight appends to all mailboxes."""
@@ -107,7 +107,7 @@ class Delivery:
 
     def appends_for(self, twin: int) -> bool:
         """Return whether an append to any mailbox of the twin is in flight."""
-        return any(owner.twin == twin for owner in self._under_way)
+        return any(owner.twin == twin for owner in self._in_flight)
 
     def deliver(
         self, owner: Address, data: bytes, lifetime_s: int, via: Via | None = None
@@ -156,7 +156,7 @@ class Delivery:
     def _append(
         self, owner: Address, data: bytes, lifetime_s: int, session: Session | None, then: Then, via: Via | None
     ) -> None:
-        self._under_way[owner] = self._under_way.get(owner, 0) + 1
+        self._in_flight[owner] = self._in_flight.get(owner, 0) + 1
         self._unstored += 1
         connected = session is not None or bool(self._presence.peek(owner))
         is_free = connected and len(data) < SMALL_BYTES and self._metrics.stored.bytes < self._crowded_bytes
@@ -164,7 +164,7 @@ class Delivery:
         self._mailboxes.put(owner, data, lifetime_s, then, connected=connected, payers=payers)
 
     def _on_appended(self, owner: Address, data: bytes, then: Then, appended: Receipt | Exception) -> None:
-        self._has_ended(owner, data, appended)
+        self._finish_append(owner, data, appended)
         if not isinstance(appended, Exception):
             session = self._sessions.get(owner)
             if session is not None:
@@ -175,7 +175,7 @@ class Delivery:
     def _on_backed_up(
         self, owner: Address, envelope: DirectEnvelope, handover: Handover, receipt: Receipt | Exception
     ) -> None:
-        self._has_ended(owner, envelope.data, receipt)
+        self._finish_append(owner, envelope.data, receipt)
         if isinstance(receipt, Exception):
             handover.not_backed_up(envelope, receipt)
             return
@@ -189,13 +189,13 @@ class Delivery:
                 session.feed.offer(StoredEnvelope(receipt.id, envelope.data), foreign)
         handover.backed_up(envelope, receipt.id)
 
-    def _has_ended(self, owner: Address, data: bytes, appended: Receipt | Exception) -> None:
+    def _finish_append(self, owner: Address, data: bytes, appended: Receipt | Exception) -> None:
         self._unstored -= 1
-        left = self._under_way[owner] - 1
+        left = self._in_flight[owner] - 1
         if left:
-            self._under_way[owner] = left
+            self._in_flight[owner] = left
         else:
-            del self._under_way[owner]
+            del self._in_flight[owner]
         if isinstance(appended, Exception):
             self._metrics.append_failures += 1
         else:

@@ -87,8 +87,8 @@ class ErrorReplies:
         self._domains = domains
         self._metrics = metrics
         self._now_s = now_s
-        self._under_way_max = under_way_max
-        self._under_way_bytes_max = under_way_bytes_max
+        self._in_flight_max = under_way_max
+        self._in_flight_bytes_max = under_way_bytes_max
         self._lookup_s_max = lookup_s_max
         self._count = 0
         self._bytes = 0
@@ -117,33 +117,33 @@ class ErrorReplies:
             await asyncio.wait(self._tasks, timeout=CLOSE_S_MAX)
         await end_tasks(self._tasks)
 
-    def _begin(self, envelope: Envelope, text: str) -> "_About | None":
+    def _begin(self, envelope: Envelope, text: str) -> "_PendingError | None":
         """Reserve capacity for an error reply, or return `None` if none will be sent. The request is not retained."""
-        about = _About(envelope.uid, source_of(envelope), text[:TEXT_CHARS_MAX])
+        about = _PendingError(envelope.uid, source_of(envelope), text[:TEXT_CHARS_MAX])
         why = None
         if envelope.WhichOneof("message") != "request":
             why = "no_request"
         elif about.source.twin == 0 or len(about.source.session or "") > SESSION_CHARS_MAX:
             why = "no_source"
-        elif self._count >= self._under_way_max or self._bytes + about.size > self._under_way_bytes_max:
+        elif self._count >= self._in_flight_max or self._bytes + about.size > self._in_flight_bytes_max:
             why = "busy"
         if why:
-            self._ended(about, why)
+            self._record_outcome(about, why)
             return None
         self._count += 1
         self._bytes += about.size
         return about
 
-    async def _finish(self, about: "_About") -> None:
+    async def _finish(self, about: "_PendingError") -> None:
         how = "cancelled"
         try:
-            how = await self._tell(about.uid, about.source, about.text)
+            how = await self._send(about.uid, about.source, about.text)
         finally:
             self._count -= 1
             self._bytes -= about.size
-            self._ended(about, how)
+            self._record_outcome(about, how)
 
-    async def _tell(self, uid: str, source: Address, text: str) -> str:
+    async def _send(self, uid: str, source: Address, text: str) -> str:
         """Deliver or forward an error reply to `source`, and return the outcome as a metric label."""
         if await self._delivery.connected_anywhere(source):
             return await self._deliver(uid, source, text, "session")
@@ -178,7 +178,7 @@ class ErrorReplies:
             return "not_forwarded"
         return "relay"
 
-    def _ended(self, about: "_About", how: str) -> None:
+    def _record_outcome(self, about: "_PendingError", how: str) -> None:
         self._metrics.told[how] += 1
         if _LOG.isEnabledFor(logging.DEBUG):
             event(
@@ -193,7 +193,7 @@ class ErrorReplies:
 
 
 @dataclass(frozen=True, slots=True)
-class _About:
+class _PendingError:
     """The data needed for an error reply: the request's uid and source, and the error text."""
 
     uid: str

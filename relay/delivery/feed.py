@@ -83,7 +83,7 @@ class Feed:
         self._skip: frozenset[EntryId] | None = None
         """IDs of entries that were dequeued before the last rewind."""
         self._rewound = False
-        self._stirred = SingleWaiterEvent()
+        self._changed = SingleWaiterEvent()
 
     @property
     def live(self) -> bool:
@@ -115,7 +115,7 @@ class Feed:
         """Resume reading the mailbox after the newest known entry."""
         self._again = True
         self._live = False
-        self._stirred.set()
+        self._changed.set()
 
     def offer(self, entry: StoredEnvelope, foreign: int = 0) -> None:
         """Pass the feed an entry that this process has just appended to the mailbox. Call in append order.
@@ -138,15 +138,15 @@ class Feed:
             return
         if entry.id <= self._before:
             self._live = False
-            self._stirred.set()
+            self._changed.set()
             return
         # Replies are ordered: every entry appended before the last page or rewind has been offered by now.
         self._paged = self._before = START
-        if self._has_room(entry):
+        if self._has_capacity(entry):
             self._enqueue(entry)
         else:
             self._live = False
-        self._stirred.set()
+        self._changed.set()
 
     def has(self, entry_id: EntryId, foreign: int = 0) -> None:
         """Record a newly appended entry whose content the session already has. Call in append order."""
@@ -172,7 +172,7 @@ class Feed:
         self._before = max(self._before, self._known)
         self._known = self._paged = START
         self._skip = frozenset(self._taken)
-        self._stirred.set()
+        self._changed.set()
 
     async def take(self) -> list[StoredEnvelope]:
         """Wait for at least one entry, then dequeue and return all queued entries, oldest first.
@@ -182,8 +182,8 @@ class Feed:
         """
         while not self._queue:
             if self._live:
-                self._stirred.clear()
-                await self._stirred.wait()
+                self._changed.clear()
+                await self._changed.wait()
             else:
                 await self._read_page()
         entries, self._queue = self._queue, []
@@ -228,7 +228,7 @@ class Feed:
         else:
             self._aside = None
 
-    def _has_room(self, entry: StoredEnvelope) -> bool:
+    def _has_capacity(self, entry: StoredEnvelope) -> bool:
         if not self._queue:
             return True
         return len(self._queue) < self._entries_max and self._queued_bytes + len(entry.data) <= self._bytes_max

@@ -311,7 +311,7 @@ class Handover:
 
     def backed_up(self, envelope: DirectEnvelope, entry_id: EntryId) -> None:
         """Record that a direct envelope was stored: acknowledge it as SAFE, or delete it if already delivered."""
-        self._has_stored()
+        self._finish_store()
         envelope.entry = entry_id
         if envelope.ended:
             self._delete([entry_id])
@@ -324,7 +324,7 @@ class Handover:
 
         The envelope may still arrive if it is already on the client's link.
         """
-        self._has_stored()
+        self._finish_store()
         if not envelope.told:
             envelope.told = True
             envelope.sender.refuse(envelope.number, store_failed(self._owner, str(error or MailboxFailed("cancelled"))))
@@ -342,7 +342,7 @@ class Handover:
         self._storing += 1
         self._delivery.back_up(self._owner, envelope, max(0, envelope.expires_at_s - int(self._now_s())), self)
 
-    def _has_stored(self) -> None:
+    def _finish_store(self) -> None:
         self._storing -= 1
         if not self._storing:
             self._nothing_storing.set()

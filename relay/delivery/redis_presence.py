@@ -61,7 +61,7 @@ class PresenceClosed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class _Said:
+class _Update:
     act: Act
     session: Session
 
@@ -107,11 +107,11 @@ class RedisPresence:
         """Presence cache: for each twin, the query time and the fields of its sessions on other live processes."""
         self._beat_soon = asyncio.Event()
         self._check_soon = asyncio.Event()
-        self._heard = asyncio.Event()
+        self._subscribed = asyncio.Event()
         self._closing = asyncio.Event()
         self._now_s = asyncio.get_running_loop().time
-        self._said: Batcher[_Said, int] = Batcher(
-            self._say,
+        self._updates: Batcher[_Update, int] = Batcher(
+            self._send,
             lambda item: 0,
             PresenceClosed,
             batch_items_max=BATCH_ITEMS_MAX,
@@ -131,24 +131,24 @@ class RedisPresence:
         """Register a session, and return a future that completes after the attempt and never fails."""
         entered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def on_said(said: "asyncio.Future[int]") -> None:
-            _look_at(said)
+        def on_sent(sent: "asyncio.Future[int]") -> None:
+            _consume_exception(sent)
             if not entered.done():
                 entered.set_result(None)
 
-        self._said.submit(_Said("enter", session)).add_done_callback(on_said)
+        self._updates.submit(_Update("enter", session)).add_done_callback(on_sent)
         return entered
 
     def leave(self, session: Session) -> None:
         """Queue the deregistration of a session."""
-        self._said.submit(_Said("leave", session)).add_done_callback(_look_at)
+        self._updates.submit(_Update("leave", session)).add_done_callback(_consume_exception)
 
     def peek(self, owner: Address) -> bool | None:
         """Return whether the session is connected to another process, or `None` if that is not cached."""
         if not self._others:
             return False
-        asked_s, elsewhere = self._known.get(owner.twin, (-KNOWN_S, frozenset()))
-        if self._now_s() - asked_s > KNOWN_S:
+        queried_s, elsewhere = self._known.get(owner.twin, (-KNOWN_S, frozenset()))
+        if self._now_s() - queried_s > KNOWN_S:
             return None
         return presence_field(owner.session) in elsewhere
 
@@ -157,7 +157,7 @@ class RedisPresence:
         try:
             entries = await self._store.hgetall(presence_key(twin))
         except STORE_ERRORS as error:
-            event(_LOG, logging.WARNING, "cannot ask where a twin is", twin=twin, reason=type(error).__name__)
+            event(_LOG, logging.WARNING, "cannot query the presence of a twin", twin=twin, reason=type(error).__name__)
             return
         if len(self._known) >= KNOWN_MAX:
             self._known.clear()
@@ -173,19 +173,19 @@ class RedisPresence:
         Raises:
             RedisError, OSError: Redis is unavailable.
         """
-        self._took(await self._members.beat(joining=True))
+        self._apply_heartbeat(await self._members.beat(joining=True))
 
     async def run(self) -> None:
         """Send updates and heartbeats, receive notifications and check sessions, until `close` is called."""
         async with asyncio.TaskGroup() as tasks:
-            work = (self._said.run(), self._beats(), self._listen(), self._checks())
+            work = (self._updates.run(), self._send_heartbeats(), self._listen(), self._checks())
             workers = [tasks.create_task(item) for item in work]
             await self._closing.wait()
             await end_tasks(workers)
 
     async def listens(self) -> None:
         """Wait until this process has subscribed to the notifications of other processes."""
-        await self._heard.wait()
+        await self._subscribed.wait()
 
     async def close(self) -> None:
         """Flush pending updates and deregister this process. Idempotent."""
@@ -193,35 +193,40 @@ class RedisPresence:
             return
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
-                await self._said.idle()
+                await self._updates.idle()
                 await self._members.leave()
         except (*STORE_ERRORS, TimeoutError) as error:
-            event(_LOG, logging.WARNING, "the others will find out that we ended", reason=type(error).__name__)
+            event(
+                _LOG,
+                logging.WARNING,
+                "cannot deregister this process; its entry will expire",
+                reason=type(error).__name__,
+            )
         self._closing.set()
 
     # --- outgoing updates ---------------------------------------------------------------------------------------------
 
-    async def _say(self, batch: Sequence[_Said]) -> list[int | Exception]:
-        pauses = _pauses()
+    async def _send(self, batch: Sequence[_Update]) -> list[int | Exception]:
+        backoff = _new_backoff()
         while True:
             try:
-                results = await by_group(batch, self._group_of, self._say_group)
-                await self._date([item.session for item in batch if item.act != "leave"])
+                results = await by_group(batch, self._group_of, self._send_group)
+                await self._assign_epochs([item.session for item in batch if item.act != "leave"])
                 break
             except STORE_ERRORS as error:
                 if says_no(error):  # for example out of memory; a later check may succeed
-                    event(_LOG, logging.ERROR, "the store does not keep who is connected", reason=str(error))
+                    event(_LOG, logging.ERROR, "Redis rejected a presence update", reason=str(error))
                     return [error for _ in batch]
-                event(_LOG, logging.WARNING, "the store does not answer, trying again", reason=type(error).__name__)
-            await asyncio.sleep(pauses.next_s())
+                event(_LOG, logging.WARNING, "Redis is unavailable, retrying", reason=type(error).__name__)
+            await asyncio.sleep(backoff.next_s())
         for item, result in zip(batch, results, strict=True):
-            self._took_place(item, result)
+            self._apply_result(item, result)
         return list(results)
 
-    def _group_of(self, item: _Said) -> Hashable:
+    def _group_of(self, item: _Update) -> Hashable:
         return item.session.owner.twin if self._cluster else None
 
-    async def _say_group(self, batch: Sequence[_Said]) -> list[int]:
+    async def _send_group(self, batch: Sequence[_Update]) -> list[int]:
         arguments: list[Any] = [self._process, ENTRY_SECONDS, " ".join((self._process, *self._others))]
         for item in batch:
             session = item.session
@@ -233,7 +238,7 @@ class RedisPresence:
         keys = [presence_key(item.session.owner.twin) for item in batch]
         return [int(result) for result in await self._keep(keys=keys, args=arguments)]
 
-    async def _date(self, sessions: list[Session]) -> None:
+    async def _assign_epochs(self, sessions: list[Session]) -> None:
         """Assign a sender epoch to each new session: a fresh one, or the floor if no other process exists."""
         new = [session for session in sessions if session.since == UNKNOWN]
         if not new:
@@ -243,7 +248,7 @@ class RedisPresence:
         for session in new:
             session.since = since
 
-    def _took_place(self, item: _Said, result: int) -> None:
+    def _apply_result(self, item: _Update, result: int) -> None:
         session = item.session
         if item.act == "leave" or self._sessions.get(session.owner) is not session:
             return
@@ -261,7 +266,7 @@ class RedisPresence:
 
     # --- membership ---------------------------------------------------------------------------------------------------
 
-    async def _beats(self) -> None:
+    async def _send_heartbeats(self) -> None:
         while True:
             try:
                 async with asyncio.timeout(self._beat_s):
@@ -272,20 +277,20 @@ class RedisPresence:
             try:
                 beat = await self._members.beat()
             except STORE_ERRORS as error:
-                event(_LOG, logging.DEBUG, "cannot say that we live", reason=type(error).__name__)
+                event(_LOG, logging.DEBUG, "cannot send a heartbeat", reason=type(error).__name__)
                 continue
             if beat.rolled_back:
-                text = "the store has lost data: it was flushed, or went back to an earlier state"
+                text = "Redis has lost data: it was flushed, or went back to an earlier state"
                 event(_LOG, logging.ERROR, text, effect="stored messages may be lost or delivered again")
                 self._check_soon.set()
             elif not beat.lived:
-                event(_LOG, logging.WARNING, "others took this process for dead", sessions=len(self._sessions))
+                event(_LOG, logging.WARNING, "other processes declared this one dead", sessions=len(self._sessions))
                 self._check_soon.set()
-            self._took(beat)
+            self._apply_heartbeat(beat)
 
-    def _took(self, beat: Beat) -> None:
+    def _apply_heartbeat(self, beat: Beat) -> None:
         if beat.others != self._others:
-            event(_LOG, logging.INFO, "processes on this store", others=len(beat.others))
+            event(_LOG, logging.INFO, "relay processes sharing this Redis", others=len(beat.others))
             if beat.others - self._others:
                 self._check_soon.set()  # with other processes, the hourly check is not enough
         self._others = beat.others
@@ -298,7 +303,7 @@ class RedisPresence:
     # --- notifications from other processes ---------------------------------------------------------------------------
 
     async def _listen(self) -> None:
-        pauses = _pauses()
+        backoff = _new_backoff()
         while True:
             client: Any = self._news()
             channels = client.pubsub()
@@ -306,31 +311,36 @@ class RedisPresence:
                 await channels.subscribe(process_channel(self._process), PROCESSES_CHANNEL)
                 while True:
                     news = await channels.get_message(timeout=None)
-                    pauses.reset()
+                    backoff.reset()
                     if news is None:
                         continue
                     if news["type"] == "subscribe":  # redis-py reports this after every reconnect
-                        self._heard.set()
+                        self._subscribed.set()
                         self._check_soon.set()
                     elif news["channel"] == PROCESSES_CHANNEL.encode():
                         self._beat_soon.set()
                     else:
-                        self._took_news(news["data"])
+                        self._on_notification(news["data"])
             except STORE_ERRORS as error:
-                event(_LOG, logging.WARNING, "cannot hear other processes", reason=type(error).__name__)
+                event(
+                    _LOG,
+                    logging.WARNING,
+                    "cannot receive notifications from other processes",
+                    reason=type(error).__name__,
+                )
             finally:
                 await channels.aclose()
                 await client.aclose()
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
 
-    def _took_news(self, data: bytes) -> None:
+    def _on_notification(self, data: bytes) -> None:
         """Handle a notification: `more <registration> <foreign> <owner>` or `gone <registration> 0 <owner>`."""
         try:
             what, registration, foreign, owner_text = data.decode().split(" ", 3)
             session = self._sessions.get(Address.parse(owner_text))
             number, count = int(registration), int(foreign)
         except ValueError:
-            event(_LOG, logging.WARNING, "another process said something that is not understood")
+            event(_LOG, logging.WARNING, "ignored a malformed notification from another process")
             return
         if session is None or session.generation != number:
             return
@@ -355,18 +365,18 @@ class RedisPresence:
         sessions = tuple(self._sessions)
         for start in range(0, len(sessions), BATCH_ITEMS_MAX):
             chunk = sessions[start : start + BATCH_ITEMS_MAX]
-            said = [self._said.submit(_Said("check", session)) for session in chunk]
-            await asyncio.gather(*said, return_exceptions=True)
+            sent = [self._updates.submit(_Update("check", session)) for session in chunk]
+            await asyncio.gather(*sent, return_exceptions=True)
             if start + BATCH_ITEMS_MAX < len(sessions):
                 await asyncio.sleep(BATCH_ITEMS_MAX / CHECKS_PER_S_MAX)
 
 
-def _pauses() -> Backoff:
+def _new_backoff() -> Backoff:
     """Return a new backoff for retrying Redis operations."""
     return Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
 
 
-def _look_at(said: "asyncio.Future[int]") -> None:
+def _consume_exception(sent: "asyncio.Future[int]") -> None:
     """Retrieve the future's exception so that asyncio does not report it; the failure was already logged."""
-    if not said.cancelled():
-        said.exception()
+    if not sent.cancelled():
+        sent.exception()

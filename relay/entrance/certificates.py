@@ -55,10 +55,10 @@ class Certificates:
         for path in self.files:
             try:
                 with path.open("rb") as file:
-                    mark = file.read(2)
+                    bom = file.read(2)
             except OSError as error:
                 raise CertificateBad(f"cannot read {path}: {error.strerror}") from None
-            if mark in (BOM_UTF16_LE, BOM_UTF16_BE):  # as written by redirection in older PowerShell
+            if bom in (BOM_UTF16_LE, BOM_UTF16_BE):  # as written by redirection in older PowerShell
                 raise CertificateBad(f"{path} is text in UTF-16: save it as UTF-8")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -68,16 +68,16 @@ class Certificates:
         try:
             context.load_cert_chain(self._certificate, self._key, password=self._no_password)
         except ssl.SSLError as error:
-            raise CertificateBad(self._what_is_wrong(error)) from None
+            raise CertificateBad(self._describe_error(error)) from None
         return context
 
     def _no_password(self) -> str:
         raise CertificateBad(
-            f"the key in {self._key or self._certificate} is encrypted: nobody is there to type a password; store it "
-            "without one, readable by the relay alone"
+            f"the key in {self._key or self._certificate} is encrypted: the relay cannot prompt for a password; "
+            "store it without one, readable only by the relay"
         )
 
-    def _what_is_wrong(self, error: ssl.SSLError) -> str:
+    def _describe_error(self, error: ssl.SSLError) -> str:
         if error.reason == "KEY_VALUES_MISMATCH":
             key = self._key or self._certificate
             return f"the key in {key} is not that of the first certificate in {self._certificate}"

@@ -85,7 +85,7 @@ class Listener:
         self.connections = 0
         self.refusing = 0
         self.silent: dict[AcceptedConnection, None] = {}
-        self._making: set[asyncio.Task[None]] = set()
+        self._handshakes: set[asyncio.Task[None]] = set()
         self._accepting: list[asyncio.Task[None]] = []
 
     async def open(self, listener: socket.socket) -> None:
@@ -95,7 +95,7 @@ class Listener:
 
     async def close(self) -> None:
         """Stop accepting connections; established ones stay open."""
-        await end_tasks([*self._accepting, *self._making])
+        await end_tasks([*self._accepting, *self._handshakes])
 
     async def _accept(self, listener: socket.socket) -> None:
         loop = asyncio.get_running_loop()
@@ -105,16 +105,16 @@ class Listener:
             except ConnectionError:
                 continue  # closed before it was accepted
             except OSError as error:  # out of file descriptors or memory
-                event(_LOG, logging.ERROR, "no connection can be taken, trying again", reason=str(error.strerror))
+                event(_LOG, logging.ERROR, "cannot accept a connection, retrying", reason=str(error.strerror))
                 await asyncio.sleep(ACCEPT_RETRY_S)
                 continue
             connection = AcceptedConnection(self, accepted, str(address[0]))
             if connection.comes_in():
-                task = loop.create_task(self._make(connection, accepted))
-                self._making.add(task)
-                task.add_done_callback(self._making.discard)
+                task = loop.create_task(self._create_transport(connection, accepted))
+                self._handshakes.add(task)
+                task.add_done_callback(self._handshakes.discard)
 
-    async def _make(self, connection: "AcceptedConnection", accepted: socket.socket) -> None:
+    async def _create_transport(self, connection: "AcceptedConnection", accepted: socket.socket) -> None:
         """Create the transport for an accepted socket, including the TLS handshake if TLS is enabled."""
         context = None if self.certificates is None else self.certificates.context
         limit_s = None if context is None else self.settings.handshake_s
@@ -125,7 +125,7 @@ class Listener:
         except OSError as error:  # includes ssl.SSLError and TimeoutError
             if context is not None:
                 self.refuse("tls_handshake")
-            event(_LOG, logging.DEBUG, "no TLS", reason=str(error) or type(error).__name__)
+            event(_LOG, logging.DEBUG, "TLS handshake failed", reason=str(error) or type(error).__name__)
         finally:
             if not connection.is_made:
                 connection.leave()
@@ -218,7 +218,7 @@ class AcceptedConnection(asyncio.Protocol):
         self._listener.connections += 1
         self._count()
         if self._refusal is not None:
-            self._become(State.REFUSED)
+            self._transition(State.REFUSED)
             self._listener.refusing += 1
             if self._listener.refusing > REFUSING_MAX:
                 self.leave()
@@ -231,19 +231,19 @@ class AcceptedConnection(asyncio.Protocol):
 
     def connection_made(self, made: asyncio.BaseTransport) -> None:
         self._transport = transport = cast(asyncio.Transport, made)  # uvloop's transports are not subclasses
-        if not self._become(State.FIRST):  # refused
+        if not self._transition(State.FIRST):  # refused
             self._timer = self._loop.call_later(LINGER_S, transport.abort)
             return
-        self._timer = self._loop.call_later(self._settings.handshake_s, self._too_slow)
+        self._timer = self._loop.call_later(self._settings.handshake_s, self._on_request_timeout)
         self._inner = self._listener.serve()
         self._inner.connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
         if self._inner is None:
-            self._tell()
+            self._send_rejection()
             return
         if self.state in (State.FIRST, State.IDLE) and self._timer is None:
-            self._timer = self._loop.call_later(self._settings.handshake_s, self._too_slow)
+            self._timer = self._loop.call_later(self._settings.handshake_s, self._on_request_timeout)
         self._inner.data_received(data)
 
     def eof_received(self) -> bool | None:
@@ -256,12 +256,12 @@ class AcceptedConnection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         if self.state is not State.SESSION and self._stalled is None:
-            self._stalled = self._loop.call_later(self._settings.body_s, self._takes_nothing)
+            self._stalled = self._loop.call_later(self._settings.body_s, self._on_write_timeout)
         if self._inner is not None:
             self._inner.pause_writing()
 
     def resume_writing(self) -> None:
-        self._takes_again()
+        self._cancel_write_timeout()
         if self._inner is not None:
             self._inner.resume_writing()
 
@@ -269,21 +269,21 @@ class AcceptedConnection(asyncio.Protocol):
 
     def request_began(self) -> None:
         """Mark the connection as busy, because complete request headers have arrived."""
-        self._become(State.BUSY)
+        self._transition(State.BUSY)
         self._disarm()
         self._listener.silent.pop(self, None)
 
     def session_began(self) -> None:
         """Mark the connection as upgraded; the session handles its timeouts from here on."""
-        self._become(State.SESSION)
-        self._takes_again()
+        self._transition(State.SESSION)
+        self._cancel_write_timeout()
 
     def request_ended(self) -> None:
         """Mark the connection as idle after a response, unless it was upgraded."""
-        if self._become(State.IDLE):
+        if self._transition(State.IDLE):
             self._listener.is_silent(self)
 
-    def _become(self, state: State) -> bool:
+    def _transition(self, state: State) -> bool:
         """Change to `state` if `TRANSITIONS` allows it, and return whether it did."""
         if state not in TRANSITIONS[self.state]:
             return False
@@ -317,23 +317,23 @@ class AcceptedConnection(asyncio.Protocol):
         transport.close()
         self._loop.call_later(LINGER_S, transport.abort)
 
-    def _tell(self) -> None:
+    def _send_rejection(self) -> None:
         """Send the 429 response, once. A timer aborts the connection if the client does not close it."""
         assert self._refusal is not None and self._transport is not None
-        if self._become(State.TOLD):
+        if self._transition(State.TOLD):
             self._transport.write(refusal_text(429, self._refusal.text, RETRY_S, self._refusal.reason))
 
-    def _too_slow(self) -> None:
+    def _on_request_timeout(self) -> None:
         self._timer = None
         self._listener.refuse("slow_request")
         self.cut(f"no request arrived within {self._settings.handshake_s:g} s", 408)
 
-    def _takes_nothing(self) -> None:
+    def _on_write_timeout(self) -> None:
         self._listener.refuse("slow_reader")
         assert self._transport is not None
         self._transport.abort()
 
-    def _takes_again(self) -> None:
+    def _cancel_write_timeout(self) -> None:
         if self._stalled is not None:
             self._stalled.cancel()
             self._stalled = None
@@ -345,11 +345,11 @@ class AcceptedConnection(asyncio.Protocol):
 
     def leave(self) -> None:
         """Release the connection's timers and its share of the limits. Idempotent."""
-        if not self._become(State.GONE):
+        if not self._transition(State.GONE):
             return
         self._listener.connections -= 1
         self._disarm()
-        self._takes_again()
+        self._cancel_write_timeout()
         self._listener.silent.pop(self, None)
         if self._site is not None:
             self._listener.occupancy.leave(self._site)

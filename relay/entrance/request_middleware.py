@@ -52,12 +52,12 @@ class RequestMiddleware:
         if accepted is not None:
             accepted.request_began()
         try:
-            return await self._visit(request, handler)
+            return await self._handle(request, handler)
         finally:
             if accepted is not None:
                 accepted.request_ended()
 
-    async def _visit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _handle(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         client = self._client(request)
         if client.address != request.remote or client.secure != request.secure:
             request = request.clone(remote=client.address, scheme="https" if client.secure else "http")
@@ -88,7 +88,7 @@ class RequestMiddleware:
             event(
                 _LOG,
                 logging.WARNING,
-                "a proxy on this machine tells who its clients are, and is not believed: give --trusted-proxy",
+                "ignoring X-Forwarded-For from an untrusted proxy on this machine: set --trusted-proxy",
                 proxy=peer,
             )
         return client_of(peer, request.secure, forwarded_for, request.headers.getall(FORWARDED_PROTO, []), trusted)

@@ -122,7 +122,7 @@ class Server:
         self._admission = membership.rule
         self._membership = membership
         self._body_s = body_s
-        self._signing_in: Occupancy[str] = Occupancy(SIGN_INS_MAX)
+        self._authenticating: Occupancy[str] = Occupancy(SIGN_INS_MAX)
         self._connections: dict[Connection, asyncio.Task[None]] = {}
         """Open connections of clients and other relays, with the task that serves each."""
         self._admitted: dict[Connection, tuple[int, Admitted]] = {}
@@ -135,22 +135,22 @@ class Server:
 
     def add_to(self, app: web.Application) -> None:
         """Add the routes and the upgrade middleware to `app`. Upgrades are handled before routing, on any path."""
-        app.middlewares.append(self._entrance)
+        app.middlewares.append(self._dispatch)
         app.router.add_post("/", self._post)
-        app.router.add_get(WELL_KNOWN_PATH, self._tell_clients)
+        app.router.add_get(WELL_KNOWN_PATH, self._serve_well_known)
         app.on_response_prepare.append(prepare)
 
     def admit(self, admission: Admission) -> None:
         """Replace the admission rule, and close the sessions of twins that it no longer admits."""
         self._admission.now = admission
-        self._send_away()
+        self._close_unadmitted()
 
     def suspend(self, twins: frozenset[int]) -> None:
         """Replace the set of suspended twins, and close their sessions."""
         self._admission.suspended = twins
-        self._send_away()
+        self._close_unadmitted()
 
-    def _send_away(self) -> None:
+    def _close_unadmitted(self) -> None:
         for connection, (twin, admitted) in tuple(self._admitted.items()):
             if twin != PROBE_TWIN and not self._admission.still(twin, admitted):
                 connection.end(NOT_ADMITTED)
@@ -185,7 +185,7 @@ class Server:
             await end_tasks(tuple(self._connections.values()))
 
     @web.middleware
-    async def _entrance(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _dispatch(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if wants_websocket(request.headers):
             return await self._upgrade(request)
         if hdrs.SEC_WEBSOCKET_KEY in request.headers:
@@ -211,7 +211,7 @@ class Server:
 
     async def _upgrade_client(self, request: web.Request, acknowledged: bool) -> web.StreamResponse:
         proofs: list[tuple[Twin, bytes]] = []
-        owner = await self._sign_in(request, acknowledged, lambda twin, key: proofs.append((twin, key)))
+        owner = await self._authenticate(request, acknowledged, lambda twin, key: proofs.append((twin, key)))
         check_handshake(request.headers)
         probes = owner.twin == PROBE_TWIN  # the relay's own readiness probe, already authenticated
         admitted = Admitted() if probes else await self._admit(proofs[0][0], ticket_of(request))
@@ -235,7 +235,7 @@ class Server:
         proof = headers.get(hdrs.AUTHORIZATION), headers.get(NONCE_HEADER)
         caller = await self._gate.open_link(*proof, request.remote or "")
         if isinstance(caller, PostAnswer):
-            return _answer(caller)
+            return _post_response(caller)
         check_handshake(headers)
         if self._stopping:
             return _stopping()
@@ -253,22 +253,22 @@ class Server:
         serving = asyncio.get_running_loop().create_task(connection.run())
         self._connections[connection] = serving
         self._all_gone.clear()
-        serving.add_done_callback(partial(self._ended, connection, upgraded.at_end))
+        serving.add_done_callback(partial(self._on_connection_done, connection, upgraded.at_end))
         return upgraded
 
-    def _ended(self, connection: Connection, at_end: list[AtEnd], serving: "asyncio.Task[None]") -> None:
+    def _on_connection_done(self, connection: Connection, at_end: list[AtEnd], serving: "asyncio.Task[None]") -> None:
         del self._connections[connection]
         self._admitted.pop(connection, None)
         self.revocations.remove(connection)
         if not self._connections:
             self._all_gone.set()
-        for hear in at_end:
-            hear()
+        for callback in at_end:
+            callback()
         if not serving.cancelled() and (error := serving.exception()) is not None:
             connection.abort()
             _LOG.error("a session failed", exc_info=error)
 
-    async def _sign_in(self, request: web.Request, acknowledged: bool, proven: Proven) -> Address:
+    async def _authenticate(self, request: web.Request, acknowledged: bool, proven: Proven) -> Address:
         """Verify the client's token and return its address.
 
         An rmb.2 client may send the token in the `Authorization` header, which keeps it out of proxy logs.
@@ -276,7 +276,7 @@ class Server:
         lookup, names, now_s = self._admits, self._exchange.domains, int(self._exchange.now_s())
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
         place = block_of(request.remote or "")
-        if place and not self._signing_in.enter(place):
+        if place and not self._authenticating.enter(place):
             raise SignInRefused(429, "too many sign-ins from your address wait for the registry: try again in 2 s")
         try:
             if acknowledged and scheme.lower() == "bearer":
@@ -284,7 +284,7 @@ class Server:
             return await sign_in(token_of(request), lookup, now_s, names, proven)
         finally:
             if place:
-                self._signing_in.leave(place)
+                self._authenticating.leave(place)
 
     async def _accept(self, request: web.Request, owner: Address, acknowledged: bool) -> Connection:
         common, size_max = self._common, self._message_bytes_max
@@ -314,7 +314,7 @@ class Server:
             return self._too_large()
         entrant = await self._gate.enter(request.headers.get(hdrs.AUTHORIZATION), request.remote or "")
         if isinstance(entrant, PostAnswer):
-            return _answer(entrant)
+            return _post_response(entrant)
         body = bytearray()
         try:
             refused = await self._read(request, body)
@@ -322,7 +322,7 @@ class Server:
                 return refused
             via = Via(entrant.caller.name, block_of(entrant.address))
             handle = partial(accept_post, exchange=self._exchange, via=via)
-            return _answer(await self._gate.accept(entrant, bytes(body), handle))
+            return _post_response(await self._gate.accept(entrant, bytes(body), handle))
         finally:
             self._bodies_bytes -= len(body)
 
@@ -343,16 +343,16 @@ class Server:
                         return _Plain(503, "too many messages at once: try again in 1 s", refusal_headers("busy", 1))
         except TimeoutError:
             self._exchange.metrics.refusals["slow_body"] += 1
-            return _answer(bad_request(f"the body did not arrive within {self._body_s:g} seconds"))
+            return _post_response(bad_request(f"the body did not arrive within {self._body_s:g} seconds"))
         except web.RequestPayloadError as error:
-            return _answer(bad_request(str(error)))
+            return _post_response(bad_request(str(error)))
         return None
 
     def _too_large(self) -> web.Response:
         self._exchange.metrics.refusals["too_large"] += 1
         return _Plain(413, f"message is too large: at most {self._message_bytes_max} bytes are accepted")
 
-    async def _tell_clients(self, request: web.Request) -> web.StreamResponse:
+    async def _serve_well_known(self, request: web.Request) -> web.StreamResponse:
         at_machine = Access().answer(request.remote, request.headers) == "welcome"
         body = self._well_known if at_machine else self._well_known_to_all
         return web.Response(body=body, content_type="application/json")
@@ -373,7 +373,7 @@ async def prepare(request: web.Request, response: web.StreamResponse) -> None:
     allow_pages(request, response)
 
 
-def _answer(answer: PostAnswer) -> web.Response:
+def _post_response(answer: PostAnswer) -> web.Response:
     headers: dict[str, str] | None = {hdrs.RETRY_AFTER: str(answer.retry_after_s)} if answer.retry_after_s else None
     return _Plain(answer.status, answer.text, headers)
 

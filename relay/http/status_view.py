@@ -75,12 +75,10 @@ def view_of(
 def _problems(totals: Totals, remotes: Sequence[RelayStatus], now_s: float) -> list[str]:
     found = []
     if totals.sums.get("relay_store_may_evict"):
-        found.append(
-            "The store may throw messages away when its memory is full: set its maxmemory-policy to noeviction"
-        )
+        found.append("Redis may evict messages when its memory is full: set its maxmemory-policy to noeviction")
     failing = [one for one in remotes if one.state is not BreakerState.CLOSED and one.count]
     return found + [
-        f"{remote.name} takes no messages, and {remote.count} wait for it: {remote.health.error}. To try at once: "
+        f"{remote.name} accepts no messages, and {remote.count} are queued: {remote.health.error}. To retry now: "
         f"rmb-relay federation retry {remote.name}"
         for remote in sorted(failing, key=lambda one: -one.count)[:PROBLEMS_MAX]
     ]
@@ -92,15 +90,15 @@ def _guests(guests: Sequence[Guest], now_s: float) -> Table:
         left = None if ticket.until_s is None else ticket.until_s - now_s
         until = "for ever" if left is None else f"for {span_text(left)}" if left > 0 else "no longer"
         if not twins:
-            state = Cell("nobody came yet", "wait")
+            state = Cell("not used yet", "wait")
         elif connected:
             state = Cell(f"twin {', '.join(map(str, connected))}", "good")
         else:
-            state = Cell("nobody", "bad")
+            state = Cell("none", "bad")
         away = ", ".join(str(twin) for twin in twins if twin not in connected)
         rows.append((Cell(ticket.name), state, Cell(away or "-"), Cell(until)))
-    empty = "Nobody was invited yet: rmb-relay invite --for NAME"
-    return Table("Guests by invitation", ("for", "connected", "away", "open"), tuple(rows), empty)
+    empty = "No invitations yet: rmb-relay invite --for NAME"
+    return Table("Guests by invitation", ("for", "connected", "offline", "open"), tuple(rows), empty)
 
 
 def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:

@@ -200,4 +200,4 @@ class Appender:
                         for data in found:
                             self._on_dropped(data)
                 except STORE_ERRORS as error:
-                    event(_LOG, logging.ERROR, "senders of dropped messages are not told", reason=str(error))
+                    event(_LOG, logging.ERROR, "cannot notify senders of dropped messages", reason=str(error))

@@ -65,9 +65,9 @@ LIMITS: dict[Limit, tuple[str, int]] = {
     "twin_bytes": ("too much waits for this twin: at most {} bytes over all its sessions", 30),
     "mailboxes": ("too much waits for this twin: at most {} of its sessions may have messages waiting", 60),
     "store": ("this relay is full: at most {} bytes may wait", 60),
-    "share": ("too much of yours waits there: one sender may have {} % of a mailbox", 5),
-    "twin_share": ("too much of yours waits for this twin: one sender may have {} % over all its sessions", 30),
-    "store_share": ("too much of yours waits on this relay: one sender may have {} % of its room", 60),
+    "share": ("sender quota exceeded: one sender may have {} % of a mailbox", 5),
+    "twin_share": ("sender quota exceeded for this twin: one sender may have {} % of all its mailboxes", 30),
+    "store_share": ("sender quota exceeded on this relay: one sender may have {} % of its storage", 60),
 }
 """For each limit, the error text for the sender and the suggested retry delay in seconds.
 

@@ -129,7 +129,7 @@ class ExpiringMailboxes(Mailboxes):
     def __init__(self, mailboxes: Mailboxes, sieve: ExpiryFilter) -> None:
         """Wrap `mailboxes`, applying the given expiry filter to every page."""
         self._mailboxes = mailboxes
-        self._sieve = sieve
+        self._expiry_filter = sieve
 
     def append(
         self, owner: Address, data: bytes, lifetime_s: int, *, connected: bool = False, payers: str = ""
@@ -149,7 +149,7 @@ class ExpiringMailboxes(Mailboxes):
 
     async def read(self, owner: Address, after: EntryId) -> Page:
         page = await self._mailboxes.read(owner, after)
-        entries, _ = await self._sieve.sift(owner, page.entries)
+        entries, _ = await self._expiry_filter.sift(owner, page.entries)
         return Page(entries, page.last, page.complete)
 
     def delete(self, owner: Address, ids: Sequence[EntryId]) -> "asyncio.Future[None]":

@@ -80,30 +80,30 @@ class Janitor:
             sleep: `asyncio.sleep`, or a replacement in tests.
         """
         self._upkeep = upkeep
-        self._sieve = sieve
+        self._expiry_filter = sieve
         self._lease = lease
         self._on_sums = on_sums
         self._now_s = now_s
         self._on_twin = on_twin
         self._sleep = sleep
-        self._hurried: OrderedDict[tuple[Address, bool], None] = OrderedDict()
+        self._urgent: OrderedDict[tuple[Address, bool], None] = OrderedDict()
         """Queue of full mailboxes to scan, each with a flag for scanning all mailboxes of its twin."""
         self._not_before: OrderedDict[tuple[Address, bool], float] = OrderedDict()
         """Earliest time at which each full mailbox may be scanned again."""
-        self._stirred = asyncio.Event()
+        self._urgent_added = asyncio.Event()
 
     async def run(self) -> None:
         """Run periodic sweeps, scans of full mailboxes and usage polling, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._lease.keep(self._rounds))
-            tasks.create_task(self._hurry())
+            tasks.create_task(self._scan_urgent())
             tasks.create_task(self._watch())
 
     def read_soon(self, owner: Address, limit: Limit) -> None:
         """Schedule an expiry scan of a mailbox that rejected an append because of `limit`."""
         whole_twin = limit not in ("count", "bytes", "share")
         full = Address(owner.twin) if whole_twin else owner, whole_twin  # once per twin, not per made-up session
-        if limit in ("store", "store_share") or len(self._hurried) >= HURRIED_MAX or full in self._hurried:
+        if limit in ("store", "store_share") or len(self._urgent) >= HURRIED_MAX or full in self._urgent:
             return
         now_s = self._now_s()
         if now_s < self._not_before.get(full, 0.0) <= now_s + AGAIN_S:  # beyond that, the clock was set back
@@ -111,24 +111,24 @@ class Janitor:
         self._not_before[full] = now_s + AGAIN_S
         while len(self._not_before) > HURRIED_MAX:
             self._not_before.popitem(last=False)
-        self._hurried[full] = None
-        self._stirred.set()
+        self._urgent[full] = None
+        self._urgent_added.set()
 
     async def round(self) -> None:
         """Sweep all mailboxes once, and correct the storage totals."""
-        believed = await self._upkeep.sums()
+        recorded = await self._upkeep.sums()
         counted = StorageUsage()
         async for twins, stored in self._upkeep.twins():
             counted = StorageUsage(counted.count + stored.count, counted.bytes + stored.bytes)
             for twin, owners in twins.items():
                 self._on_twin(twin)
                 for owner in await self._upkeep.check(twin, sorted(owners, key=str), int(self._now_s())):
-                    await self._try(owner)
+                    await self._try_scan(owner)
             await self._sleep(STEP_S)
-        if counted == believed or not await self._upkeep.correct_sums(believed, counted):
+        if counted == recorded or not await self._upkeep.correct_sums(recorded, counted):
             return
         if self._upkeep.keeps_sums:
-            event(_LOG, logging.INFO, "the sums of what is stored were wrong", count=counted.count, bytes=counted.bytes)
+            event(_LOG, logging.INFO, "corrected the storage totals", count=counted.count, bytes=counted.bytes)
 
     async def look_through(self, owner: Address) -> None:
         """Scan one mailbox: drop its expired entries, recount the rest, and schedule its next scan."""
@@ -136,9 +136,9 @@ class Janitor:
         step = await self._upkeep.walk(owner, now_s + LOOK_THROUGH_S)
         again_s, seen = now_s + LOOK_THROUGH_S, 0
         while True:
-            kept, earliest_s = await self._sieve.sift(owner, step.entries)
+            kept, earliest_s = await self._expiry_filter.sift(owner, step.entries)
             again_s, seen = min(again_s, earliest_s), seen + step.seen
-            event(_LOG, logging.DEBUG, "looked through", session=printable(owner), seen=step.seen, kept=len(kept))
+            event(_LOG, logging.DEBUG, "mailbox scanned", session=printable(owner), seen=step.seen, kept=len(kept))
             await self._sleep(step.seen * ENTRY_S)
             if step.ended:
                 break
@@ -153,30 +153,30 @@ class Janitor:
             try:
                 await self.round()
             except (*STORE_ERRORS, MailboxFailed) as error:
-                event(_LOG, logging.WARNING, "a round through the store was broken off", reason=type(error).__name__)
+                event(_LOG, logging.WARNING, "mailbox sweep aborted", reason=type(error).__name__)
             await self._sleep(max(RETRY_S, began_s + ROUND_S - loop.time()))
 
-    async def _hurry(self) -> None:
+    async def _scan_urgent(self) -> None:
         while True:
-            await self._stirred.wait()
-            self._stirred.clear()
-            while self._hurried:
-                (owner, whole_twin), _ = self._hurried.popitem(last=False)
+            await self._urgent_added.wait()
+            self._urgent_added.clear()
+            while self._urgent:
+                (owner, whole_twin), _ = self._urgent.popitem(last=False)
                 try:
-                    await self._look_soon(owner, whole_twin)
+                    await self._scan_full(owner, whole_twin)
                 except (*STORE_ERRORS, MailboxFailed) as error:
                     event(_LOG, logging.WARNING, "a full mailbox could not be read", reason=type(error).__name__)
                     await self._sleep(RETRY_S)
 
-    async def _look_soon(self, owner: Address, whole_twin: bool) -> None:
+    async def _scan_full(self, owner: Address, whole_twin: bool) -> None:
         if not whole_twin:
-            await self._try(owner)
+            await self._try_scan(owner)
             return
         owners = sorted(await self._upkeep.mailboxes_of(owner.twin), key=str)
         for each in await self._upkeep.check(owner.twin, owners, int(self._now_s())):
-            await self._try(each)
+            await self._try_scan(each)
 
-    async def _try(self, owner: Address) -> None:
+    async def _try_scan(self, owner: Address) -> None:
         """Scan one mailbox, logging a Redis error reply instead of raising, so that the sweep continues."""
         try:
             await self.look_through(owner)

@@ -221,7 +221,7 @@ class RedisMailboxes(Mailboxes):
 
     def delete(self, owner: Address, ids: Sequence[EntryId]) -> "asyncio.Future[None]":
         future = self._deletes.submit(_Delete(owner, tuple(sorted(ids))))
-        future.add_done_callback(_look_at)
+        future.add_done_callback(_log_failure)
         return future
 
     async def remove(self, owner: Address, ids: Sequence[EntryId]) -> list[EntryId]:
@@ -253,7 +253,7 @@ class RedisMailboxes(Mailboxes):
             async with asyncio.timeout(CLOSE_S_MAX):
                 await self.idle()
         except TimeoutError:
-            event(_LOG, logging.ERROR, "the store does not answer, closing without it", bytes=self._appends.held_bytes)
+            event(_LOG, logging.ERROR, "Redis is unavailable, closing anyway", bytes=self._appends.held_bytes)
         self._closing.set()
 
     def _discard(self, owner: Address, poison: list[EntryId]) -> None:
@@ -290,7 +290,7 @@ def _closed() -> MailboxFailed:
     return MailboxFailed("the relay is shutting down")
 
 
-def _look_at(future: "asyncio.Future[None]") -> None:
+def _log_failure(future: "asyncio.Future[None]") -> None:
     """Log the failure of a delete; callers rarely await the future."""
     if not future.cancelled() and (error := future.exception()):
         event(_LOG, logging.ERROR, "delivered entries could not be deleted", reason=str(error))

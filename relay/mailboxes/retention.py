@@ -96,40 +96,40 @@ class Retention:
 def add_retention_flags(parser: argparse.ArgumentParser) -> None:
     """Add the retention flags to `parser`, in their own group."""
     positive = flag_type(read_positive)
-    group = parser.add_argument_group("what is kept for those who are away")
+    group = parser.add_argument_group("mailbox retention (messages for offline sessions)")
 
     def add(flag: str, metavar: str, default: int, text: str) -> None:
         group.add_argument(flag, type=positive, metavar=metavar, default=default, help=f"{text} (default: %(default)s)")
 
-    add("--retain-age", "SECONDS", RETAIN_AGE_S, "longest time a message waits, whatever lifetime it has")
-    add("--retain-count", "COUNT", RETAIN_COUNT, "most messages that wait for one session")
-    add("--retain-bytes", "BYTES", RETAIN_BYTES, "most bytes that wait for one session")
-    add("--stored-count-per-twin", "COUNT", TWIN_COUNT, "most messages that wait for all sessions of a twin")
-    add("--stored-bytes-per-twin", "BYTES", TWIN_BYTES, "most bytes that wait for all sessions of a twin")
-    add("--mailboxes-per-twin", "COUNT", TWIN_MAILBOXES, "most sessions of a twin for which something waits")
-    add("--stored-bytes", "BYTES", STORED_BYTES, "most bytes that wait for anybody")
+    add("--retain-age", "SECONDS", RETAIN_AGE_S, "maximum age of a stored message, regardless of its lifetime")
+    add("--retain-count", "COUNT", RETAIN_COUNT, "maximum number of stored messages per session")
+    add("--retain-bytes", "BYTES", RETAIN_BYTES, "maximum stored bytes per session")
+    add("--stored-count-per-twin", "COUNT", TWIN_COUNT, "maximum number of stored messages per twin")
+    add("--stored-bytes-per-twin", "BYTES", TWIN_BYTES, "maximum stored bytes per twin, over all its sessions")
+    add("--mailboxes-per-twin", "COUNT", TWIN_MAILBOXES, "maximum number of non-empty mailboxes per twin")
+    add("--stored-bytes", "BYTES", STORED_BYTES, "maximum stored bytes in all mailboxes together")
     group.add_argument(
         "--sender-share",
         type=flag_type(_percent),
         default=SENDER_SHARE,
         metavar="PERCENT",
-        help="how much of that one sender may fill for sessions that are away: a twin, or all twins of one public "
-        "address; 100 for no such limit (default: %(default)s)",
+        help="per-sender quota for messages to offline sessions, as a percentage of each storage limit; a sender is a "
+        "twin, or all twins of one public address; 100 disables the quota (default: %(default)s)",
     )
     group.add_argument(
         "--when-full",
         type=keyword,
         choices=("refuse", "drop-oldest"),
         default="refuse",
-        help="a message for which there is no room is refused, or the oldest of the same session are dropped for it; "
-        "whoever sent the one that is lost is told (default: %(default)s)",
+        help="when a mailbox is full, reject the new message or drop the oldest ones of that mailbox; "
+        "the sender of a lost message is notified (default: %(default)s)",
     )
 
 
 def _percent(text: str) -> int:
     value = read_positive(text)
     if value > 100:
-        raise ValueError(f"{text[:20]!r} is no percentage from 1 to 100")
+        raise ValueError(f"expected a percentage from 1 to 100, got {text[:20]!r}")
     return value
 
 

@@ -46,4 +46,4 @@ def failed(error: Exception) -> MailboxFailed:
     """Convert a Redis exception to a `MailboxFailed` for remote requesters, without the server's address."""
     if says_no(error):
         return MailboxFailed(f"redis error: {error}")
-    return MailboxFailed(f"the store does not answer ({type(error).__name__})")
+    return MailboxFailed(f"Redis is unavailable ({type(error).__name__})")

@@ -26,7 +26,7 @@ class EvictionWatch:
             tell: called after each check with whether mailboxes may be evicted.
         """
         self._store: Any = store  # the plain and cluster clients have needlessly different types
-        self._tell = tell
+        self._report = tell
         self._problem: str | None = None
 
     async def run(self) -> None:
@@ -42,6 +42,6 @@ class EvictionWatch:
         except STORE_ERRORS:
             return
         if problem is not None and problem != self._problem:
-            event(_LOG, logging.ERROR, f"the store {problem}")
+            event(_LOG, logging.ERROR, f"Redis {problem}")
         self._problem = problem
-        self._tell(problem is not None)
+        self._report(problem is not None)

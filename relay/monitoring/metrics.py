@@ -115,46 +115,46 @@ class Metrics:
         sessions = [({"worker": "0"}, self.sessions())]  # one process is one worker; dashboards sum over the label
         yield "relay_worker_connections", "gauge", "Sessions that are connected.", sessions
         yield _counter("relay_message_rx", "Envelopes appended to mailboxes.", self.message_rx)
-        yield _counter("relay_message_rx_bytes", "Their bytes.", self.message_rx_bytes)
+        yield _counter("relay_message_rx_bytes", "Bytes appended to mailboxes.", self.message_rx_bytes)
         yield _counter("relay_message_tx", "Envelopes written to connections.", self.message_tx)
-        yield _counter("relay_message_tx_bytes", "Their bytes.", self.message_tx_bytes)
+        yield _counter("relay_message_tx_bytes", "Envelope bytes written to connections.", self.message_tx_bytes)
         yield "relay_session_evictions_total", "counter", "Sessions that ended.", ended
-        yield "relay_refusals_total", "counter", "Envelopes and requests refused.", _sorted("reason", self.refusals)
-        yield _counter("relay_slowed_seconds_total", "Time that twins which were too fast waited.", self.slowed_s)
+        yield "relay_refusals_total", "counter", "Envelopes and requests rejected.", _sorted("reason", self.refusals)
+        yield _counter("relay_slowed_seconds_total", "Time that clients were throttled.", self.slowed_s)
         yield _counter("relay_signins_total", "Connections opened.", self.signins)
-        yield _counter("relay_append_failures_total", "Appends that the store did not do.", self.append_failures)
-        yield _counter("relay_confirmations_total", "Entries that a client is known to have read.", self.confirmations)
-        yield _counter("relay_poison_total", "Mailbox entries deleted because of their shape.", self.poison)
-        yield _counter("rmb_cache_hits_total", "Destinations that were known.", self.cache_hits)
+        yield _counter("relay_append_failures_total", "Failed mailbox appends.", self.append_failures)
+        yield _counter("relay_confirmations_total", "Mailbox entries acknowledged by clients.", self.confirmations)
+        yield _counter("relay_poison_total", "Malformed mailbox entries deleted.", self.poison)
+        yield _counter("rmb_cache_hits_total", "Destinations found in the twin cache.", self.cache_hits)
         yield _counter("rmb_cache_misses_total", "Destinations that had to be looked up.", self.cache_misses)
-        yield _counter("rmb_cache_flushes_total", "Times that all of them became doubtful.", self.cache_flushes)
-        yield _gauge("rmb_cache_entries", "Twins remembered.", self.cache_entries())
+        yield _counter("rmb_cache_flushes_total", "Invalidations of the whole twin cache.", self.cache_flushes)
+        yield _gauge("rmb_cache_entries", "Cached twin records.", self.cache_entries())
         yield from self._chain_families()
-        yield _counter("relay_replies_dropped_total", "Answers neither stored nor sent.", self.replies_dropped)
+        yield _counter("relay_replies_dropped_total", "Replies neither stored nor sent.", self.replies_dropped)
         reasons: tuple[Why, ...] = ("expired", "age", "cap")
         dropped = [({"reason": reason}, self.dropped[reason]) for reason in reasons]
         yield "relay_dropped_total", "counter", "Stored envelopes that were dropped.", dropped
-        yield _gauge("relay_stored_messages", "Envelopes in all mailboxes of the store.", self.stored.count)
-        yield _gauge("relay_stored_bytes", "Their bytes.", self.stored.bytes)
-        evicts = "1: the store may throw mailboxes away when its memory is full."
+        yield _gauge("relay_stored_messages", "Envelopes in all mailboxes.", self.stored.count)
+        yield _gauge("relay_stored_bytes", "Bytes in all mailboxes.", self.stored.bytes)
+        evicts = "1 if Redis may evict mailboxes when its memory is full."
         yield _gauge("relay_store_may_evict", evicts, int(self.store_may_evict))
-        yield _counter("relay_posts_repeated_total", "Posts of other relays that were here before.", self.repeats)
+        yield _counter("relay_posts_repeated_total", "Duplicate posts from other relays.", self.repeats)
         told = _sorted("how", self.told)
-        yield "relay_told_total", "counter", "Errors about what was dropped later, by what became of them.", told
+        yield "relay_told_total", "counter", "Error replies about dropped envelopes, by outcome.", told
         frames = [({"direction": "in"}, self.link_frames_in), ({"direction": "out"}, self.link_frames_out)]
         ends = [({"ending": ending.name.lower()}, self.endings[ending]) for ending in OutcomeCode]
         yield _gauge("relay_links_of_relays", "Links that other relays have to this one.", self.links())
         yield "relay_link_frames_total", "counter", "Frames of rmb.2.", frames
-        yield "relay_link_endings_total", "counter", "Envelopes that came over rmb.2, by how they ended.", ends
-        yield _counter("relay_direct_total", "Envelopes handed to a session without the store.", self.direct)
-        yield _counter("relay_backed_up_total", "Those of them that were stored after all.", self.backed_up)
+        yield "relay_link_endings_total", "counter", "Envelopes received over rmb.2, by outcome.", ends
+        yield _counter("relay_direct_total", "Envelopes delivered directly from memory.", self.direct)
+        yield _counter("relay_backed_up_total", "Direct envelopes that were later stored.", self.backed_up)
         yield from self.federation()
         if self.agreed_registry is not None:
             majority, behind = self.agreed_registry()
             yield _gauge(
                 "relay_registry_majority", "1 while the registry's px member reaches a majority.", int(majority)
             )
-            yield _gauge("relay_registry_behind", "Agreed entries that the copy of the registry lacks.", behind)
+            yield _gauge("relay_registry_behind", "Committed entries that the registry replica lacks.", behind)
 
     def _chain_families(self) -> Iterator[Family]:
         name = "events_listener_"
@@ -163,7 +163,7 @@ class Metrics:
         yield _gauge(f"{name}reconnecting", "1 while the chain cannot be followed.", self.chain_reconnecting)
         yield _counter(f"{name}reconnect_cycles_total", "Attempts to follow the chain again.", self.chain_reconnects)
         yield f"{name}errors_total", "counter", "Blocks whose events could not be used.", errors
-        yield _gauge(f"{name}last_processed_block_number", "The newest block taken over.", self.chain_block)
+        yield _gauge(f"{name}last_processed_block_number", "The latest processed block.", self.chain_block)
         yield _counter(f"{name}twin_stored_total", "Twins created on chain.", self.chain_stored)
         yield _counter(f"{name}twin_updated_total", "Twins changed on chain.", self.chain_updated)
 

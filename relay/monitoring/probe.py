@@ -112,7 +112,7 @@ class Probe:
         self._step = "connect"
         try:
             async with timeout(PROBE_S_MAX):
-                return await self._travel()
+                return await self._round_trip()
         except TimeoutError:
             raise ProbeFailed(self._step, f"not done within {PROBE_S_MAX:g} s") from None
         except WSServerHandshakeError as error:
@@ -120,7 +120,7 @@ class Probe:
         except (ClientError, OSError, RmbError) as error:
             raise ProbeFailed(self._step, str(error) or type(error).__name__) from None
 
-    async def _travel(self) -> float:
+    async def _round_trip(self) -> float:
         url = f"{self._url}/?{self._identity.token(int(self._now_s()))}"
         closing = ClientWSTimeout(ws_close=_CLOSE_S_MAX)
         async with (
@@ -132,7 +132,7 @@ class Probe:
             began_s = self._clock()
             await ws.send_bytes(envelope.SerializeToString())
             await ws.ping(_PING)
-            return await self._back(ws, envelope.uid) - began_s
+            return await self._await_return(ws, envelope.uid) - began_s
 
     def _envelope(self) -> Envelope:
         envelope = Envelope(uid=secrets.token_hex(16), timestamp=int(self._now_s()), expiration=int(PROBE_S_MAX))
@@ -141,7 +141,7 @@ class Probe:
         envelope.request.command = "relay.probe"
         return envelope
 
-    async def _back(self, ws: ClientWebSocketResponse, uid: str) -> float:
+    async def _await_return(self, ws: ClientWebSocketResponse, uid: str) -> float:
         """Wait until the probe envelope is stored, received and acknowledged, in any order; return its arrival time."""
         missing = ["store", "deliver", "confirm"]
         arrived_s = 0.0

@@ -39,12 +39,12 @@ class Readiness:
             return _stopping()
         async with self._one_at_a_time:
             if self._last is None or self._clock() - self._last[0] >= PROBE_EVERY_S:
-                answer = await self._ask()
+                answer = await self._run_probe()
                 self._last = self._clock(), answer
             answer = self._last[1]
         return _stopping() if self._stopping else answer
 
-    async def _ask(self) -> Answer:
+    async def _run_probe(self) -> Answer:
         try:
             took_s = await self._probe()
         except ProbeFailed as error:

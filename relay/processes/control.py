@@ -132,7 +132,7 @@ class Control:
                 for future in waiting:
                     if not future.done():
                         future.set_result(str(message["text"]).encode())
-        event(_LOG, logging.WARNING, "the process that started this one is gone: stopping")
+        event(_LOG, logging.WARNING, "the supervisor process is gone: stopping")
         self._stop()
 
     async def scrape(self) -> bytes:

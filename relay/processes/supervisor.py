@@ -116,10 +116,10 @@ class Supervisor:
                 self._admin_port = self._reserve(stack, operating.admin_host, operating.admin_port)
             await self._start_store(stack)
             started.set()
-            keeping = [asyncio.create_task(self._keep(child)) for child in self._children]
-            asking = asyncio.create_task(self._ask())
-            stack.push_async_callback(end_tasks, [asking, *keeping])
-            stack.push_async_callback(self._stop, keeping)
+            supervising = [asyncio.create_task(self._supervise(child)) for child in self._children]
+            polling = asyncio.create_task(self._poll_metrics())
+            stack.push_async_callback(end_tasks, [polling, *supervising])
+            stack.push_async_callback(self._stop, supervising)
             await self._started()
             tell(READY)
             async with kept_alive():
@@ -140,7 +140,7 @@ class Supervisor:
 
     async def _start_store(self, stack: AsyncExitStack) -> None:
         if self._config.redis_url or self._config.redis_cluster:
-            # Only the main process can extend systemd's start timeout while the store loads.
+            # Only the main process can extend systemd's start timeout while Redis loads its data.
             with suppress(ValueError, *STORE_ERRORS):  # the child processes report these
                 await server_of(self._config.redis_cluster or (self._config.redis_url or "",), STORE_TIMEOUT_S)
             return
@@ -148,7 +148,7 @@ class Supervisor:
             folder, bytes_max = self._config.data_folder, self._config.redis_bytes_max
             valkey = await EmbeddedValkey.start(folder, memory_bytes_max=bytes_max)
         except (EmbeddedServerFailed, OSError) as error:
-            raise StartFailed(f"cannot start the embedded store: {error}") from None
+            raise StartFailed(f"cannot start the embedded Redis: {error}") from None
         stack.push_async_callback(valkey.stop)
         running = asyncio.create_task(valkey.keep_running())
         stack.push_async_callback(end_tasks, [running])
@@ -165,32 +165,32 @@ class Supervisor:
 
     def _reload(self) -> None:
         """Forward SIGHUP to the workers, and reload the drain times, which determine the shutdown timeout."""
-        self._pass_on(signal.SIGHUP)
+        self._signal_workers(signal.SIGHUP)
         with suppress(LocalError):  # the workers report the error
             self._config = replace(self._config, operating=self._read().operating)
 
-    def _pass_on(self, number: signal.Signals) -> None:
+    def _signal_workers(self, number: signal.Signals) -> None:
         for child in self._children:
             child.send_signal(number)
 
-    async def _stop(self, keeping: "list[asyncio.Task[None]]") -> None:
+    async def _stop(self, supervising: "list[asyncio.Task[None]]") -> None:
         self._stopping.set()
-        self._pass_on(signal.SIGTERM)
+        self._signal_workers(signal.SIGTERM)
         operating = self._config.operating
-        patience_s = STOP_S_MAX + operating.drain_notice_s + operating.drain_s
-        _, left = await asyncio.wait(keeping, timeout=patience_s)
+        timeout_s = STOP_S_MAX + operating.drain_notice_s + operating.drain_s
+        _, left = await asyncio.wait(supervising, timeout=timeout_s)
         if left:
             event(_LOG, logging.ERROR, "processes do not stop, killing them", count=len(left))
-            self._pass_on(signal.SIGKILL)
-            await asyncio.wait(keeping)
+            self._signal_workers(signal.SIGKILL)
+            await asyncio.wait(supervising)
 
     # --- one process --------------------------------------------------------------------------------------------------
 
-    async def _keep(self, child: _Child) -> None:
+    async def _supervise(self, child: _Child) -> None:
         backoff = Backoff(RESTART_S_FIRST, RESTART_S_MAX, random.random)
         while not self._stopping.is_set():
             began_s = self._now_s()
-            code = await self._live(child)
+            code = await self._run_worker(child)
             if self._stopping.is_set():
                 return
             if not child.ready.is_set():
@@ -212,7 +212,7 @@ class Supervisor:
                 async with asyncio.timeout(pause_s):
                     await self._stopping.wait()
 
-    async def _live(self, child: _Child) -> int:
+    async def _run_worker(self, child: _Child) -> int:
         """Start one worker, handle its control messages until it exits, and return its exit code."""
         ours, theirs = socket.socketpair()
         ours.sendall(self._probe_seed)
@@ -236,7 +236,7 @@ class Supervisor:
         event(_LOG, logging.INFO, "process started", number=child.number, pid=process.pid)
         try:
             while (message := await read_line(reader)) is not None:
-                await self._heard(child, message)
+                await self._on_message(child, message)
             return await process.wait()
         finally:
             child.writer = None
@@ -244,7 +244,7 @@ class Supervisor:
             self._sum.end(child.number)
             child.sampled.set()
 
-    async def _heard(self, child: _Child, message: dict[str, object]) -> None:
+    async def _on_message(self, child: _Child, message: dict[str, object]) -> None:
         child.heard_s = self._now_s()
         if message.get("say") == "ready":
             child.ready.set()
@@ -258,7 +258,7 @@ class Supervisor:
 
     # --- metrics ------------------------------------------------------------------------------------------------------
 
-    async def _ask(self) -> None:
+    async def _poll_metrics(self) -> None:
         while True:
             await asyncio.sleep(ASK_S)
             for child in self._children:
@@ -270,7 +270,7 @@ class Supervisor:
                 else:
                     child.ask()
 
-    async def _scrape(self, asker: _Child) -> None:
+    async def _scrape(self, requester: _Child) -> None:
         living = [child for child in self._children if child.writer is not None and child.ready.is_set()]
         for child in living:
             child.sampled.clear()
@@ -279,5 +279,5 @@ class Supervisor:
             async with asyncio.timeout(SAMPLE_S_MAX):
                 for child in living:
                     await child.sampled.wait()
-        if asker.writer is not None:
-            write_line(asker.writer, {"say": "scraped", "text": self._sum.text()})
+        if requester.writer is not None:
+            write_line(requester.writer, {"say": "scraped", "text": self._sum.text()})

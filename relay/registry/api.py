@@ -147,9 +147,9 @@ def add_registry_routes(
     for path, handlers in routes.items():
         resource = app.router.add_resource(REGISTRY_PATH + path)
         for method, handler in handlers.items():
-            resource.add_route(method, _answering(handler))
-        resource.add_route("*", _answering(_method_not_allowed(sorted(handlers))))
-    app.router.add_route("*", REGISTRY_PATH + "{rest:(/.*)?}", _answering(_no_such_path))
+            resource.add_route(method, _with_error_responses(handler))
+        resource.add_route("*", _with_error_responses(_method_not_allowed(sorted(handlers))))
+    app.router.add_route("*", REGISTRY_PATH + "{rest:(/.*)?}", _with_error_responses(_no_such_path))
 
 
 class _Limits:
@@ -192,7 +192,7 @@ class _Limits:
         """Count a read of up to `records_max` records against the client's rate limit."""
         address = self._client_address(request)
         if not within(read_address(address), self._uncounted):
-            self._spend(self._reads, address, _REQUEST_COST + records_max, "questions")
+            self._spend(self._reads, address, _REQUEST_COST + records_max, "requests")
 
     def read_more(self, request: web.Request, records: int) -> None:
         """Charge the client for records already read, which delays its next request."""
@@ -308,7 +308,7 @@ class _RegistryApi:
         """Handle `PUT /twins/{id}/prekey`: store a prekey and return the resulting record."""
         twin_id = _twin_id(request.match_info["id"])
         self._limits.write(request)
-        await self._may_read(request)
+        await self._check_read(request)
         try:
             await self._store.store_prekey(twin_id, prekey_of_json(await _read_json(request)))
         except IdNotYours as error:
@@ -318,14 +318,14 @@ class _RegistryApi:
     async def twin(self, request: web.Request) -> web.Response:
         """Handle `GET /twins/{id}`: return the twin's record."""
         twin_id = _twin_id(request.match_info["id"])
-        await self._may_read(request)
+        await self._check_read(request)
         return await self._record(twin_id)
 
     async def _record(self, twin_id: int) -> web.Response:
         record = await self._store.record(twin_id)
         if record is None:
             raise _Refused(404, f"there is no twin {twin_id} here", absent=True)
-        return _answer(200, record)
+        return _raw_json(200, record)
 
     async def account(self, request: web.Request) -> web.Response:
         """Handle `GET /accounts/{hex or SS58}`: return the record of the account's twin."""
@@ -333,13 +333,13 @@ class _RegistryApi:
             account = decode_account(request.match_info["account"])
         except ValueError as error:
             raise BadRequest(str(error)) from None
-        await self._may_read(request, about=account)
+        await self._check_read(request, about=account)
         twin_id = await self._store.id_of_signer(account)
         if twin_id is None and (former := await self._store.by_other_key(account)) is not None:
             return _json(200, former.to_json() | {"former": True})
         record = None if twin_id is None else await self._store.record(twin_id)
         if record is not None:
-            return _answer(200, record)
+            return _raw_json(200, record)
         pool, access = self._provisional, self._access
         if pool and access and (twin_id := await pool.id_of(account)) and (own := await pool.record(twin_id)):
             if access.account_of(request) == account:
@@ -351,11 +351,11 @@ class _RegistryApi:
         """Handle `GET /twins`: return the records listed in `ids`, or one page of all records."""
         if "ids" in request.query:
             ids = _ids(request.query["ids"])
-            await self._may_read(request, len(ids))
+            await self._check_read(request, len(ids))
             return _twins(await self._store.records(ids))
         limit = _number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
         after = _number(request, "after", 0, 0, TWIN_ID_MAX)
-        await self._may_read(request, limit)
+        await self._check_read(request, limit)
         records, following = await self._store.record_page(after, limit)
         return _twins(records, next=following)
 
@@ -367,7 +367,7 @@ class _RegistryApi:
         limit = _number(request, "limit", PAGE_DEFAULT, 1, PAGE_MAX)
         after = _number(request, "after", 0, 0, VERSION_MAX) if "after" in request.query else None
         wait_s = _number(request, "wait", 0, 0, WAIT_S_MAX)
-        await self._may_read(request)
+        await self._check_read(request)
         if after is None or not wait_s or self._waiting >= WAITING_MAX:
             changes = await self._store.changes(after, limit)
         else:
@@ -379,7 +379,7 @@ class _RegistryApi:
         self._limits.read_more(request, len(changes.records))
         return _twins(changes.records, feed=changes.feed, next=changes.next)
 
-    async def _may_read(self, request: web.Request, records_max: int = 0, about: bytes | None = None) -> None:
+    async def _check_read(self, request: web.Request, records_max: int = 0, about: bytes | None = None) -> None:
         self._limits.read(request, records_max)
         if self._access is not None:
             await self._access.check_reader(request, about)
@@ -405,7 +405,7 @@ class _RegistryApi:
             await until_happened(left_s, next_change)
 
 
-def _answering(handler: _Handler) -> _Handler:
+def _with_error_responses(handler: _Handler) -> _Handler:
     """Wrap a handler so that expected exceptions become JSON error responses with the matching status."""
 
     async def answer(request: web.Request) -> web.Response:
@@ -482,14 +482,14 @@ def _remote(request: web.Request) -> str:
 def _twins(records: list[bytes], **fields: Any) -> web.Response:
     """Build a `{"twins": […]}` response from stored JSON records, without parsing, which would block the relay."""
     rest = orjson.dumps(fields)[1:] if fields else b"}"
-    return _answer(200, b'{"twins":[' + b",".join(records) + b"]" + (b"," if fields else b"") + rest)
+    return _raw_json(200, b'{"twins":[' + b",".join(records) + b"]" + (b"," if fields else b"") + rest)
 
 
 def _json(status: int, body: dict[str, Any], headers: Mapping[str, str] | None = None) -> web.Response:
-    return _answer(status, orjson.dumps(body), headers)
+    return _raw_json(status, orjson.dumps(body), headers)
 
 
-def _answer(status: int, body: bytes, headers: Mapping[str, str] | None = None) -> web.Response:
+def _raw_json(status: int, body: bytes, headers: Mapping[str, str] | None = None) -> web.Response:
     return web.Response(
         status=status,
         body=body,

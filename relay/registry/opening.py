@@ -71,9 +71,9 @@ async def open_lookup(
         a cache of the registry, or an empty lookup if there is no registry.
     """
     if nodes := _chain_nodes(config):
-        return _open_chain(stack, nodes, config.catchup_blocks_max, metrics, _keep(connect(), nodes))
+        return _open_chain(stack, nodes, config.catchup_blocks_max, metrics, _persistent_cache(connect(), nodes))
     if config.registry == REGISTRY_NONE:
-        event(_LOG, logging.WARNING, "no registry: no twin is known, so nobody can sign in")
+        event(_LOG, logging.WARNING, "no registry: no twin is known, so no client can authenticate")
         return NoTwins()
     registry: Registry
     kept = pool = None
@@ -86,7 +86,7 @@ async def open_lookup(
         from rmb_peer.registry.opening import open_registry
 
         registry = open_registry(config.registry, at_once=True)
-        kept = _keep(connect(), (config.registry,))
+        kept = _persistent_cache(connect(), (config.registry,))
     cached = _open_cache(stack, registry, metrics, kept)
     if pool is not None:
         on_hosted(ProvisionalSignIn(cached, pool))
@@ -107,8 +107,8 @@ async def _open_store(
     if config.registry == REGISTRY_HOSTED:
         if await answer_of(redis.exists(AGREED_POSITION)):
             raise BadRequest(
-                "this store holds a registry that several relays keep, whose ids this one alone would give a second "
-                "time: start with --registry px:CONFIG.json. To leave them: `rmb-relay twins detach --help`"
+                "this Redis holds a replicated registry, and a standalone relay would allocate its ids a second time: "
+                "start with --registry px:CONFIG.json. To leave the cluster: `rmb-relay twins detach --help`"
             )
         return RegistryStore(redis, twins_max=config.twins_max)
     from relay.registry.replicated.member import RelayMember, member_settings
@@ -134,7 +134,7 @@ def _serve(
     limits, rule = config.limits, membership.rule
     readers = limits.registry_read_from if limits.registry_read == "members" else None
     if readers is None and rule.closed:
-        event(_LOG, logging.INFO, "strangers can read the records of twins: --registry-read members forbids it")
+        event(_LOG, logging.INFO, "any client can read the twin records: --registry-read members forbids it")
     access = RegistryAccess(membership, store, domains, readers, time.time)
     add_registry_routes(
         app, store, audience_names=domains, admission=rule, uncounted=limits.uncounted, access=access, provisional=pool
@@ -146,7 +146,7 @@ def _chain_nodes(config: RelayConfig) -> tuple[str, ...]:
     return config.substrate or ((config.registry,) if config.registry.startswith(("ws://", "wss://")) else ())
 
 
-def _keep(store: Store, urls: Sequence[str]) -> KeptTwins:
+def _persistent_cache(store: Store, urls: Sequence[str]) -> KeptTwins:
     """Return a persistent cache of a remote registry's records, so that the relay can start while that is down."""
     return KeptTwins(store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=STALE_S, failures=STORE_ERRORS)
 

@@ -470,7 +470,7 @@ async def answer_of(call: object) -> Any:
     try:
         return await cast(Awaitable[Any], call)
     except (*STORE_ERRORS, TimeoutError) as error:
-        raise RegistryUnavailable(f"the registry's store does not answer: {error}") from error
+        raise RegistryUnavailable(f"the registry's Redis is unavailable: {error}") from error
     finally:
         if task and task.cancelling() > before:
             raise asyncio.CancelledError

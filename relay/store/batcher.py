@@ -52,8 +52,8 @@ class Batcher(Generic[Item, Result]):
         self._held_items = 0
         self._held_bytes = 0
         self._filled = asyncio.Event()
-        self._roomy = asyncio.Event()
-        self._roomy.set()
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
         self._idle = asyncio.Event()
         self._idle.set()
         self._closed = False
@@ -88,12 +88,12 @@ class Batcher(Generic[Item, Result]):
     @property
     def has_room(self) -> bool:
         """Whether the pending items are within the count and size limits."""
-        return self._roomy.is_set()
+        return self._has_capacity.is_set()
 
     async def room(self) -> None:
         """Wait until the pending items are within the count and size limits (backpressure)."""
-        if not self._roomy.is_set():
-            await self._roomy.wait()
+        if not self._has_capacity.is_set():
+            await self._has_capacity.wait()
 
     async def idle(self) -> None:
         """Wait until nothing is queued or in flight."""
@@ -108,26 +108,26 @@ class Batcher(Generic[Item, Result]):
                 batch = self._next_batch()
                 results = await self._execute([item for item, _ in batch])
                 assert len(results) == len(batch)
-                told, batch = batch, []  # a callback may cancel this task: never call one twice
-                for (_, then), result in zip(told, results, strict=True):
-                    _tell(then, result)
-                self._release(told)
+                finished, batch = batch, []  # a callback may cancel this task: never call one twice
+                for (_, then), result in zip(finished, results, strict=True):
+                    _call_back(then, result)
+                self._release(finished)
         finally:
             self._closed = True
             left = [*batch, *self._queue]
             self._queue.clear()
             for _, then in left:
-                _tell(then, self._closed_error())
-            self._roomy.set()
+                _call_back(then, self._closed_error())
+            self._has_capacity.set()
             self._idle.set()
 
     def _hold(self, items: int, size: int) -> None:
         self._held_items += items
         self._held_bytes += size
         if self._held_items <= self._held_items_max and self._held_bytes <= self._held_bytes_max:
-            self._roomy.set()
+            self._has_capacity.set()
         else:
-            self._roomy.clear()
+            self._has_capacity.clear()
 
     def _next_batch(self) -> list[tuple[Item, Then[Result]]]:
         batch: list[tuple[Item, Then[Result]]] = []
@@ -145,7 +145,7 @@ class Batcher(Generic[Item, Result]):
             self._idle.set()
 
 
-def _tell(then: Then[Result], result: Result | Exception) -> None:
+def _call_back(then: Then[Result], result: Result | Exception) -> None:
     """Call a result callback, passing any exception to the event loop's exception handler."""
     try:
         then(result)

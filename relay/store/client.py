@@ -51,13 +51,13 @@ class _Cluster(RedisCluster):
             async with self._free:
                 return await super().execute_command(*args, **kwargs)
         except (AttributeError, RuntimeError) as error:
-            raise StoreConnectionError("the connection was closed under a call") from error
+            raise StoreConnectionError("the connection was closed during a call") from error
 
 
 STORE_ERRORS = (RedisError, RedisClusterException, OSError)
 """All exception types that a Redis call can raise."""
 
-_NOT_NOW = (ClusterDownError, TryAgainError, AskError, RedisClusterException, *DEMOTED)
+_TRANSIENT_ERRORS = (ClusterDownError, TryAgainError, AskError, RedisClusterException, *DEMOTED)
 """Transient errors of a cluster reconfiguration or a failover; a new connection may reach the new primary."""
 
 CALLS_MAX = 16
@@ -75,7 +75,7 @@ Result = TypeVar("Result")
 
 def says_no(error: BaseException) -> bool:
     """Return whether the error is a permanent error reply from Redis, so that retrying will not help."""
-    return isinstance(error, ResponseError) and not isinstance(error, _NOT_NOW)
+    return isinstance(error, ResponseError) and not isinstance(error, _TRANSIENT_ERRORS)
 
 
 def is_cluster(store: Store) -> bool:
@@ -192,7 +192,7 @@ async def persist(
             pause_s = backoff.next_s()
             if give_up_at is not None and asyncio.get_running_loop().time() + pause_s > give_up_at:
                 raise
-            event(log, logging.WARNING, "the store does not answer, trying again", reason=type(error).__name__)
+            event(log, logging.WARNING, "Redis is unavailable, retrying", reason=type(error).__name__)
         await asyncio.sleep(pause_s)
 
 

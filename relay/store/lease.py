@@ -78,16 +78,16 @@ class Lease:
 
         If Redis does not respond, a held lease stays valid until it expires.
         """
-        asked_s = self._now_s()
+        requested_s = self._now_s()
         try:
             async with asyncio.timeout(self._lease_s / 3):
-                taken = await self._ask(_RENEW, self._milliseconds) or await cast(
+                taken = await self._eval(_RENEW, self._milliseconds) or await cast(
                     Awaitable[Any], self._store.set(self._key, self._holder, nx=True, px=self._milliseconds)
                 )
         except (*STORE_ERRORS, TimeoutError) as error:
-            event(_LOG, logging.DEBUG, "no answer about a lease", name=self.name, reason=type(error).__name__)
+            event(_LOG, logging.DEBUG, "cannot acquire or renew a lease", name=self.name, reason=type(error).__name__)
             return self.held
-        self._until_s = asked_s + self._lease_s * (1 - _STOP_EARLY) if taken else 0.0
+        self._until_s = requested_s + self._lease_s * (1 - _STOP_EARLY) if taken else 0.0
         return self.held
 
     async def release(self) -> None:
@@ -95,9 +95,15 @@ class Lease:
         self._until_s = 0.0
         try:
             async with asyncio.timeout(self._lease_s / 3):
-                await self._ask(RELEASE)
+                await self._eval(RELEASE)
         except (*STORE_ERRORS, TimeoutError) as error:
-            event(_LOG, logging.DEBUG, "a lease runs out by itself", name=self.name, reason=type(error).__name__)
+            event(
+                _LOG,
+                logging.DEBUG,
+                "cannot release a lease; it will expire",
+                name=self.name,
+                reason=type(error).__name__,
+            )
 
     async def keep(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Compete for the lease and run `work` while it is held, until cancelled.
@@ -115,7 +121,7 @@ class Lease:
             await self.release()
 
     async def _while_held(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        event(_LOG, logging.DEBUG, "lease taken", name=self.name)
+        event(_LOG, logging.DEBUG, "lease acquired", name=self.name)
         working = asyncio.create_task(work())
         renewing = asyncio.create_task(self._renew())
         try:
@@ -134,7 +140,7 @@ class Lease:
             await asyncio.sleep(self._lease_s / 3)
             await self.take()
 
-    async def _ask(self, script: str, *arguments: object) -> Any:
+    async def _eval(self, script: str, *arguments: object) -> Any:
         return await cast(Awaitable[Any], self._store.eval(script, 1, self._key, self._holder, *arguments))
 
     @property

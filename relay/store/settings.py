@@ -46,20 +46,20 @@ def add_process_flags(parser: argparse.ArgumentParser) -> None:
         type=flag_type(_count),
         default=1,
         metavar="N",
-        help="so many processes share the port and the store and are one relay; about one per core (default: 1)",
+        help="number of worker processes that share the port and Redis; use about one per core (default: 1)",
     )
     parser.add_argument(
         "--redis-cluster",
         action=Several,
         type=list_type(_read_server),
         metavar="URL[,URL]",
-        help="some servers of a Valkey Cluster or Redis Cluster, as the store; one given by --redis is recognised, too",
+        help="seed nodes of a Redis Cluster or Valkey Cluster; a cluster given with --redis is also detected",
     )
 
 
 def _count(text: str) -> int:
     if not (text.isascii() and text.isdigit()) or not 1 <= int(text[:9]) <= PROCESSES_MAX:
-        raise ValueError(f"{text[:20]!r} is no number of processes: expected 1 to {PROCESSES_MAX}")
+        raise ValueError(f"expected a number of processes from 1 to {PROCESSES_MAX}, got {text[:20]!r}")
     return int(text)
 
 

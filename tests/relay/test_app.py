@@ -98,7 +98,7 @@ async def test_no_registry_means_nobody(tmp_path: Path) -> None:
             with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
                 await session.ws_connect(f"{app.url}/?{token}")
             assert refused.value.status == 401
-    assert lines.named("no registry: no twin is known, so nobody can sign in")[0]["level"] == logging.WARNING
+    assert lines.named("no registry: no twin is known, so no client can authenticate")[0]["level"] == logging.WARNING
 
 
 def test_default_domains() -> None:

@@ -33,7 +33,7 @@ def answering(answer: bytes) -> Answer:
 async def test_a_store_that_cannot_be_used(answer: bytes, reason: str) -> None:
     """One sentence, with the flag."""
     async with scripted(answering(answer)) as port:
-        with pytest.raises(StartFailed, match=f"cannot use the store given by --redis: {reason}"):
+        with pytest.raises(StartFailed, match=f"cannot use the Redis given by --redis: {reason}"):
             async with RelayApp(config(port)):
                 pass
 

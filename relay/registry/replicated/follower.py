@@ -51,7 +51,7 @@ class Follower:
             CannotFollow: operator action is needed; the replica is left unchanged.
         """
         if not self._node.status()["cluster"]:
-            event(_LOG, logging.INFO, "the registry waits for the other relays; `px status` says who is missing")
+            event(_LOG, logging.INFO, "the registry waits for the other relays; `px status` lists the missing members")
         while not (cluster := self._node.status()["cluster"]):  # noqa: ASYNC110 - px has no event for it
             await asyncio.sleep(RETRY_S)
         copy, trouble = Copy(self._redis, cluster), ""
@@ -61,11 +61,13 @@ class Follower:
                 await self._follow(copy, cluster)
             except RegistryUnavailable as error:
                 if error.detail != trouble and "ELSEWHERE" not in error.detail:
-                    event(_LOG, logging.WARNING, "the copy of the registry waits", reason=error.detail)
+                    event(_LOG, logging.WARNING, "cannot update the registry replica, retrying", reason=error.detail)
                 trouble = error.detail
                 await asyncio.sleep(RETRY_S)
             except BadCheckpoint as error:
-                raise CannotFollow(f"a snapshot of the registry is refused ({error}): ask who sent it") from None
+                raise CannotFollow(
+                    f"a snapshot of the registry was rejected ({error}): check the member that sent it"
+                ) from None
             else:
                 trouble = ""
                 await until_happened(LOOK_S, self._log.grown)
@@ -86,7 +88,7 @@ class Follower:
             await bring_in_earlier(self._redis, self._node.submit, lambda: self._apply_all(copy))
             await self._note_socket()
             await copy.mark_whole(self.number)
-            event(_LOG, logging.INFO, "the copy of the registry is whole", cluster=cluster, number=self.number)
+            event(_LOG, logging.INFO, "the registry replica has caught up", cluster=cluster, number=self.number)
             return
         if not self._socket_noted:
             await self._note_socket()
@@ -115,8 +117,8 @@ class Follower:
         is_copy = await answer_of(self._redis.exists(keys.AGREED_POSITION))
         if self._log.last and not is_copy and await answer_of(self._redis.exists(keys.REGISTRY_ACCOUNTS)):
             raise CannotFollow(
-                "this store has a registry of its own, and the agreed one is in use already: join with an empty store, "
-                "or go on with --registry hosted. Nothing was changed"
+                "this Redis has a registry of its own, and the replicated one is already in use: join with an empty "
+                "Redis, or continue with --registry hosted. Nothing was changed"
             )
 
     async def _apply_all(self, copy: Copy) -> None:

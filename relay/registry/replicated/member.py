@@ -83,7 +83,7 @@ class RelayMember:
         except OSError as error:
             raise BadRequest(f"--registry: {error.filename}: {error.strerror}") from None
         with lock:
-            first = _take(lock)
+            first = _try_lock(lock)
             task = tasks.create_task(self._run(lock))
             try:
                 while first and not await self._has_started(task):
@@ -94,31 +94,35 @@ class RelayMember:
                 await end_tasks([task])
 
     async def _has_started(self, task: asyncio.Task[str]) -> bool:
-        answers = False
+        responds = False
         with suppress(MemberUnavailable):
             async with connected(self._settings.socket) as line:
-                answers = bool(await line.status())
+                responds = bool(await line.status())
         await asyncio.wait([task], timeout=_START_POLL_S)
         if task.done():
             raise BadRequest(f"--registry: {task.result()}")
-        return answers
+        return responds
 
     async def _run(self, lock: IO[bytes]) -> str:
         """Acquire the lock and run the px member until it stops; return the reason."""
-        while not _take(lock):  # noqa: ASYNC110 - another process holds it
+        while not _try_lock(lock):  # noqa: ASYNC110 - another process holds it
             await asyncio.sleep(TAKE_OVER_S)
         try:
             while True:
                 try:
-                    await self._take_part()
+                    await self._run_member()
                 except FolderDeleted:
-                    event(_LOG, logging.WARNING, "the px member's folder was deleted; it begins again without it")
+                    event(
+                        _LOG,
+                        logging.WARNING,
+                        "the px member's directory was deleted; restarting the member with an empty one",
+                    )
                 else:
                     return "its px member has left the cluster"
         except (ValueError, OSError, JournalError, NodeError, CannotFollow) as error:
             return str(error)
 
-    async def _take_part(self) -> None:
+    async def _run_member(self) -> None:
         log = RegistryLog()
         node = Node(self._settings, log)
         follower = Follower(self._redis, node, log, self._settings.socket, self._changed)
@@ -139,10 +143,10 @@ class RelayMember:
 
 def _log_end(task: asyncio.Task[str]) -> None:
     if not task.cancelled() and task.exception() is None:
-        event(_LOG, logging.ERROR, "this relay no longer follows the agreed registry", reason=task.result())
+        event(_LOG, logging.ERROR, "this relay no longer follows the replicated registry", reason=task.result())
 
 
-def _take(lock: IO[bytes]) -> bool:
+def _try_lock(lock: IO[bytes]) -> bool:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

@@ -35,7 +35,7 @@ async def bring_in_earlier(
         apply_all: applies all committed entries to the replica.
     """
 
-    async def agree(some: Iterable[entries.Entry]) -> None:
+    async def commit(some: Iterable[entries.Entry]) -> None:
         await asyncio.gather(*(submit(entries.encode(entry)) for entry in some))
 
     now_s, lacking = time.time(), await _lacking_accounts(redis)
@@ -44,19 +44,19 @@ async def bring_in_earlier(
     if last_id > int(await answer_of(redis.get(keys.REGISTRY_LAST_ID)) or 0):
         adopted.append(entries.Adopt(last_id, None, now_s))
     if lacking:
-        event(_LOG, logging.INFO, "twins of this store are brought into the agreed registry", twins=len(lacking))
+        event(_LOG, logging.INFO, "migrating local twins into the replicated registry", twins=len(lacking))
     for at in range(0, len(adopted), PIECE):
-        await agree(adopted[at : at + PIECE])
+        await commit(adopted[at : at + PIECE])
     async for page in pages(redis.hscan, keys.REGISTRY_RECORDS + EARLIER):
         records = [record for twin_id, stored in page if (record := _readable(twin_id, stored))]
         copied = await RegistryStore(redis).many([record.twin.id for record in records])
         versions = {record.twin.id: record.twin.version for record in copied}
         newer = [record for record in records if record.twin.version > versions.get(record.twin.id, 0)]
-        await agree(entries.Update(record, True, now_s, TWIN_ID_MAX) for record in newer)
+        await commit(entries.Update(record, True, now_s, TWIN_ID_MAX) for record in newer)
         await apply_all()
     await apply_all()
     for twin_id, account in await _lacking_accounts(redis):
-        text = "an account has not kept its id in the agreed registry"
+        text = "an account has not kept its id in the replicated registry"
         event(_LOG, logging.WARNING, text, twin=twin_id, account=encode_account(account))
     await answer_of(redis.unlink(*(key + EARLIER for key in DATA_KEYS)))
 
@@ -76,5 +76,5 @@ def _readable(twin_id: bytes, stored: bytes) -> SignedTwin | None:
     try:
         return SignedTwin.from_json(orjson.loads(stored))
     except (orjson.JSONDecodeError, BadRequest) as error:
-        event(_LOG, logging.WARNING, "a damaged record is left behind", twin=twin_id.decode(), reason=str(error))
+        event(_LOG, logging.WARNING, "skipped a corrupt record", twin=twin_id.decode(), reason=str(error))
         return None

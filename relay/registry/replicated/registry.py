@@ -31,7 +31,7 @@ NO_DELETING = "no relay can delete from a registry that several keep: `rmb-relay
 T = TypeVar("T")
 
 _POLL_S_FIRST, _POLL_S_MAX = 0.002, 0.05
-_NO_MAJORITY = "the relays that keep this registry cannot agree now: this one reaches no majority, or catches up"
+_NO_MAJORITY = "the replicated registry is unavailable: this relay reaches no majority, or is catching up"
 
 
 class AgreedRegistry(RegistryStore):
@@ -60,15 +60,15 @@ class AgreedRegistry(RegistryStore):
 
     def _script(self, source: str) -> StoreScript:
         def refuse(**_: Any) -> Never:
-            raise NotImplementedError("a write to an agreed registry needs its kind of entry in the log")
+            raise NotImplementedError("a write to a replicated registry needs its own type of log entry")
 
         return refuse
 
     async def claim(self, account: bytes, *, may_be_new: bool = True) -> Claimed:
-        return Claimed(**await self._agree(entries.Claim(account, may_be_new, self._clock(), self._twins_max)))
+        return Claimed(**await self._commit(entries.Claim(account, may_be_new, self._clock(), self._twins_max)))
 
     async def _reserve(self) -> int:
-        async with _in_time(), self._reserving:
+        async with _px_timeout(), self._reserving:
             while True:  # retry if another process or relay reserved the id first
                 await self.catch_up()
                 twin_id = int(await answer_of(self._redis.get(keys.REGISTRY_LAST_ID)) or 0) + 1
@@ -76,19 +76,19 @@ class AgreedRegistry(RegistryStore):
                     twin_id += 1
                 if twin_id > TWIN_ID_MAX:
                     return 0
-                if await self._agree(entries.Adopt(twin_id, None, self._clock())):
+                if await self._commit(entries.Adopt(twin_id, None, self._clock())):
                     return twin_id
 
     async def _store(self, record: SignedTwin, return_max: int) -> bool:
         record.verify()  # each replica verifies again; this keeps forgeries out of the log
-        first = await self._agree(entries.Update(record, return_max > 0, self._clock(), return_max or self._twins_max))
+        first = await self._commit(entries.Update(record, return_max > 0, self._clock(), return_max or self._twins_max))
         self.stir()
         return bool(first)
 
     async def store_prekey(self, twin_id: int, prekey: bytes) -> None:
         await self.catch_up()  # another relay may just have stored the key that signed it
         if await self._with_prekey(twin_id, prekey) is not None:  # keeps forgeries and duplicates out of the log
-            await self._agree(entries.NewPrekey(twin_id, prekey, self._clock()))
+            await self._commit(entries.NewPrekey(twin_id, prekey, self._clock()))
             self.stir()
 
     async def delete(self, twin_id: int) -> bool:
@@ -127,7 +127,7 @@ class AgreedRegistry(RegistryStore):
             self._next_round = asyncio.create_task(self._round())
             self._rounds.add(self._next_round)
             self._next_round.add_done_callback(self._rounds.discard)
-        async with _in_time():
+        async with _px_timeout():
             outcome = await asyncio.shield(self._next_round)
         if isinstance(outcome, RegistryUnavailable):
             raise RegistryUnavailable(outcome.detail)
@@ -137,7 +137,7 @@ class AgreedRegistry(RegistryStore):
         async with self._one_round:
             self._next_round = None
             try:
-                async with _in_time(), connected(self._socket) as line:
+                async with _px_timeout(), connected(self._socket) as line:
                     status = await _poll(line.status, lambda found: found["majority"] and found["cluster"])
                     number = await line.read()
                     cluster: str = status["cluster"]
@@ -152,10 +152,10 @@ class AgreedRegistry(RegistryStore):
             except RegistryUnavailable as error:
                 return error
 
-    async def _agree(self, entry: entries.Entry) -> Any:
+    async def _commit(self, entry: entries.Entry) -> Any:
         """Commit an entry and return its outcome. Nothing is submitted without a quorum, so entries cannot pile up."""
         feed = SHARED_FEED_PREFIX + await self._current_cluster()
-        async with _in_time(), connected(self._socket) as line:
+        async with _px_timeout(), connected(self._socket) as line:
             name = keys.agreed_outcome(feed, await self._submit(line, entries.encode(entry)))
             return entries.read_outcome(await _poll(lambda: answer_of(self._redis.get(name)), bool))
 
@@ -176,7 +176,7 @@ class AgreedRegistry(RegistryStore):
 
 
 @asynccontextmanager
-async def _in_time() -> AsyncIterator[None]:
+async def _px_timeout() -> AsyncIterator[None]:
     """Apply the px timeout, and convert failures to `RegistryUnavailable` with messages safe for untrusted clients."""
     try:
         async with asyncio.timeout(AGREE_S_MAX):
@@ -184,7 +184,7 @@ async def _in_time() -> AsyncIterator[None]:
     except TimeoutError:
         raise RegistryUnavailable(_NO_MAJORITY) from None
     except MemberUnavailable as error:
-        raise RegistryUnavailable("the px member of this relay does not answer; the relay's log says why") from error
+        raise RegistryUnavailable("the px member of this relay does not respond; see the relay's log") from error
 
 
 async def _poll(read: Callable[[], Awaitable[T]], is_done: Callable[[T], object]) -> T:

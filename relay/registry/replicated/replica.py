@@ -216,7 +216,7 @@ def _read_piece(piece: bytes) -> tuple[str, str, list[bytes]]:
         key, command, texts = orjson.loads(zlib.decompressobj().decompress(piece, _PIECE_BYTES_MAX))
         words = [str(text).encode("latin-1") for text in texts]
         if key not in DATA_KEYS or command not in ("SET", "HSET", "ZADD"):
-            raise BadCheckpoint("it writes something else than the registry")
+            raise BadCheckpoint("it writes something other than the registry")
         for twin_id, stored in zip(words[::2], words[1::2], strict=True) if key == keys.REGISTRY_RECORDS else ():
             record = SignedTwin.from_json(orjson.loads(stored))
             record.verify()

@@ -445,7 +445,7 @@ async def test_sessions_survive_an_outage_of_the_store(tmp_path: Path) -> None:
         await send(client, request(7, 9, "during"))
         error = await receive(client)
         assert error.uid == "during"
-        assert error.error.message.startswith("failed to route message to peer '9': the store does not answer (")
+        assert error.error.message.startswith("failed to route message to peer '9': Redis is unavailable (")
         async with bed.client(9) as late:
             bed.proxy.down = False
             assert (await receive(late)).uid == "before"

@@ -219,7 +219,7 @@ async def test_what_cannot_be_stored_is_refused(tmp_path: Path) -> None:
         for uid in ("m0", "m1"):
             outcome = await a.outcome(uid)
             assert outcome.ending is OutcomeCode.REFUSED
-            assert outcome.reason.startswith("failed to route message to peer '9': the store does not answer (")
+            assert outcome.reason.startswith("failed to route message to peer '9': Redis is unavailable (")
             assert outcome.retry_after_ms == 1000
         await send_all(a, ["m2"])
         assert (await a.outcome("m2")).ending is OutcomeCode.REFUSED

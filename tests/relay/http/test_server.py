@@ -90,7 +90,7 @@ async def test_bad_health(tmp_path: Path) -> None:
         bed.proxy.cut()
         status, _, text = await get(bed, "/healthz")
         assert status == 503
-        assert text.startswith('{"status":"failing","reason":"the store does not answer (')
+        assert text.startswith('{"status":"failing","reason":"Redis is unavailable (')
         bed.proxy.down = False
         assert (await get(bed, "/healthz"))[0] == 200
 

@@ -24,7 +24,7 @@ def test_other_relays() -> None:
     ]
     view = view_of("me.test", GOOD, Totals(), remotes, [], NOW_S)
     assert view.problems == (
-        "b.test takes no messages, and 12 wait for it: answered 503. To try at once: rmb-relay federation retry b.test",
+        "b.test accepts no messages, and 12 are queued: answered 503. To retry now: rmb-relay federation retry b.test",
     )
     rows = [[cell.text for cell in row] for row in view.tables[1].rows]
     assert rows == [
@@ -67,7 +67,7 @@ def test_guests() -> None:
     table = view_of("me.test", GOOD, Totals(), [], guests, NOW_S).tables[0]
     assert [[cell.text for cell in row] for row in table.rows] == [
         ["ann", "twin 8", "7", "for 2 h"],
-        ["bob", "nobody came yet", "-", "for ever"],
-        ["carl", "nobody", "9", "no longer"],
+        ["bob", "not used yet", "-", "for ever"],
+        ["carl", "none", "9", "no longer"],
     ]
     assert "rmb-relay invite" in view_of("me.test", GOOD, Totals(), [], [], NOW_S).tables[0].empty

@@ -120,7 +120,7 @@ async def test_a_store_that_fails_fails_the_read(monkeypatch: pytest.MonkeyPatch
     bench.now_s += 100
 
     async def fail(owner: Address, ids: object) -> None:
-        raise MailboxFailed("the store does not answer")
+        raise MailboxFailed("Redis is unavailable")
 
     with monkeypatch.context() as patch:
         patch.setattr(bench.inner, "remove", fail)

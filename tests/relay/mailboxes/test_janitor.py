@@ -187,7 +187,7 @@ async def test_wrong_sums_are_corrected_by_a_quiet_round(store: Store) -> None:
 async def test_a_full_mailbox_is_looked_through_at_once(store: Store) -> None:
     """What has expired in it makes room for the next try; not again and again, though."""
     async with bench(store, count=2) as b:
-        working = asyncio.create_task(b.janitor._hurry())
+        working = asyncio.create_task(b.janitor._scan_urgent())
         try:
             await b.put(A, "short", 10)
             await b.put(A, "long", 600)
@@ -208,7 +208,7 @@ async def test_a_full_mailbox_is_looked_through_at_once(store: Store) -> None:
 async def test_a_full_twin_is_looked_through(store: Store) -> None:
     """All mailboxes of the twin in which something has expired."""
     async with bench(store, twin_count=2) as b:
-        working = asyncio.create_task(b.janitor._hurry())
+        working = asyncio.create_task(b.janitor._scan_urgent())
         try:
             await b.put(A, "short", 10)
             await b.put(S, "short too", 10)
@@ -226,9 +226,9 @@ async def test_full_mailboxes_that_wait_are_bounded(store: Store) -> None:
     async with bench(store) as b:
         for n in range(HURRIED_MAX + 10):
             b.janitor.read_soon(Address(n + 1), "count")
-        assert len(b.janitor._hurried) == HURRIED_MAX
+        assert len(b.janitor._urgent) == HURRIED_MAX
         b.janitor.read_soon(Address(1), "store")
-        assert len(b.janitor._hurried) == HURRIED_MAX
+        assert len(b.janitor._urgent) == HURRIED_MAX
 
 
 async def test_the_rounds_are_made_by_one_process(store: Store) -> None:
@@ -259,4 +259,4 @@ async def test_a_full_twin_is_read_once_for_all_invented_sessions(store: Store) 
     async with bench(store) as b:
         for n in range(100):
             b.janitor.read_soon(Address(1, str(n)), "mailboxes")
-        assert len(b.janitor._hurried) == 1
+        assert len(b.janitor._urgent) == 1

@@ -155,7 +155,7 @@ async def test_a_long_outage_fails_appends_without_naming_hosts(tmp_path: Path) 
     ):
         await boxes.append(A, b"1", 300)
         door.cut()
-        with pytest.raises(MailboxFailed, match=r"^the store does not answer \(ConnectionError\)$"):
+        with pytest.raises(MailboxFailed, match=r"^Redis is unavailable \(ConnectionError\)$"):
             await boxes.append(A, b"2", 300)
         with pytest.raises(MailboxFailed):
             await boxes.read(A, START)

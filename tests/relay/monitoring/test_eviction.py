@@ -24,7 +24,7 @@ async def test_it_is_told_once_and_stays_in_the_metrics(tmp_path: Path, caplog: 
         await watch.look()
         await watch.look()
         assert b"relay_store_may_evict 1" in metrics.text()
-        assert caplog.text.count("the store may throw away messages when memory is full") == 1
+        assert caplog.text.count("maxmemory-policy is") == 1
         await admin.config_set("maxmemory-policy", "noeviction")
         await watch.look()
         assert b"relay_store_may_evict 0" in metrics.text()

@@ -49,7 +49,7 @@ def all_gone(app: RelayApp) -> bool:
 
 def deafen(app: RelayApp, monkeypatch: pytest.MonkeyPatch) -> None:
     """What other processes tell this one is lost."""
-    monkeypatch.setattr(app.presence, "_took_news", lambda data: None)
+    monkeypatch.setattr(app.presence, "_on_notification", lambda data: None)
 
 
 async def closed(client: ClientConnection) -> int | None:

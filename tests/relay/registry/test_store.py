@@ -283,7 +283,7 @@ async def _expect_unavailable(store: RegistryStore) -> None:
         store.changes(0, 1),
         store.put(signer("a"), frozenset(), None),
     ):
-        with pytest.raises(RegistryUnavailable, match="store does not answer"):
+        with pytest.raises(RegistryUnavailable, match="Redis is unavailable"):
             await call
 
 
