@@ -1,4 +1,4 @@
-"""What the status page of a relay shows. Pure."""
+"""Contents of the relay's status page, built by pure functions."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -20,14 +20,14 @@ SERIES = (
 )
 
 ROWS_MAX = 100
-"""Other relays that are shown; strangers choose their names."""
+"""Maximum number of table rows; bounded because untrusted senders choose the names of other relays."""
 
 PROBLEMS_MAX = 5
-"""Relays that fail and are told of above; all are in the table."""
+"""Maximum number of failing relays in the problem list at the top of the page; the table shows the others."""
 
 
 def numbers_of(totals: Totals) -> dict[str, float]:
-    """What the charts are made of."""
+    """Return the current value of each chart series."""
     return {
         "in": carried(totals.sums.get, "in") or 0.0,
         "out": carried(totals.sums.get, "out") or 0.0,
@@ -44,15 +44,15 @@ def view_of(
     guests: Sequence[Guest] | None,
     now_s: float,
 ) -> View:
-    """The page without its charts.
+    """Return the contents of the status page, apart from the charts.
 
     Args:
-        name: of the relay.
-        ready: status and body of `/readyz`.
+        name: the relay's name.
+        ready: the status and body of `/readyz`.
         totals: the metrics.
-        remotes: other relays for which something waits, or waited.
-        guests: who was invited; `None` if nobody needs to be, or the store is down.
-        now_s: Unix seconds.
+        remotes: other relays that have or had queued messages.
+        guests: the invited guests; `None` if no invitation is required or Redis is unavailable.
+        now_s: the Unix time in seconds.
     """
     status, facts = ready
     good = status == 200
@@ -75,12 +75,10 @@ def view_of(
 def _problems(totals: Totals, remotes: Sequence[RelayStatus], now_s: float) -> list[str]:
     found = []
     if totals.sums.get("relay_store_may_evict"):
-        found.append(
-            "The store may throw messages away when its memory is full: set its maxmemory-policy to noeviction"
-        )
+        found.append("Redis may evict messages when its memory is full: set its maxmemory-policy to noeviction")
     failing = [one for one in remotes if one.state is not BreakerState.CLOSED and one.count]
     return found + [
-        f"{remote.name} takes no messages, and {remote.count} wait for it: {remote.health.error}. To try at once: "
+        f"{remote.name} accepts no messages, and {remote.count} are queued: {remote.health.error}. To retry now: "
         f"rmb-relay federation retry {remote.name}"
         for remote in sorted(failing, key=lambda one: -one.count)[:PROBLEMS_MAX]
     ]
@@ -92,15 +90,15 @@ def _guests(guests: Sequence[Guest], now_s: float) -> Table:
         left = None if ticket.until_s is None else ticket.until_s - now_s
         until = "for ever" if left is None else f"for {span_text(left)}" if left > 0 else "no longer"
         if not twins:
-            state = Cell("nobody came yet", "wait")
+            state = Cell("not used yet", "wait")
         elif connected:
             state = Cell(f"twin {', '.join(map(str, connected))}", "good")
         else:
-            state = Cell("nobody", "bad")
+            state = Cell("none", "bad")
         away = ", ".join(str(twin) for twin in twins if twin not in connected)
         rows.append((Cell(ticket.name), state, Cell(away or "-"), Cell(until)))
-    empty = "Nobody was invited yet: rmb-relay invite --for NAME"
-    return Table("Guests by invitation", ("for", "connected", "away", "open"), tuple(rows), empty)
+    empty = "No invitations yet: rmb-relay invite --for NAME"
+    return Table("Guests by invitation", ("for", "connected", "offline", "open"), tuple(rows), empty)
 
 
 def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:
@@ -124,7 +122,7 @@ def _others(remotes: Sequence[RelayStatus], now_s: float) -> Table:
 
 
 def can_retry(remote: RelayStatus) -> bool:
-    """Whether messages wait for a relay because it has failed. A pause of the operator is not ended from the page."""
+    """Return whether to offer a retry button: the relay has failed, has queued messages, and is not paused."""
     return bool(remote.count and remote.health.failures and not remote.paused)
 
 

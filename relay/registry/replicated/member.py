@@ -1,4 +1,4 @@
-"""The px member of a relay. Of several processes one runs it, and another takes over when that one ends."""
+"""The relay's px cluster member. One of the relay's processes runs it, and another takes over if that one exits."""
 
 import asyncio
 import fcntl
@@ -22,7 +22,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
 
 ENTRY_BYTES_MIN = 32 * 1024
-"""A member must take twice the largest record that the REST interface does."""
+"""Minimum px message size limit: twice the largest record that the REST API accepts."""
 
 TAKE_OVER_S = 0.2
 
@@ -31,10 +31,10 @@ _LOG = get_logger("relay.registry")
 
 
 def member_settings(registry: str) -> Settings:
-    """Read the configuration file that `--registry` names.
+    """Load the px member's settings from the file named by `--registry px:FILE`.
 
     Raises:
-        BadRequest: it cannot be used.
+        BadRequest: the file or its credentials are unusable.
     """
     config = Path(registry.removeprefix(REGISTRY_PX))
     try:
@@ -48,19 +48,19 @@ def member_settings(registry: str) -> Settings:
 
 
 class RelayMember:
-    """Takes part in the cluster, and keeps the copy in the store current."""
+    """The relay's member of the px cluster, which votes and keeps the registry replica in Redis up to date."""
 
     def __init__(self, settings: Settings, redis: Store, changed: Callable[[], None]) -> None:
-        """`changed` is called when this process has applied entries."""
+        """Create the member. `changed` is called whenever this process has applied entries."""
         self._settings = settings
         self._redis = redis
         self._changed = changed
         self._running: tuple[Node, RegistryLog, Follower] | None = None
 
     def state(self) -> tuple[bool, int]:
-        """Whether the member runs in this process and reaches a majority, and how many entries the copy lacks.
+        """Return whether the member runs in this process and has a quorum, and the replica's lag in entries.
 
-        The count is negative while the copy is ahead of the member.
+        The lag is negative while the replica is ahead of the member.
         """
         if self._running is None:
             return False, 0
@@ -69,10 +69,12 @@ class RelayMember:
 
     @asynccontextmanager
     async def running(self, tasks: asyncio.TaskGroup) -> AsyncIterator[None]:
-        """Start, or stand by. If the member fails later, that is logged, and the relay goes on with its copy.
+        """Run the member, or stand by if another process runs it.
+
+        A later failure of the member is logged, and the relay keeps serving from its replica.
 
         Raises:
-            BadRequest: it cannot start.
+            BadRequest: the member cannot start.
         """
         data = self._settings.data
         try:
@@ -81,7 +83,7 @@ class RelayMember:
         except OSError as error:
             raise BadRequest(f"--registry: {error.filename}: {error.strerror}") from None
         with lock:
-            first = _take(lock)
+            first = _try_lock(lock)
             task = tasks.create_task(self._run(lock))
             try:
                 while first and not await self._has_started(task):
@@ -92,31 +94,35 @@ class RelayMember:
                 await end_tasks([task])
 
     async def _has_started(self, task: asyncio.Task[str]) -> bool:
-        answers = False
+        responds = False
         with suppress(MemberUnavailable):
             async with connected(self._settings.socket) as line:
-                answers = bool(await line.status())
+                responds = bool(await line.status())
         await asyncio.wait([task], timeout=_START_POLL_S)
         if task.done():
             raise BadRequest(f"--registry: {task.result()}")
-        return answers
+        return responds
 
     async def _run(self, lock: IO[bytes]) -> str:
-        """Take part as soon as no other process does. Returns why that has ended."""
-        while not _take(lock):  # noqa: ASYNC110 - another process holds it
+        """Acquire the lock and run the px member until it stops; return the reason."""
+        while not _try_lock(lock):  # noqa: ASYNC110 - another process holds it
             await asyncio.sleep(TAKE_OVER_S)
         try:
             while True:
                 try:
-                    await self._take_part()
+                    await self._run_member()
                 except FolderDeleted:
-                    event(_LOG, logging.WARNING, "the px member's folder was deleted; it begins again without it")
+                    event(
+                        _LOG,
+                        logging.WARNING,
+                        "the px member's directory was deleted; restarting the member with an empty one",
+                    )
                 else:
                     return "its px member has left the cluster"
         except (ValueError, OSError, JournalError, NodeError, CannotFollow) as error:
             return str(error)
 
-    async def _take_part(self) -> None:
+    async def _run_member(self) -> None:
         log = RegistryLog()
         node = Node(self._settings, log)
         follower = Follower(self._redis, node, log, self._settings.socket, self._changed)
@@ -128,7 +134,7 @@ class RelayMember:
                 ended.result()
         finally:
             self._running = None
-            node.stop()  # it must hand the lead over and close its journal, however often we are cancelled
+            node.stop()  # must transfer leadership and close its journal, even if cancelled repeatedly
             while not (voting.done() and following.done()):
                 with suppress(asyncio.CancelledError):
                     await end_tasks([following])
@@ -137,10 +143,10 @@ class RelayMember:
 
 def _log_end(task: asyncio.Task[str]) -> None:
     if not task.cancelled() and task.exception() is None:
-        event(_LOG, logging.ERROR, "this relay no longer follows the agreed registry", reason=task.result())
+        event(_LOG, logging.ERROR, "this relay no longer follows the replicated registry", reason=task.result())
 
 
-def _take(lock: IO[bytes]) -> bool:
+def _try_lock(lock: IO[bytes]) -> bool:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
