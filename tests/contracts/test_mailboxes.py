@@ -246,14 +246,14 @@ async def test_nobody_shuts_a_mailbox_for_the_others(opened: Open) -> None:
     boxes, _ = await opened(Retention(count=8, bytes=4000))
     mine = [await boxes.append(A, b"1", 300, payers="t1 a192.0.2.1") for _ in range(2)]
     for payers in ("t1 a192.0.2.2", "t2 a192.0.2.1"):
-        with pytest.raises(MailboxFull, match=r"too much of yours waits there: one sender may have 25 % of a mailbox"):
+        with pytest.raises(MailboxFull, match=r"sender quota exceeded: one sender may have 25 % of a mailbox"):
             await boxes.append(A, b"1", 300, payers=payers)
     await boxes.append(A, b"friend", 300, payers="t3 a192.0.2.3")
     await boxes.append(B, b"another mailbox", 300, payers="t1 a192.0.2.1")
     await boxes.delete(A, [mine[0].id])
     await boxes.append(A, b"1", 300, payers="t2 a192.0.2.1")
     await boxes.append(A, bytes(3000), 300, payers="t4")  # one that is larger than the share, but fits
-    with pytest.raises(MailboxFull, match="too much of yours"):
+    with pytest.raises(MailboxFull, match="sender quota exceeded"):
         await boxes.append(A, b"1", 300, payers="t4")
 
 
@@ -262,11 +262,11 @@ async def test_nobody_shuts_a_twin_by_invented_sessions(opened: Open, limits: di
     """A quarter of what may wait for all its sessions; what is deleted does not count any more."""
     boxes, _ = await opened(Retention(**limits))
     first, _ = [await boxes.append(Address(9, name), bytes(100), 300, payers="t1") for name in "ab"]
-    with pytest.raises(MailboxFull, match="too much of yours waits for this twin"):
+    with pytest.raises(MailboxFull, match="sender quota exceeded for this twin"):
         await boxes.append(Address(9, "c"), bytes(100), 300, payers="t1")
     await boxes.delete(Address(9, "a"), [first.id])
     await boxes.append(Address(9, "c"), bytes(100), 300, payers="t1")
-    with pytest.raises(MailboxFull, match="too much of yours waits for this twin"):
+    with pytest.raises(MailboxFull, match="sender quota exceeded for this twin"):
         await boxes.append(Address(9, "d"), bytes(100), 300, payers="t1")
     await boxes.append(Address(9, "real"), bytes(100), 300, payers="t2")
     await boxes.append(Address(8, "d"), bytes(100), 300, payers="t1")
@@ -277,7 +277,7 @@ async def test_sessions_that_do_not_read_are_no_way_to_fill_the_store(opened: Op
     boxes, _ = await opened(Retention(stored_bytes=1000))
     for name in "abc":
         await boxes.append(Address(1, name), bytes(100), 300, connected=True, payers="t1")
-    with pytest.raises(MailboxFull, match="too much of yours waits on this relay"):
+    with pytest.raises(MailboxFull, match="sender quota exceeded on this relay"):
         await boxes.append(Address(1, "d"), bytes(100), 300, connected=True, payers="t1")
     await boxes.append(Address(2), bytes(100), 300, connected=True, payers="t1")
 
@@ -288,7 +288,7 @@ async def test_nobody_fills_the_store(opened: Open) -> None:
     await boxes.append(Address(5), bytes(100), 300, payers="t9")
     first = await boxes.append(A, bytes(100), 300, payers="t1")
     await boxes.append(B, bytes(100), 300, payers="t1")
-    with pytest.raises(MailboxFull, match=r"too much of yours waits on this relay: one sender may have 25 % of its"):
+    with pytest.raises(MailboxFull, match=r"sender quota exceeded on this relay: one sender may have 25 % of its"):
         await boxes.append(S, bytes(100), 300, payers="t1")
     await boxes.append(S, bytes(100), 300, payers="t2")
     await boxes.delete(A, [first.id])
@@ -303,7 +303,7 @@ async def test_many_strangers_do_not_fill_the_store(opened: Open) -> None:
             while True:
                 await boxes.append(Address(100 + number), bytes(200), 300, payers=f"t{number + 1}")
     await boxes.append(A, bytes(10), 300, payers="t99")
-    with pytest.raises(MailboxFull, match="too much of yours waits on this relay"):
+    with pytest.raises(MailboxFull, match="sender quota exceeded on this relay"):
         for _ in range(30):
             await boxes.append(A, bytes(10), 300, payers="t99")
     await boxes.append(A, bytes(10), 300, payers="t98")

@@ -135,18 +135,18 @@ def test_an_unreachable_store(capsys: pytest.CaptureFixture[str], tmp_path: Path
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     text = start(capsys, "--redis", f"redis://user:geheim@127.0.0.1:{port}")
-    assert "cannot use the store given by --redis: " in text
+    assert "cannot use the Redis given by --redis: " in text
     assert "geheim" not in text
-    assert "cannot use the store given by --redis: " in start(capsys, "--redis", f"unix://{tmp_path}/none.sock")
+    assert "cannot use the Redis given by --redis: " in start(capsys, "--redis", f"unix://{tmp_path}/none.sock")
     text = start(capsys, "--redis-cluster", f"redis://user:geheim@127.0.0.1:{port}")
-    assert "cannot use the store given by --redis-cluster: " in text
+    assert "cannot use the Redis given by --redis-cluster: " in text
     assert "geheim" not in text
 
 
 def test_a_data_folder_that_is_none(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     """A file in its place."""
     (tmp_path / "file").write_text("x")
-    assert "cannot start the embedded store: " in start(capsys, "--data", str(tmp_path / "file"))
+    assert "cannot start the embedded Redis: " in start(capsys, "--data", str(tmp_path / "file"))
 
 
 def test_a_registry_that_is_none(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
