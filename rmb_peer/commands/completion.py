@@ -146,13 +146,13 @@ def _read(
 
 def _call_candidates(before: Sequence[str], given: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
     """Yield completions for `call` from the gateway's history: twin ids, or commands once the twins are given."""
-    from rmb_peer.inspection.asked import Asked, read_asked
+    from rmb_peer.inspection.recent_calls import RecentCalls, read_asked
     from rmb_peer.queues.redis_url import default_redis
     from rmb_peer.store.library import AWAY, open_synchronous_redis
 
     words = [part for word in before for part in word.split("=", 1 if word.startswith("--") else 0)]
     named = [after for flag, after in pairwise(words) if flag in ("-r", "--redis")]
-    asked = Asked()
+    asked = RecentCalls()
     url = named[-1] if named else default_redis()
     with suppress(ValueError, *AWAY), open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
         asked = read_asked(redis)

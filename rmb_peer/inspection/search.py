@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 import orjson
 
-from rmb_peer.inspection.store_reader import LeasedRequest, Letter, OutboxEntry, Pending, StoreReader
+from rmb_peer.inspection.store_reader import LeasedRequest, Letter, OutboxEntry, PendingState, StoreReader
 from rmb_peer.queues.journal_chunks import Event
 
 
@@ -23,7 +23,7 @@ class Trace:
     """
 
     uid: str
-    pending: Pending
+    pending: PendingState
     events: list[Event] = field(default_factory=list)
     outbox: list[OutboxEntry] = field(default_factory=list)
     letters: list[Letter] = field(default_factory=list)

@@ -18,7 +18,10 @@ from rmb_peer.queues import backlog, json_fields, keys
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.journal_chunks import Event, events_about
 from rmb_peer.runtime.durations import span_text as span_text
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.server import eviction_problem
+
+keep_former_names(__name__)
 
 PAGE = 500
 """Stream entries read per call."""
@@ -84,7 +87,7 @@ class OutboxEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class Pending:
+class PendingState:
     """The state of a pending request: its record, its deadline, and the twins that have not responded."""
 
     waiting: PendingRequest | None
@@ -161,7 +164,7 @@ class StoreReader:
         except ResponseError:  # the key is not a list
             return b""
 
-    def pending(self, uid: str) -> Pending:
+    def pending(self, uid: str) -> PendingState:
         """Return the pending-request state for a uid; its fields are empty if there is none."""
         record, deadline, asked = (
             self._redis.pipeline(transaction=False)
@@ -176,7 +179,7 @@ class StoreReader:
             silent = waiting.destinations
             if len(silent) > 1:
                 silent = tuple(sorted(int(twin) for twin in asked if twin.isdigit()))
-        return Pending(waiting, deadline, silent)
+        return PendingState(waiting, deadline, silent)
 
     def all_pending(self) -> Iterator[PendingRequest]:
         """Yield all requests that are waiting for responses."""

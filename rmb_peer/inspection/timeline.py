@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from rmb_peer.inspection.search import Trace
-from rmb_peer.inspection.store_reader import Letter, Pending
+from rmb_peer.inspection.store_reader import Letter, PendingState
 from rmb_peer.queues.journal import CODES
 from rmb_peer.queues.journal_chunks import Event
 
@@ -92,7 +92,7 @@ def _step(event: Event) -> TimelineStep:
 
 
 def _verdict(
-    events: Sequence[Event], in_outbox: bool, pending: Pending, letters: Sequence[Letter]
+    events: Sequence[Event], in_outbox: bool, pending: PendingState, letters: Sequence[Letter]
 ) -> tuple[Verdict, str]:
     endings = [event for event in _without_late_copies(events) if event.code in _ENDINGS]
     failures = [event for event in endings if event.code != "answered"]

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from rmb_peer.inspection.search import in_order, traces_of, uids_of
-from rmb_peer.inspection.store_reader import Letter, OutboxEntry, Pending
+from rmb_peer.inspection.store_reader import Letter, OutboxEntry, PendingState
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.journal_chunks import Event
 
@@ -32,8 +32,8 @@ class Store:
         self.read.append("leased")
         return iter(())
 
-    def pending(self, uid: str) -> Pending:
-        return Pending(None, None, ())
+    def pending(self, uid: str) -> PendingState:
+        return PendingState(None, None, ())
 
     def all_pending(self) -> Iterator[PendingRequest]:
         yield PendingRequest("u3", "quiet", "ret", 60, (7,))

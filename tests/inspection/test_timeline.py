@@ -5,15 +5,15 @@ from collections.abc import Sequence
 import pytest
 
 from rmb_peer.inspection.search import Trace
-from rmb_peer.inspection.store_reader import LeasedRequest, Letter, OutboxEntry, Pending
+from rmb_peer.inspection.store_reader import LeasedRequest, Letter, OutboxEntry, PendingState
 from rmb_peer.inspection.timeline import Timeline, timeline
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.journal_chunks import Event
 
-NOBODY = Pending(None, None, ())
+NOBODY = PendingState(None, None, ())
 TAKEN = Event(1000, "u", "taken", {"ref": "r", "dst": [7]})
 OUTBOX = OutboxEntry("1000-0", 1.0, "request", "u", "r", 10)
-WAITING = Pending(PendingRequest("u", "r", "ret", 60, (7,)), 62.0, (7,))
+WAITING = PendingState(PendingRequest("u", "r", "ret", 60, (7,)), 62.0, (7,))
 LETTER = Letter("2000-0", 2.0, "request", "not JSON", b"x", "u", "")
 
 
@@ -25,7 +25,7 @@ def story(
     notes: list[Event],
     *,
     outbox: bool = False,
-    pending: Pending = NOBODY,
+    pending: PendingState = NOBODY,
     letter: bool = False,
     holds: Sequence[LeasedRequest] = (),
 ) -> Timeline:

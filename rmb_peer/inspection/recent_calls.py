@@ -13,7 +13,7 @@ CHUNKS_MAX = 50
 
 
 @dataclass(slots=True)
-class Asked:
+class RecentCalls:
     """Recently called twins and commands, as suggestions for a next request. Dicts serve as ordered sets.
 
     Attributes:
@@ -36,14 +36,14 @@ class Asked:
         return list(self.twins.get(twin) or {name: None for names in self.twins.values() for name in names})
 
 
-def read_asked(redis: Redis) -> Asked:
+def read_asked(redis: Redis) -> RecentCalls:
     """Read the recently called twins and commands from the journal in Redis, skipping corrupt data.
 
     Raises:
         RedisError: Redis is unavailable.
     """
     client: Any = redis
-    asked = Asked(own_twin=(client.hget(keys.STATUS, "twin") or b"").decode(errors="replace"))
+    asked = RecentCalls(own_twin=(client.hget(keys.STATUS, "twin") or b"").decode(errors="replace"))
     asked.own_commands = sorted(name.decode(errors="replace") for name in client.smembers(keys.COMMANDS))
     for _, fields in client.xrevrange(keys.JOURNAL, count=CHUNKS_MAX):
         for event in reversed(unpack(fields.get(b"c", b"")) or []):
