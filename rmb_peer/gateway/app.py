@@ -42,12 +42,12 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import JournalLimits
+from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import AnotherGateway, InstanceGuard, describe, gateway_client_name
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import FORMAT, twin_key
 from rmb_peer.queues.lease_events import LeaseEvent, listen
-from rmb_peer.queues.opening import connect
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.registry.base import Registry

@@ -11,7 +11,15 @@ from collections.abc import Callable
 
 from rmb_peer.protocol.errors import NoAnswer
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
-from rmb_peer.queues.base import Damaged, DeadLetter, Delivery, DeliveryResult, LocalQueues, Overdue, RequestEnding
+from rmb_peer.queues.base import (
+    DamagedRecord,
+    DeadLetter,
+    Delivery,
+    DeliveryResult,
+    LocalQueues,
+    OverdueRequest,
+    RequestEnding,
+)
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import local_error
 from rmb_peer.runtime.logs import event, get_logger
@@ -71,9 +79,9 @@ class Deadlines:
         letters: list[DeadLetter] = []
         finished: list[str] = []
         for request in overdue:
-            if isinstance(request.waiting, Damaged):
+            if isinstance(request.waiting, DamagedRecord):
                 letters.append(self._damaged(request, request.waiting))
-            if isinstance(request.waiting, Damaged) or not request.silent:
+            if isinstance(request.waiting, DamagedRecord) or not request.silent:
                 finished.append(request.uid)
             else:
                 errors += [self._error(request, twin) for twin in request.silent[: ERRORS_MAX - len(errors)]]
@@ -84,7 +92,7 @@ class Deadlines:
         await self._queues.forget(finished)
         return len(overdue)
 
-    async def _future_dated(self) -> list[Overdue]:
+    async def _future_dated(self) -> list[OverdueRequest]:
         """Return requests from before the clock was set back whose lifetime has since passed on the monotonic clock.
 
         Their deadlines are not rewritten, because it may be the current time that is wrong.
@@ -97,16 +105,16 @@ class Deadlines:
             self._ahead_since_s = self._clock()
             event(_LOG, logging.WARNING, "requests are dated in the future: the clock was ahead, or is behind now")
         waited_s = self._clock() - self._ahead_since_s - GRACE_S
-        return [one for one in ahead if isinstance(one.waiting, Damaged) or one.waiting.ttl_s <= waited_s]
+        return [one for one in ahead if isinstance(one.waiting, DamagedRecord) or one.waiting.ttl_s <= waited_s]
 
-    def _error(self, request: Overdue, twin: int) -> Delivery:
+    def _error(self, request: OverdueRequest, twin: int) -> Delivery:
         waiting = request.waiting
-        assert not isinstance(waiting, Damaged)
+        assert not isinstance(waiting, DamagedRecord)
         problem = NoAnswer(twin, waiting.ttl_s)
         value = local_error(waiting.reference, problem.code, str(problem))
         return Delivery(waiting.reply_to, value, (), 0, RequestEnding.of(waiting, twin, ours=True, kept_s=0))
 
-    def _damaged(self, request: Overdue, damaged: Damaged) -> DeadLetter:
+    def _damaged(self, request: OverdueRequest, damaged: DamagedRecord) -> DeadLetter:
         reason = f"the record of request {request.uid} is damaged: the timeout cannot be reported to its caller"
         event(_LOG, logging.ERROR, "damaged record", uid=request.uid)
         return DeadLetter("record", damaged.record, reason, request.uid)

@@ -30,7 +30,7 @@ from rmb_peer.protocol.errors import (
 from rmb_peer.protocol.names import check_command
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import (
-    Damaged,
+    DamagedRecord,
     DeadLetter,
     Delivery,
     DeliveryResult,
@@ -191,9 +191,9 @@ class Inbound:
         )
         return Delivery(command_list(command), value, arrival.marks, arrival.ttl_s, None, arrival.source.twin)
 
-    def _for_client(self, arrival: Arrival, waiting: PendingRequest | Damaged | None) -> Delivery | None:
+    def _for_client(self, arrival: Arrival, waiting: PendingRequest | DamagedRecord | None) -> Delivery | None:
         envelope = arrival.envelope
-        if isinstance(waiting, Damaged):
+        if isinstance(waiting, DamagedRecord):
             event(_LOG, logging.ERROR, "damaged record", uid=envelope.uid)
             reason = "the pending-request record for this response is damaged"
             self._writer.add_dead_letter(DeadLetter("received", envelope.SerializeToString(), reason, envelope.uid))

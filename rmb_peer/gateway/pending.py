@@ -6,7 +6,7 @@ authoritative: the delivery script checks whether the request is still open.
 
 from collections.abc import Iterable, Sequence
 
-from rmb_peer.queues.base import Damaged, LocalQueues, PendingRequest
+from rmb_peer.queues.base import DamagedRecord, LocalQueues, PendingRequest
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
 
@@ -34,9 +34,9 @@ class PendingRequests:
             if len(waiting.destinations) <= DESTINATIONS_MAX and text_chars <= TEXT_CHARS_MAX:
                 self._waiting.put(waiting.uid, waiting)
 
-    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | Damaged | None]:
+    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
         """Return the pending request for each uid, from the cache or Redis; `None` if there is none."""
-        found: list[PendingRequest | Damaged | None] = [self._waiting.get(uid) for uid in uids]
+        found: list[PendingRequest | DamagedRecord | None] = [self._waiting.get(uid) for uid in uids]
         if not all(found):
             missing = [index for index, waiting in enumerate(found) if waiting is None]
             for index, waiting in zip(missing, await self._queues.recall([uids[i] for i in missing]), strict=True):

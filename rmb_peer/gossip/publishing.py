@@ -21,7 +21,14 @@ from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
-from rmb_peer.queues.topic_messages import NewPublication, TooLarge, Wrong, complete, read_publication, topic_message
+from rmb_peer.queues.topic_messages import (
+    InvalidTopicRequest,
+    NewPublication,
+    TooLarge,
+    complete,
+    read_publication,
+    topic_message,
+)
 from rmb_peer.runtime.logs import event, get_logger
 
 TELL_MARK_S = 3600
@@ -221,7 +228,7 @@ class Publisher:
         if new.schema and len(new.schema.encode()) > SCHEMA_BYTES_MAX:
             raise TooLarge(f"`shm` must have at most {SCHEMA_BYTES_MAX} bytes", new.topic, new.reply_to, new.reference)
         if self._membership.is_full(new.topic):
-            raise Wrong(TOO_MANY_TOPICS, new.topic, new.reply_to, new.reference)
+            raise InvalidTopicRequest(TOO_MANY_TOPICS, new.topic, new.reply_to, new.reference)
 
     async def _distribute(self, made: Sequence[tuple[NewPublication, Publication]], *, again: bool = False) -> None:
         confirmations = []

@@ -2,7 +2,7 @@
 
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues.base import DeadLetter, Delivery, LocalQueues
-from rmb_peer.queues.topic_messages import Wrong, complete, topic_message
+from rmb_peer.queues.topic_messages import InvalidTopicRequest, complete, topic_message
 
 
 class Refusals:
@@ -14,7 +14,7 @@ class Refusals:
 
     async def refuse(self, raw: bytes, error: RmbError) -> None:
         """Dead-letter an invalid entry, and return the error to the application if the entry has a reply list."""
-        if isinstance(error, Wrong):
+        if isinstance(error, InvalidTopicRequest):
             await self.tell(error.reply_to, error.topic, error.reference, error)
         await self._queues.conclude((), (DeadLetter("received", raw, str(error), "", self._list_name),), ())
 

@@ -22,9 +22,9 @@ from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
 from rmb_peer.queues.topic_messages import (
-    Interrupted,
+    InvalidTopicRequest,
     Subscription,
-    Wrong,
+    SubscriptionInterrupted,
     complete,
     read_subscription,
     topic_message,
@@ -35,8 +35,10 @@ from rmb_peer.runtime.tasks import end_tasks
 FILL_S_MAX = 5.0
 """Longest time that a new subscription waits for the history it requested."""
 
-_EXPIRED = Interrupted("the subscription has expired: messages may be missing until it is renewed")
-_WENT_BACK = Interrupted("the gateway's Redis has lost data: entries of this list may be missing or repeated")
+_EXPIRED = SubscriptionInterrupted("the subscription has expired: messages may be missing until it is renewed")
+_WENT_BACK = SubscriptionInterrupted(
+    "the gateway's Redis has lost data: entries of this list may be missing or repeated"
+)
 
 
 class Subscriptions:
@@ -149,7 +151,7 @@ class Subscriptions:
                 try:
                     wants = read_subscription(raw)
                     if self._membership.is_full(wants.topic) and wants.lives_s != 0:
-                        raise Wrong(TOO_MANY_TOPICS, wants.topic, wants.list_name, wants.reference)
+                        raise InvalidTopicRequest(TOO_MANY_TOPICS, wants.topic, wants.list_name, wants.reference)
                 except RmbError as error:
                     await self._refusals.refuse(raw, error)
                     continue

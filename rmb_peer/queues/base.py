@@ -10,6 +10,10 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Literal, NamedTuple, Protocol
 
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
+
 MessageKind = Literal["request", "response"]
 LetterKind = Literal["request", "response", "received", "record"]
 
@@ -56,7 +60,7 @@ class PendingRequest(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Damaged:
+class DamagedRecord:
     """A placeholder for a `PendingRequest` whose stored record is corrupt.
 
     Attributes:
@@ -67,7 +71,7 @@ class Damaged:
 
 
 @dataclass(frozen=True, slots=True)
-class Overdue:
+class OverdueRequest:
     """A request whose deadline has passed.
 
     Attributes:
@@ -77,7 +81,7 @@ class Overdue:
     """
 
     uid: str
-    waiting: PendingRequest | Damaged
+    waiting: PendingRequest | DamagedRecord
     silent: tuple[int, ...]
 
 
@@ -210,11 +214,11 @@ class LocalQueues(Protocol):
         """Return the destinations without an outcome, for each request that an earlier run recorded."""
         ...
 
-    async def overdue(self, now_s: float, count_max: int) -> list[Overdue]:
+    async def overdue(self, now_s: float, count_max: int) -> list[OverdueRequest]:
         """Return up to `count_max` requests past their deadline, oldest first, without removing them."""
         ...
 
-    async def due_after(self, at_s: float, count_max: int) -> list[Overdue]:
+    async def due_after(self, at_s: float, count_max: int) -> list[OverdueRequest]:
         """Return requests whose deadline is after `at_s`, earliest first; empty if the backend cannot query that."""
         return []
 
@@ -222,7 +226,7 @@ class LocalQueues(Protocol):
         """Delete all records of the given requests."""
         ...
 
-    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | Damaged | None]:
+    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
         """Return the pending-request record for each uid; `None` for a uid that has none."""
         ...
 

@@ -82,7 +82,7 @@ class _ListWatch:
             await asyncio.gather(self.moving, return_exceptions=True)
 
 
-class Taker:
+class Dequeuer:
     """The consumer that dequeues items from the input lists into the outbox. Not safe for concurrent callers.
 
     Attributes:

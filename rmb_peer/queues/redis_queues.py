@@ -16,19 +16,19 @@ from redis.asyncio import Redis
 
 from rmb_peer.queues import backlog, keys, large_values
 from rmb_peer.queues.base import (
-    Damaged,
+    DamagedRecord,
     DeadLetter,
     Delivery,
     DeliveryResult,
     JournalFailed,
     JournalLimits,
     LocalQueues,
-    Overdue,
+    OverdueRequest,
     PendingRequest,
     TakenItem,
 )
 from rmb_peer.queues.dead_letters import DeadLetterLimits, DeadLetterTrimmer
-from rmb_peer.queues.dequeue import Taker
+from rmb_peer.queues.dequeue import Dequeuer
 from rmb_peer.queues.large_values import LargeValues
 from rmb_peer.queues.messages import DESTINATIONS_MAX
 from rmb_peer.queues.quotas import WaitingLimits
@@ -113,7 +113,7 @@ class RedisQueues(LocalQueues):
         self._large_values = LargeValues(address, answer_s_max=ANSWER_S_MAX, random_bytes=random_bytes)
         self._deliver = Script(script_source("deliver.lua"), _DELIVER_KEYS, _DELIVER_SETTINGS)
         self._remember = Script(script_source("remember.lua"), _REMEMBER_KEYS, (keys.BACKLOG_PREFIX, keys.OPEN_PREFIX))
-        self._taker = Taker(address, self._store, self._large_values, self._bury_entry, answer_s_max=ANSWER_S_MAX)
+        self._taker = Dequeuer(address, self._store, self._large_values, self._bury_entry, answer_s_max=ANSWER_S_MAX)
         self.rollbacks = Rollbacks(self._retrying)
         self._taker.on_rollback = self.rollbacks.suspect
         self.dead_letters = DeadLetterTrimmer(self._store, dead_letter_limits)
@@ -163,19 +163,19 @@ class RedisQueues(LocalQueues):
             for request, deadline, twins in zip(waiting, found[::2], found[1::2], strict=True)
         ]
 
-    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | Damaged | None]:
+    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
         if not uids:
             return []
         values = await self._retrying.call((b"MGET", *(keys.BACKLOG_PREFIX + uid for uid in uids)))
         return [None if value is None else _waiting_of(uid, value) for uid, value in zip(uids, values, strict=True)]
 
-    async def overdue(self, now_s: float, count_max: int) -> list[Overdue]:
+    async def overdue(self, now_s: float, count_max: int) -> list[OverdueRequest]:
         return await self._due_between("-inf", repr(now_s), count_max)
 
-    async def due_after(self, at_s: float, count_max: int) -> list[Overdue]:
+    async def due_after(self, at_s: float, count_max: int) -> list[OverdueRequest]:
         return await self._due_between(f"({at_s!r}", "+inf", count_max)
 
-    async def _due_between(self, first: str, last: str, count_max: int) -> list[Overdue]:
+    async def _due_between(self, first: str, last: str, count_max: int) -> list[OverdueRequest]:
         uids = await self._retrying.call(("ZRANGE", keys.DEADLINES, first, last, "BYSCORE", "LIMIT", 0, count_max))
         if not uids:
             return []
@@ -399,17 +399,17 @@ def _open_of(request: PendingRequest, deadline: float | None, twins: list[bytes]
     return frozenset(twin for twin in request.destinations if str(twin).encode() in names)
 
 
-def _waiting_of(uid: str, record: bytes) -> PendingRequest | Damaged:
+def _waiting_of(uid: str, record: bytes) -> PendingRequest | DamagedRecord:
     waiting = backlog.decode(record)
-    return waiting if waiting is not None and waiting.uid == uid else Damaged(record)
+    return waiting if waiting is not None and waiting.uid == uid else DamagedRecord(record)
 
 
-def _overdue_of(uid: str, record: bytes, asked: dict[bytes, bytes]) -> Overdue:
+def _overdue_of(uid: str, record: bytes, asked: dict[bytes, bytes]) -> OverdueRequest:
     waiting = _waiting_of(uid, record)
     if isinstance(waiting, PendingRequest) and len(waiting.destinations) <= 1:
-        return Overdue(uid, waiting, waiting.destinations)
+        return OverdueRequest(uid, waiting, waiting.destinations)
     try:
         silent = tuple(int(twin) for twin, times in asked.items() for _ in range(min(int(times), DESTINATIONS_MAX)))
     except ValueError:
-        return Overdue(uid, Damaged(record), ())
-    return Overdue(uid, waiting, silent)
+        return OverdueRequest(uid, DamagedRecord(record), ())
+    return OverdueRequest(uid, waiting, silent)

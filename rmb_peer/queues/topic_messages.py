@@ -9,6 +9,9 @@ from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import check_topic
 from rmb_peer.queues import base64_text, json_fields, keys, lenient_json
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 API_VERSION = 1
 TWINS_MAX = 1000
@@ -19,7 +22,7 @@ HISTORY_MAX = 256
 Parsed = TypeVar("Parsed")
 
 
-class Wrong(BadRequest):
+class InvalidTopicRequest(BadRequest):
     """A program pushed an invalid publication or subscription.
 
     Attributes:
@@ -35,13 +38,13 @@ class Wrong(BadRequest):
         self.reference = reference
 
 
-class TooLarge(Wrong):
+class TooLarge(InvalidTopicRequest):
     """A publication exceeds the size limit for topic messages."""
 
     code = 413
 
 
-class Interrupted(BadRequest):
+class SubscriptionInterrupted(BadRequest):
     """A subscription has expired, or Redis has lost entries of its list."""
 
     code = 410
@@ -208,12 +211,12 @@ def _read(raw: bytes, make: Callable[[dict[str, Any]], Parsed]) -> Parsed:
         fields = fields or lenient_json.object_of(raw)
         if fields is None:
             topic, reply_to, reference = (lenient_json.find_text(raw, name) for name in ("top", "ret", "ref"))
-            raise Wrong(str(error), topic, _not_own(reply_to), reference) from None
+            raise InvalidTopicRequest(str(error), topic, _not_own(reply_to), reference) from None
     try:
         return make(lenient_json.topic_fields(fields))
     except BadRequest as error:
         topic, reply_to, reference = (lenient_json.readable(fields.get(name)) for name in ("top", "ret", "ref"))
-        raise Wrong(str(error), topic, _not_own(reply_to), reference) from None
+        raise InvalidTopicRequest(str(error), topic, _not_own(reply_to), reference) from None
 
 
 def _publication(fields: dict[str, Any]) -> NewPublication:

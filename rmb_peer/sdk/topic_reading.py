@@ -7,7 +7,7 @@ or lose its state.
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from rmb_peer.queues.topic_messages import Interrupted, TopicEntry
+from rmb_peer.queues.topic_messages import SubscriptionInterrupted, TopicEntry
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.sdk.payloads import decode_json
 
@@ -107,7 +107,7 @@ class TopicReader:
     def read(self, entry: TopicEntry) -> TopicMessage | TopicGap | None:
         """Convert a list entry to a message or a gap. Return `None` for a receipt or a duplicate."""
         if entry.error is not None:
-            if entry.error[0] != Interrupted.code:
+            if entry.error[0] != SubscriptionInterrupted.code:
                 return None
             self._interruptions += 1
             return TopicGap(reason=entry.error[1])

@@ -13,7 +13,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import (
-    Damaged,
+    DamagedRecord,
     DeadLetter,
     Delivery,
     DeliveryResult,
@@ -23,7 +23,7 @@ from rmb_peer.queues.base import (
     PendingRequest,
     RequestEnding,
 )
-from rmb_peer.queues.opening import connect
+from rmb_peer.queues.connection import connect
 from rmb_peer.queues.redis_queues import MARKS_SPARE_S, RedisQueues
 from tests.support.memory_queues import MemoryQueues
 from tests.support.services import valkey
@@ -488,10 +488,10 @@ async def test_a_damaged_backlog_is_reported_as_such(tmp_path: Path) -> None:
         other = await programs.redis.get(keys.BACKLOG_PREFIX + "one")
         await programs.redis.set(keys.BACKLOG_PREFIX + "one", b"\xff\xff")
         await programs.redis.set(keys.BACKLOG_PREFIX + "many", other)
-        assert await queues.recall(["one", "many"]) == [Damaged(b"\xff\xff"), Damaged(other)]
+        assert await queues.recall(["one", "many"]) == [DamagedRecord(b"\xff\xff"), DamagedRecord(other)]
         assert {request.uid: request.waiting for request in await queues.overdue(DUE, 10)} == {
-            "one": Damaged(b"\xff\xff"),
-            "many": Damaged(other),
+            "one": DamagedRecord(b"\xff\xff"),
+            "many": DamagedRecord(other),
         }
 
 
@@ -503,7 +503,7 @@ async def test_damaged_deadlines_can_be_read_and_forgotten(tmp_path: Path) -> No
         await programs.redis.hset(keys.OPEN_PREFIX + "many", b"\xb2", 1)
         await programs.redis.zadd(keys.DEADLINES, {b"\xff\x00": 1})
         overdue = await queues.overdue(DUE, 10)
-        assert [isinstance(request.waiting, Damaged) for request in overdue] == [True, True]
+        assert [isinstance(request.waiting, DamagedRecord) for request in overdue] == [True, True]
         await queues.forget([request.uid for request in overdue])
         assert await queues.overdue(DUE, 10) == []
         assert not await programs.redis.exists(keys.BACKLOG_PREFIX + "many", keys.OPEN_PREFIX + "many")

@@ -14,7 +14,7 @@ from rmb_peer.gateway.inbound import EXPIRED_AT_RELAY
 from rmb_peer.gateway.pending import TEXT_CHARS_MAX
 from rmb_peer.protocol.envelope import Envelope, relay_error
 from rmb_peer.protocol.ids import request_uid
-from rmb_peer.queues.base import Damaged, Delivery, Overdue, PendingRequest, RequestEnding, TakenItem
+from rmb_peer.queues.base import DamagedRecord, Delivery, OverdueRequest, PendingRequest, RequestEnding, TakenItem
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import local_error
 from rmb_peer.registry.memory import MemoryRegistry
@@ -69,8 +69,8 @@ class DamagedQueues(MemoryQueues):
 
     damaged = True
 
-    async def overdue(self, now_s: float, count_max: int) -> list[Overdue]:
-        return [Overdue("u", Damaged(b"\xff"), ())] if self.damaged else []
+    async def overdue(self, now_s: float, count_max: int) -> list[OverdueRequest]:
+        return [OverdueRequest("u", DamagedRecord(b"\xff"), ())] if self.damaged else []
 
     async def forget(self, uids: Sequence[str]) -> None:
         self.damaged = self.damaged and "u" not in uids
@@ -277,7 +277,7 @@ async def test_an_answer_to_a_damaged_record_is_kept() -> None:
 
     class Store(MemoryQueues):
         async def recall(self, uids: Any) -> Any:
-            return [Damaged(b"?") for _ in uids]
+            return [DamagedRecord(b"?") for _ in uids]
 
     registry, store = MemoryRegistry(), Store(now=time.monotonic, random_bytes=os.urandom)
     async with scripted_relay() as relay, running_node(registry, [relay.url], queues=store) as a:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from rmb_peer.gateway.pending import DESTINATIONS_MAX, TEXT_CHARS_MAX, PendingRequests
-from rmb_peer.queues.base import Damaged, PendingRequest
+from rmb_peer.queues.base import DamagedRecord, PendingRequest
 from tests.support.memory_queues import MemoryQueues
 
 
@@ -14,7 +14,7 @@ class Store(MemoryQueues):
         super().__init__(now=lambda: 0.0, random_bytes=bytes)
         self.asked: list[str] = []
 
-    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | Damaged | None]:
+    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
         self.asked += uids
         return await super().recall(uids)
 

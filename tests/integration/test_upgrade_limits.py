@@ -12,8 +12,8 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.queues import dead_letters, keys
 from rmb_peer.queues.base import DeadLetter
+from rmb_peer.queues.connection import connect
 from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.opening import connect
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.commands.conftest import redis as redis

@@ -10,8 +10,8 @@ from redis import exceptions
 from redis.asyncio import Redis
 
 from rmb_peer.queues import instance_guard
+from rmb_peer.queues.connection import connect
 from rmb_peer.queues.instance_guard import AnotherGateway, InstanceGuard, gateway_client_name
-from rmb_peer.queues.opening import connect
 from tests.support.services import valkey
 
 FIRST, SECOND = gateway_client_name(b"first"), gateway_client_name(b"second")

@@ -9,8 +9,8 @@ import pytest
 from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
+from rmb_peer.queues.connection import connect
 from rmb_peer.queues.dequeue import entry_order
-from rmb_peer.queues.opening import connect
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.gateways import WAIT_S
 from tests.support.services import emptied, put_back, snapshot

@@ -9,8 +9,8 @@ from typing import Any
 
 from rmb_peer.queues import keys, service_lists
 from rmb_peer.queues.base import Delivery, DeliveryResult
+from rmb_peer.queues.connection import connect
 from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.opening import connect
 from rmb_peer.queues.quotas import ENTRY_BYTES, WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.requests import entry

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from rmb_peer.queues.topic_messages import (
+    InvalidTopicRequest,
     NewPublication,
     Subscription,
-    Wrong,
     complete,
     read_publication,
     read_subscription,
@@ -81,7 +81,7 @@ def test_json_of_other_languages() -> None:
 def test_wrong_subscriptions(change: dict[str, Any], text: str) -> None:
     """The error names the key, and reaches the list of the program."""
     fields = {"ver": 1, "top": "news", "ret": "mine", "ref": "r", **change}
-    with pytest.raises(Wrong, match=text) as caught:
+    with pytest.raises(InvalidTopicRequest, match=text) as caught:
         read_subscription(json.dumps(fields).encode())
     assert (caught.value.reply_to, caught.value.reference) == ("mine", "r")
 
@@ -89,13 +89,13 @@ def test_wrong_subscriptions(change: dict[str, Any], text: str) -> None:
 @pytest.mark.parametrize("ret", ["rmb:outbox", "msgbus.system.local", "msgbus.system.publish", "", None])
 def test_no_lists_of_the_gateway(ret: str | None) -> None:
     """Neither messages nor errors go to the gateway's own queues."""
-    with pytest.raises(Wrong, match="`ret` must") as caught:
+    with pytest.raises(InvalidTopicRequest, match="`ret` must") as caught:
         read_subscription(json.dumps({"ver": 1, "top": "news", "ret": ret}).encode())
     assert not caught.value.reply_to
 
 
 def test_no_json() -> None:
     """The list is found in what is nearly JSON, such as a Python dictionary."""
-    with pytest.raises(Wrong) as caught:
+    with pytest.raises(InvalidTopicRequest) as caught:
         read_publication(b"{'top': 'news', 'ret': 'mine', 'dat': b''}")
     assert (caught.value.topic, caught.value.reply_to) == ("news", "mine")

@@ -6,14 +6,14 @@ from collections.abc import Callable, Sequence
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import (
-    Damaged,
+    DamagedRecord,
     DeadLetter,
     Delivery,
     DeliveryResult,
     JournalLimits,
     LocalQueues,
     MessageKind,
-    Overdue,
+    OverdueRequest,
     PendingRequest,
     RequestEnding,
     TakenItem,
@@ -89,17 +89,17 @@ class MemoryQueues(LocalQueues):
     async def still_open(self, waiting: Sequence[PendingRequest]) -> list[frozenset[int]]:
         return [frozenset(self._open.get(request.uid, ())) for request in waiting]
 
-    async def overdue(self, now_s: float, count_max: int) -> list[Overdue]:
+    async def overdue(self, now_s: float, count_max: int) -> list[OverdueRequest]:
         waiting = [self._waiting[uid][0] for uid in self._open]
         due = sorted((w for w in waiting if w.deadline_s <= now_s), key=lambda request: request.deadline_s)
-        return [Overdue(w.uid, w, tuple(self._open[w.uid].elements())) for w in due[:count_max]]
+        return [OverdueRequest(w.uid, w, tuple(self._open[w.uid].elements())) for w in due[:count_max]]
 
     async def forget(self, uids: Sequence[str]) -> None:
         for uid in uids:
             self._waiting.pop(uid, None)
             self._open.pop(uid, None)
 
-    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | Damaged | None]:
+    async def recall(self, uids: Sequence[str]) -> list[PendingRequest | DamagedRecord | None]:
         return [self._recall(uid) for uid in uids]
 
     async def deliver(self, deliveries: Sequence[Delivery]) -> list[DeliveryResult]:

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.queues import opening
-from rmb_peer.queues.opening import connect
+from rmb_peer.queues import connection
+from rmb_peer.queues.connection import connect
 from tests.store.test_client import commands, scripted
 from tests.support.services import valkey
 
@@ -64,7 +64,7 @@ async def test_a_server_that_cannot_do_it(version: str, mode: str, reason: str) 
 
 async def test_something_that_does_not_answer_is_no_store(monkeypatch: pytest.MonkeyPatch) -> None:
     """A port that accepts connections and says nothing is an error, not an endless wait."""
-    monkeypatch.setattr(opening, "ANSWER_S_MAX", 0.1)
+    monkeypatch.setattr(connection, "ANSWER_S_MAX", 0.1)
     ended = asyncio.Event()
 
     async def say_nothing(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
