@@ -72,7 +72,7 @@ from relay.start_failed import StartFailed
 from relay.store.client import STORE_ERRORS, connect_for_news
 from relay.store.lease import Lease
 from rmb_peer.monitoring.status_page.access import Access, read_token
-from rmb_peer.monitoring.status_page.serving import StatusPage
+from rmb_peer.monitoring.status_page.routes import StatusPage
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay

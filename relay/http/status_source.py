@@ -9,7 +9,7 @@ from relay.http.status_view import ROWS_MAX, SERIES, can_retry, numbers_of, view
 from relay.monitoring.readiness import Readiness
 from relay.monitoring.totals import read_totals
 from relay.signin.invitations import Invitations
-from rmb_peer.monitoring.status_page.serving import CannotLook, Source
+from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
 from rmb_peer.monitoring.status_page.view import View
 
 
@@ -41,7 +41,7 @@ def relay_source(
         try:
             await federation.retry(relay)
         except OutboxFailed as error:
-            raise CannotLook(str(error)) from None
+            raise SourceUnavailable(str(error)) from None
         return True
 
     async def numbers() -> Mapping[str, float]:

@@ -49,7 +49,7 @@ async def listening(
     """
     from rmb_peer.gateway.status_source import GatewaySource
     from rmb_peer.monitoring.status_page.access import Access, read_token
-    from rmb_peer.monitoring.status_page.serving import StatusPage
+    from rmb_peer.monitoring.status_page.routes import StatusPage
 
     host, port = parse_http_address(address)
     status_page = StatusPage(GatewaySource(observation, redis_url).source(), Access(read_token(token_file)))

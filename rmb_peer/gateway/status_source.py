@@ -12,7 +12,7 @@ from rmb_peer.gateway.status_view import SERIES, numbers_of, view_of
 from rmb_peer.inspection.search import traces_of, uids_of
 from rmb_peer.inspection.store_reader import Queue, StoreReader
 from rmb_peer.inspection.timeline import as_json, timeline
-from rmb_peer.monitoring.status_page.serving import CannotLook, Source
+from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
 from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
@@ -62,7 +62,7 @@ class GatewaySource:
             try:
                 return await asyncio.to_thread(self._read_messages, name)
             except RedisError as error:
-                raise CannotLook(f"Redis does not respond: {reason_of(error)}") from None
+                raise SourceUnavailable(f"Redis does not respond: {reason_of(error)}") from None
 
     def _read_queues(self) -> tuple[list[Queue] | None, str | None]:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:

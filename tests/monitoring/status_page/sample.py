@@ -13,7 +13,7 @@ from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.monitoring.http import serve_pages
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.monitoring.status_page.history import STEPS, History
-from rmb_peer.monitoring.status_page.serving import Source, StatusPage
+from rmb_peer.monitoring.status_page.routes import Source, StatusPage
 from rmb_peer.monitoring.status_page.view import View
 from tests.support.federation import nodes
 from tests.support.relay import request, send, until

@@ -45,7 +45,7 @@ _HEADERS = {
 }
 
 
-class CannotLook(Exception):
+class SourceUnavailable(Exception):
     """A search or retry from the status page cannot be carried out now; the message gives the reason."""
 
 
@@ -57,8 +57,8 @@ class Source:
         view: returns the current content, without the charts.
         numbers: returns the current values for the charts.
         series: the chart definitions.
-        find: returns the messages that match a name as JSON values, or raises `CannotLook`; `None` disables search.
-        retry: retries the item that a cell names and returns whether it was waiting, or raises `CannotLook`.
+        find: returns the messages that match a name as JSON values, or raises `SourceUnavailable`; `None` disables search.
+        retry: retries the item that a cell names and returns whether it was waiting, or raises `SourceUnavailable`.
     """
 
     view: Callable[[], Awaitable[View]]
@@ -132,7 +132,7 @@ class StatusPage:
             return web.json_response([], headers=_HEADERS)
         try:
             body = orjson.dumps(await self._source.find(name), default=str)
-        except CannotLook as error:
+        except SourceUnavailable as error:
             return web.Response(status=503, text=str(error), headers=_HEADERS)
         return web.Response(body=body, content_type="application/json", headers=_HEADERS)
 
@@ -142,7 +142,7 @@ class StatusPage:
         try:
             if self._source.retry is None or not await self._source.retry(request.query.get("name", "")):
                 return web.Response(status=409, text="nothing waits for it any more", headers=_HEADERS)
-        except CannotLook as error:
+        except SourceUnavailable as error:
             return web.Response(status=503, text=str(error), headers=_HEADERS)
         return web.Response(status=204, headers=_HEADERS)
 

@@ -6,7 +6,7 @@ import orjson
 import pytest
 from aiohttp import ClientSession
 
-from rmb_peer.monitoring.status_page import serving
+from rmb_peer.monitoring.status_page import routes
 from rmb_peer.monitoring.status_page.access import Access
 from tests.monitoring.status_page.sample import MESSAGE, sample_page, sample_view
 
@@ -50,8 +50,8 @@ async def test_who_may_not_see_it() -> None:
 
 async def test_open_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """There is room for some, and they do not hold up a program that stops."""
-    monkeypatch.setattr(serving, "VIEWERS_MAX", 1)
-    monkeypatch.setattr(serving, "LOOK_S", 3600.0)
+    monkeypatch.setattr(routes, "VIEWERS_MAX", 1)
+    monkeypatch.setattr(routes, "LOOK_S", 3600.0)
     async with ClientSession() as http:
         async with sample_page(sample_view()) as address:
             first = await http.get(f"http://{address}/page/events")
