@@ -19,7 +19,7 @@ from rmb_peer.endpoint.sealing.prekey_store import Keeper
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig
-from rmb_peer.gateway.dead_letter_quota import LetterRoom
+from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.deadlines import Deadlines
 from rmb_peer.gateway.http import listening
 from rmb_peer.gateway.inbound import Inbound
@@ -31,7 +31,7 @@ from rmb_peer.gateway.pending import PendingRequests
 from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
-from rmb_peer.gateway.status import Parts, StatusCollector
+from rmb_peer.gateway.status import GatewayComponents, StatusCollector
 from rmb_peer.gossip.closed import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.topics import Topics, direct_socket
@@ -219,7 +219,9 @@ class Gateway:
             endpoint.admit_by(self._admit)
             known = KnownCommands(queues, lambda name: self._access.names(name)) if config.known_commands_only else None
             outbound = Outbound(endpoint, queues, pending, writer, uid_key, journal)
-            inbound = Inbound(endpoint, queues, pending, writer, tasks, journal, known, LetterRoom(config.dead_letters))
+            inbound = Inbound(
+                endpoint, queues, pending, writer, tasks, journal, known, DeadLetterQuota(config.dead_letters)
+            )
             topic_store = TopicStore(StoreAddress.of(open_redis(self.redis_url)))
             self._topics = topics = Topics(
                 endpoint,
@@ -235,7 +237,9 @@ class Gateway:
             )
             address = StoreAddress.of(open_redis(self.redis_url))
             collector.ordered = OrderedLists(self._order_socket, config.order_groups, twin.id, address, queues)
-            collector.parts = Parts(endpoint, outbound, Prober(endpoint, time.monotonic, os.urandom), workers, topics)
+            collector.parts = GatewayComponents(
+                endpoint, outbound, Prober(endpoint, time.monotonic, os.urandom), workers, topics
+            )
             collector.state = "running"
             if workers is not None:
                 tasks.create_task(workers.run())

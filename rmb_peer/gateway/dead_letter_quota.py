@@ -12,7 +12,7 @@ SHARE = 0.25
 DAY_S = 24 * 3600
 
 
-class LetterRoom:
+class DeadLetterQuota:
     """A daily quota on the number and size of dead letters caused by each twin."""
 
     def __init__(self, limits: DeadLetterLimits, clock: Callable[[], float] = time.monotonic) -> None:

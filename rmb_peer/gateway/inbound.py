@@ -13,7 +13,7 @@ from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.large import in_pieces
-from rmb_peer.gateway.dead_letter_quota import LetterRoom
+from rmb_peer.gateway.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.extra_answers import ExtraAnswers
 from rmb_peer.gateway.known_commands import KnownCommands
 from rmb_peer.gateway.outbox_writer import OutboxWriter
@@ -71,7 +71,7 @@ class Inbound:
         tasks: asyncio.TaskGroup,
         journal: Journal,
         known: KnownCommands | None = None,
-        letters: LetterRoom | None = None,
+        letters: DeadLetterQuota | None = None,
     ) -> None:
         """Register for all messages that no other endpoint handler matches; `run` delivers them.
 
@@ -92,7 +92,7 @@ class Inbound:
         self._tasks = tasks
         self._journal = journal
         self._known = known
-        self._dead_letter_quota = letters or LetterRoom(DeadLetterLimits())
+        self._dead_letter_quota = letters or DeadLetterQuota(DeadLetterLimits())
         self._extra_answers = ExtraAnswers()
         self._ready: list[Arrival] = []
         self._batch_ready = SingleWaiterEvent()

@@ -8,6 +8,9 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import NoAnswer, RmbError
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 PROBE_S_MAX = 5.0
 """Timeout and lifetime of a probe request. An estimate."""
@@ -23,7 +26,7 @@ class ProbeFailed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Probed:
+class ProbeResult:
     """The result of a probe.
 
     Attributes:
@@ -52,9 +55,9 @@ class Prober:
         self._clock = clock
         self._random_bytes = random_bytes
         self._one_at_a_time = asyncio.Lock()
-        self.last: Probed | None = None
+        self.last: ProbeResult | None = None
 
-    async def probed(self) -> Probed:
+    async def probed(self) -> ProbeResult:
         """Return the cached probe result, or send a new probe if it is stale."""
         async with self._one_at_a_time:
             if self.last is None or self._clock() - self.last.at_s >= PROBE_EVERY_S:
@@ -65,9 +68,9 @@ class Prober:
                     took_s = self._clock() - began_s
                 except ProbeFailed as error:
                     problem = str(error)
-                self.last = Probed(self._clock(), took_s, problem)
+                self.last = ProbeResult(self._clock(), took_s, problem)
             elif self.last.took_s is not None and not self._connected():
-                return Probed(self._clock(), None, "no relay is connected")
+                return ProbeResult(self._clock(), None, "no relay is connected")
             return self.last
 
     def _connected(self) -> bool:

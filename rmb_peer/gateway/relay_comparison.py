@@ -12,7 +12,10 @@ from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.discovered import WELL_KNOWN_PATH, registry_of_relay
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 RETRY_S_FIRST, RETRY_S_MAX = 5.0, 300.0
 """Backoff range while a relay does not respond."""
@@ -24,7 +27,7 @@ _LOG = get_logger("gateway")
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class ServerIdentity:
     """The identity of a relay or registry, as reported by that server.
 
     Attributes:
@@ -38,7 +41,7 @@ class Seen:
     feed: str | None
 
 
-def complaint(one: Seen, other: Seen) -> str | None:
+def complaint(one: ServerIdentity, other: ServerIdentity) -> str | None:
     """Return a warning if two servers are the same relay or use different registries, otherwise `None`."""
     if one.relay_key is not None and one.relay_key == other.relay_key:
         return ONE_RELAY
@@ -54,7 +57,7 @@ async def compare_relays(relays: Sequence[str], registry: str | None) -> None:
         relays: relay URLs.
         registry: the configured registry URL; `None` if the relays advertise it.
     """
-    seen: list[Seen] = []
+    seen: list[ServerIdentity] = []
 
     async def compare(url: str, *, is_registry: bool) -> None:
         latest = await _identify(url, is_registry=is_registry)
@@ -73,19 +76,19 @@ async def compare_relays(relays: Sequence[str], registry: str | None) -> None:
             tasks.create_task(compare(url, is_registry=False))
 
 
-async def _identify(url: str, *, is_registry: bool) -> Seen:
+async def _identify(url: str, *, is_registry: bool) -> ServerIdentity:
     backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
     while True:
         try:
             if is_registry:
-                return Seen(url, None, await _feed_of(url))
+                return ServerIdentity(url, None, await _feed_of(url))
             offer = await _get_json(http_of_relay(url), WELL_KNOWN_PATH)
             key = offer.get("relay_key")
             try:
                 feed = await _feed_of(await registry_of_relay(url))
             except RegistryRefused:
                 feed = None  # the relay's registry is a file or a chain
-            return Seen(url, key if isinstance(key, str) else None, feed)
+            return ServerIdentity(url, key if isinstance(key, str) else None, feed)
         except RegistryUnavailable:
             await asyncio.sleep(backoff.next_s())
 

@@ -54,7 +54,7 @@ REFUSALS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class GatewayComponents:
     """The components of a running gateway that the status reports on."""
 
     endpoint: Endpoint
@@ -106,7 +106,7 @@ class StatusCollector:
             store_clock: Unix seconds on the Redis server.
             rollbacks: returns how often Redis has lost data since startup.
         """
-        self.parts: Parts | None = None
+        self.parts: GatewayComponents | None = None
         self.ordered: OrderedLists | None = None
         self.state = "starting"
         self._queues = queues
