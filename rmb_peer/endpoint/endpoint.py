@@ -26,8 +26,8 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.crypto import Crypto, InlineCrypto
 from rmb_peer.endpoint.dedup import Deduplicator
 from rmb_peer.endpoint.format_1 import Format1Policy
-from rmb_peer.endpoint.in_flight_limit import Allowance
-from rmb_peer.endpoint.receiver import Receiver, Receivers
+from rmb_peer.endpoint.in_flight_limit import InFlightLimit
+from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
 from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
@@ -175,15 +175,15 @@ class Endpoint:
         self._sender = Sender(
             who, registry, self.pool, self._crypto, tasks, relays.message_bytes_max, journal, negotiation
         )
-        to = Receivers(self._handle, partial(self.refuse, verified=False), self._unverified)
+        to = ReceiverCallbacks(self._handle, partial(self.refuse, verified=False), self._unverified)
         self._receiver = Receiver(who, registry, self.pool.inbox, self._crypto, tasks, journal, to, negotiation)
         self._requests: list[tuple[str, _Route]] = []
         self._answers: _Route | None = None
         self._admission: Callable[[Arrival], None] | None = None
         self._expected: dict[str, _Route] = {}
         self._dedup = Deduplicator()
-        self._errors_left = Allowance(ERRORS_MAX, ERRORS_BYTES_MAX)
-        self._answers_left = Allowance(ANSWERS_MAX, ANSWERS_BYTES_MAX)
+        self._errors_left = InFlightLimit(ERRORS_MAX, ERRORS_BYTES_MAX)
+        self._answers_left = InFlightLimit(ANSWERS_MAX, ANSWERS_BYTES_MAX)
         self._renewals: set[int] = set()
         self._keep_unverified: Callable[[Arrival, str], None] | None = None
         self.on_request(BUILTIN_PREFIX, answer_built_in)
@@ -459,7 +459,7 @@ class Endpoint:
         else:
             event(_LOG, logging.WARNING, "a message was dropped", uid=arrival.envelope.uid, reason=reason)
 
-    def _send_back(self, envelope: Envelope, left: Allowance, *, any_format: bool = False) -> bool:
+    def _send_back(self, envelope: Envelope, left: InFlightLimit, *, any_format: bool = False) -> bool:
         """Send a response or error; return false without sending if the in-flight limit `left` is exhausted."""
         size_bytes = envelope.ByteSize()
         if not left.enter(size_bytes):

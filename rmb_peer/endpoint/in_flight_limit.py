@@ -1,7 +1,7 @@
 """A non-blocking limit on the number and total size of items in flight."""
 
 
-class Allowance:
+class InFlightLimit:
     """A non-blocking semaphore that counts both items and bytes in flight."""
 
     def __init__(self, items_max: int, bytes_max: int) -> None:

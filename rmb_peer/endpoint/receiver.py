@@ -13,7 +13,7 @@ from functools import partial
 
 from rmb_peer.endpoint.checks import Arrival, examine, mark_of_format_2
 from rmb_peer.endpoint.crypto import Crypto
-from rmb_peer.endpoint.in_flight_limit import Allowance
+from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.large import LargeQueue, verify_and_open
 from rmb_peer.endpoint.sealing.negotiation import Negotiation
 from rmb_peer.endpoint.sender import LocalTwin
@@ -38,8 +38,11 @@ from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup_queue import LookupQueue, LookupResult
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.inbox import Inbox, Received
+
+keep_former_names(__name__)
 
 BATCH_FRAMES = 256
 """Maximum frames read from the inbox per batch; equal to the outbound dequeue batch size."""
@@ -84,7 +87,7 @@ _LOG = get_logger("gateway")
 
 
 @dataclass(frozen=True, slots=True)
-class Receivers:
+class ReceiverCallbacks:
     """The callbacks through which a `Receiver` reports each message. None of them may raise.
 
     Attributes:
@@ -110,7 +113,7 @@ class Receiver:
         crypto: Crypto,
         tasks: asyncio.TaskGroup,
         journal: Journal,
-        to: Receivers,
+        to: ReceiverCallbacks,
         negotiation: Negotiation | None = None,
     ) -> None:
         """Create the receiver; `run` starts it.
@@ -142,7 +145,7 @@ class Receiver:
             bytes_max=LOOKUP_BYTES_MAX,
         )
         self._queue: LargeQueue[Arrival] = LargeQueue(tasks.create_task, self._open_large, self._open)
-        self._rechecks = Allowance(RECHECKS_MAX, RECHECKS_BYTES_MAX)
+        self._rechecks = InFlightLimit(RECHECKS_MAX, RECHECKS_BYTES_MAX)
         self._verified: list[Arrival] = []
         self._in_batch = False
         self._unacked = self._unacked_bytes = 0

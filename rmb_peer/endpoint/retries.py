@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from rmb_peer.endpoint.in_flight_limit import Allowance
+from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
@@ -41,7 +41,7 @@ class Retries:
         self.count = 0
         self._send = send
         self._random = random
-        self._left = Allowance(RETRIES_MAX, RETRIES_BYTES_MAX)
+        self._left = InFlightLimit(RETRIES_MAX, RETRIES_BYTES_MAX)
 
     def take(self, answer: OutgoingEnvelope, why: LinkOutcome) -> bool:
         """Schedule retries of a rejected response until it has an outcome.

@@ -15,7 +15,7 @@ from rmb_peer.bao.core.engines import chosen_engine_name
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
-from rmb_peer.endpoint.sealing.prekey_store import Keeper
+from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.pool import Workers, open_workers
 from rmb_peer.gateway.config import GatewayConfig
@@ -207,7 +207,7 @@ class Gateway:
             legacy_twins=frozenset(config.legacy_twins),
         ).under(twin)
         keyring = who.new_keyring()
-        keeper = Keeper(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
+        keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
         queues.rollbacks.listeners.append(keeper.write_all)
         relays = Relays(self._relay_urls(twin), self._offers, self._tickets.of, config.message_bytes_max)

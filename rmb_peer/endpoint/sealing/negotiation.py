@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Hashable
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.in_flight_limit import Allowance
+from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
@@ -69,8 +69,8 @@ class Negotiation:
         self._exchange = exchange
         self._connected = connected
         self._tasks = tasks
-        self._held_limit = Allowance(HELD_MAX, HELD_BYTES_MAX)
-        self._locked_limit = Allowance(LOCKED_MAX, LOCKED_BYTES_MAX)
+        self._held_limit = InFlightLimit(HELD_MAX, HELD_BYTES_MAX)
+        self._locked_limit = InFlightLimit(LOCKED_MAX, LOCKED_BYTES_MAX)
 
     async def answer(self, request: Arrival) -> Answer:
         """Handle `rmb.prekey`: return the signed local prekey, or the key of the epoch whose id is the payload.

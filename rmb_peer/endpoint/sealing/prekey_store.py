@@ -46,7 +46,7 @@ _FAILURES = (RedisError, OSError, TimeoutError)
 _LOG = get_logger("gateway")
 
 
-class Keeper:
+class PrekeyStore:
     """A background task that persists a keyring in Redis and publishes its prekey in the registry."""
 
     def __init__(self, keyring: Keyring, call: Call, twin: Twin, registry: Registry | None) -> None:

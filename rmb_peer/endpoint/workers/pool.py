@@ -33,7 +33,7 @@ from rmb_peer.endpoint.workers.jobs import (
     seal_here,
     seal_job,
 )
-from rmb_peer.endpoint.workers.stage import BATCH_JOBS, Stage
+from rmb_peer.endpoint.workers.stage import BATCH_JOBS, JobScheduler
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest
@@ -153,7 +153,7 @@ class Workers(Crypto):
         self._look_every_s = look_every_s
         self._silent_looks_max = silent_looks_max
         self._start_s_max = start_s_max
-        self._stage = Stage(self._do_here)
+        self._stage = JobScheduler(self._do_here)
         self._slots = [_Slot(number) for number in range(1, count + 1)]
         self._work_available = asyncio.Event()
         self._capacity_freed = asyncio.Event()

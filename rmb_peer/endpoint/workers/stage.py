@@ -9,6 +9,9 @@ from collections.abc import Callable, Hashable
 
 from rmb_peer.endpoint.workers.frames import Frame
 from rmb_peer.endpoint.workers.jobs import Job, Result, UnknownJob, result_of
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 BATCH_JOBS = 16
 """Maximum jobs per write to a worker; as many as sender and receiver create in one event loop iteration.
@@ -53,7 +56,7 @@ class _Assignment:
         self.size_bytes = 0
 
 
-class Stage:
+class JobScheduler:
     """A job scheduler that assigns jobs to workers and releases results in submission order per lane.
 
     Attributes:

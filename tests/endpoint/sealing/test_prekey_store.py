@@ -36,7 +36,7 @@ async def call(store_of_worker, monkeypatch):
 
 async def started(call, twin=TWIN):
     ring = WHO.new_keyring()
-    await (keeping := prekey_store.Keeper(ring, call, twin, None)).start()
+    await (keeping := prekey_store.PrekeyStore(ring, call, twin, None)).start()
     return ring, keeping
 
 
@@ -86,7 +86,7 @@ async def test_a_host_that_keeps_a_future_dated_prekey_is_reported_and_not_flood
             puts.append(signed)
             return twin
 
-    keeping = prekey_store.Keeper(ring := WHO.new_keyring(), call, twin, ReleasedHost())
+    keeping = prekey_store.PrekeyStore(ring := WHO.new_keyring(), call, twin, ReleasedHost())
     await keeping.start()
     for _ in range(5):
         await keeping._publish()

@@ -8,7 +8,7 @@ import pytest
 
 from rmb_peer.endpoint.workers.frames import Frame
 from rmb_peer.endpoint.workers.jobs import DONE, INVALID_SIGNATURE, OPEN, SEAL, Job, Result, UnknownJob
-from rmb_peer.endpoint.workers.stage import BATCH_JOBS, LOSSES_MAX, WINDOW_BYTES, WINDOW_JOBS, Stage
+from rmb_peer.endpoint.workers.stage import BATCH_JOBS, LOSSES_MAX, WINDOW_BYTES, WINDOW_JOBS, JobScheduler
 from rmb_peer.protocol.errors import InvalidSignature
 
 
@@ -23,18 +23,18 @@ class Told:
     def __init__(self) -> None:
         self.of: dict[int, list[Result]] = defaultdict(list)
 
-    def submit(self, stage: Stage, lane: int, body: bytes, kind: int = OPEN) -> None:
+    def submit(self, stage: JobScheduler, lane: int, body: bytes, kind: int = OPEN) -> None:
         stage.submit(lane, Job(kind, body), self.of[lane].append)
 
 
-def answer(stage: Stage, worker: int, job: Frame) -> None:
+def answer(stage: JobScheduler, worker: int, job: Frame) -> None:
     stage.answered(worker, Frame(job.number, DONE, job.body))
 
 
 @pytest.mark.parametrize("seed", range(30))
 def test_each_lane_keeps_its_order_whoever_finishes_first_and_whoever_dies(seed: int) -> None:
     """Jobs finish in any order at several workers, some of which die; each lane's results come once and in order."""
-    chance, stage, told = random.Random(seed), Stage(here), Told()
+    chance, stage, told = random.Random(seed), JobScheduler(here), Told()
     submitted: dict[int, int] = defaultdict(int)
     held: dict[int, list[Frame]] = {worker: [] for worker in range(3)}
     while sum(submitted.values()) < 300 or stage.jobs:
@@ -61,7 +61,7 @@ def test_each_lane_keeps_its_order_whoever_finishes_first_and_whoever_dies(seed:
 
 def test_a_late_lane_holds_up_no_other() -> None:
     """Only results of the same lane wait for the one that is late; the error comes out in its place."""
-    stage, told = Stage(here), Told()
+    stage, told = JobScheduler(here), Told()
     for lane, body in ((1, b"a"), (1, b"b"), (2, b"c")):
         told.submit(stage, lane, body)
     first, second, third = stage.take(1)
@@ -76,7 +76,7 @@ def test_a_late_lane_holds_up_no_other() -> None:
 
 def test_one_worker_has_a_window_and_is_given_batches() -> None:
     """At most so many at once, so many in all, and so many bytes; one large job passes by itself."""
-    stage, told = Stage(here), Told()
+    stage, told = JobScheduler(here), Told()
     for number in range(WINDOW_JOBS + 10):
         told.submit(stage, 1, b"%d" % number)
     batches = [stage.take(1) for _ in range(WINDOW_JOBS // BATCH_JOBS + 1)]
@@ -91,7 +91,7 @@ def test_one_worker_has_a_window_and_is_given_batches() -> None:
 
 def test_there_is_room_below_both_limits_and_kinds_do_not_share_it() -> None:
     """`has_room` says no at the limit of jobs and at that of bytes, of this kind, until results have come out."""
-    stage, told = Stage(here, jobs_max=2, bytes_max=10), Told()
+    stage, told = JobScheduler(here, jobs_max=2, bytes_max=10), Told()
     told.submit(stage, 1, b"1")
     assert stage.has_room(OPEN)
     told.submit(stage, 1, b"2")
@@ -107,7 +107,7 @@ def test_there_is_room_below_both_limits_and_kinds_do_not_share_it() -> None:
 
 def test_what_was_done_without_a_job_comes_out_in_its_place() -> None:
     """A result that is put behind a job of its lane waits for it and counts meanwhile; without one it comes at once."""
-    stage, told = Stage(here, bytes_max=10), Told()
+    stage, told = JobScheduler(here, bytes_max=10), Told()
     told.submit(stage, 1, b"old")
     stage.put_result(1, OPEN, b"large result", told.of[1].append)
     stage.put_result(2, OPEN, InvalidSignature("why"), told.of[2].append)
@@ -121,7 +121,7 @@ def test_what_was_done_without_a_job_comes_out_in_its_place() -> None:
 
 def test_jobs_of_a_lost_worker_come_before_younger_ones_and_are_done_here_in_the_end() -> None:
     """The next worker gets them first; after some losses they need no worker."""
-    stage, told = Stage(here), Told()
+    stage, told = JobScheduler(here), Told()
     told.submit(stage, 1, b"old")
     for loss in range(1, LOSSES_MAX + 1):
         assert stage.take(loss)[0].body == b"old"
@@ -136,7 +136,7 @@ def test_jobs_of_a_lost_worker_come_before_younger_ones_and_are_done_here_in_the
 
 def test_without_workers_the_oldest_are_done_here() -> None:
     """As many as told."""
-    stage, told = Stage(here), Told()
+    stage, told = JobScheduler(here), Told()
     for number in range(5):
         told.submit(stage, number, b"%d" % number)
     stage.do_here(3)
@@ -147,7 +147,7 @@ def test_without_workers_the_oldest_are_done_here() -> None:
 
 def test_results_that_nobody_asked_for_are_refused() -> None:
     """Of no job, of another worker's job, a second time, or of no kind: `UnknownJob`, and nothing comes out."""
-    stage, told = Stage(here), Told()
+    stage, told = JobScheduler(here), Told()
     told.submit(stage, 1, b"a")
     (job,) = stage.take(1)
     for worker, frame in (
@@ -166,7 +166,7 @@ def test_results_that_nobody_asked_for_are_refused() -> None:
 
 def test_a_result_may_submit_to_its_own_lane() -> None:
     """`done` that submits again gets its result too, after those that were there."""
-    stage, got = Stage(here), list[Result]()
+    stage, got = JobScheduler(here), list[Result]()
 
     def again(result: Result) -> None:
         got.append(result)
