@@ -22,7 +22,7 @@ from rmb_peer.bridges.positions import Positions, open_positions
 from rmb_peer.bridges.preflight import check_settings
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.streams import Streams
-from rmb_peer.bridges.transport import Carrier, open_carrier
+from rmb_peer.bridges.transport import BridgeTransport, open_carrier
 from rmb_peer.endpoint.answers import ErrorAnswer, UnknownCommand
 from rmb_peer.monitoring.http import Page, json_page, serve_pages
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
@@ -72,7 +72,7 @@ class Bridge:
         self._stop = asyncio.Event()
         self._changed = asyncio.Event()
         self._streams: Streams | None = None
-        self._carrier: Carrier | None = None
+        self._carrier: BridgeTransport | None = None
         self._nats: NatsConnection | None = None
         self._buckets: Buckets | None = None
 

@@ -14,7 +14,7 @@ from rmb_peer.bridges.author_search import AUTHOR
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.restarts import short
-from rmb_peer.bridges.transport import Carrier, UnknownAccount
+from rmb_peer.bridges.transport import BridgeTransport, UnknownAccount
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import OtherError, RmbError
 from rmb_peer.registry.base import RegistryUnavailable
@@ -33,7 +33,7 @@ _LOG = get_logger("bridge")
 class Authors:
     """Resolver for the author keys and peers of a bridge's subscriptions, with revocation checks."""
 
-    def __init__(self, carrier: Carrier, positions: Positions) -> None:
+    def __init__(self, carrier: BridgeTransport, positions: Positions) -> None:
         """Send requests through `carrier`, and cache the resolved keys in `positions`."""
         self._carrier, self._positions = carrier, positions
 

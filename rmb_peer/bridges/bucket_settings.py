@@ -26,6 +26,9 @@ from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import BadSetting, Fields
 from rmb_peer.bridges.s3.headers import WriteOptions
 from rmb_peer.bridges.s3.login import ADDRESSING, BadS3Login, S3Login
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 POLL_S = 10
 RHIO_POLL_MS = 60_000
@@ -37,7 +40,7 @@ _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([KMGT]?)(I?)B?", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
-class PublishedBucket:
+class BucketPublication:
     """Settings of a local bucket that other bridges may replicate.
 
     Attributes:
@@ -89,7 +92,7 @@ class DeleteLimit:
 
 
 @dataclass(frozen=True)
-class WantedBucket:
+class BucketSubscription:
     """Settings of a subscription that replicates a remote bucket into a local one.
 
     Attributes:
@@ -183,8 +186,8 @@ class BucketSettings:
     poll_s: float = POLL_S
     hash_bytes_per_s: int = 0
     events: str | None = None
-    publish: tuple[PublishedBucket, ...] = ()
-    subscribe: tuple[WantedBucket, ...] = ()
+    publish: tuple[BucketPublication, ...] = ()
+    subscribe: tuple[BucketSubscription, ...] = ()
     messages_first: bool = True
     single_run: SingleRun | None = None
 
@@ -275,7 +278,7 @@ def of_toml(
     published = []
     for entry in publish.tables("buckets"):
         published.append(
-            PublishedBucket(
+            BucketPublication(
                 entry.checked("bucket", check_bucket),
                 readers(entry),
                 entry.text("prefix", ""),
@@ -291,7 +294,7 @@ def of_toml(
             raise entry.wrong("", 'name the author by `twin = N`, by `author = "KEY"`, or by both')
         remote = entry.checked("bucket", check_bucket)
         wanted.append(
-            WantedBucket(
+            BucketSubscription(
                 remote=remote,
                 local=entry.checked("local-bucket", check_bucket) if "local-bucket" in entry else remote,
                 author=entry.checked("author", author) if "author" in entry else None,
@@ -350,9 +353,9 @@ def of_rhio(top: Fields, publish: Fields, subscribe: Fields, author: Callable[[s
     settings = BucketSettings(
         login,
         s3.number("watcher_poll_interval_millis", RHIO_POLL_MS, least=1) / 1000,
-        publish=tuple(PublishedBucket(bucket, None) for bucket in buckets),
+        publish=tuple(BucketPublication(bucket, None) for bucket in buckets),
         subscribe=tuple(
-            WantedBucket(
+            BucketSubscription(
                 one.checked("remote_bucket", check_bucket),
                 one.checked("local_bucket", check_bucket),
                 one.checked("public_key", author),

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from rmb_peer.bridges.core.positions import Position
-from rmb_peer.bridges.core.requests import Question, Reply
+from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.core.subjects import intersection, overlap, without_covered
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
@@ -21,10 +21,10 @@ from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, N
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.history import History
-from rmb_peer.bridges.nats.peeking import Peeker, reader
+from rmb_peer.bridges.nats.peeker import Peeker, reader
 from rmb_peer.bridges.nats.stream import stream_facts, streams_with
 from rmb_peer.bridges.signing_work import in_thread_unless_few
-from rmb_peer.bridges.sources import REMOVED, HeldStream, OwnStream, Source
+from rmb_peer.bridges.sources import REMOVED, MirroredStream, OwnStream, Source
 from rmb_peer.bridges.subscriber import Follower
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.errors import PeerError
@@ -132,7 +132,7 @@ class MessageServer:
             PeerError: the request is rejected; the error is returned to the twin.
         """
         try:
-            question = Question.from_bytes(data)
+            question = MessagesRequest.from_bytes(data)
             if question.network != self._network:
                 raise NotPublished(f"this bridge belongs to the network {self._network!r}")
             allowed = self._allowed(twin, question)
@@ -157,7 +157,7 @@ class MessageServer:
         self.counts["messages sent"] += len(reply.records)
         return reply.to_bytes()
 
-    def _allowed(self, twin: int, question: Question) -> dict[str, tuple[str, ...]]:
+    def _allowed(self, twin: int, question: MessagesRequest) -> dict[str, tuple[str, ...]]:
         """Return, for each stream, the requested subject filters that are offered here and that the twin may read."""
         shared: dict[str, list[str]] = {}
         refused = False
@@ -187,7 +187,7 @@ class MessageServer:
     def _followers_of(self, author: bytes) -> list[Follower]:
         return [follower for follower in self.followers if follower.subscription.author == author]
 
-    async def _read(self, twin: int, question: Question, filters: tuple[str, ...]) -> Reply:
+    async def _read(self, twin: int, question: MessagesRequest, filters: tuple[str, ...]) -> Reply:
         clock = asyncio.get_running_loop().time
         until = clock() + question.wait_s
         key = (twin, question.stream, question.author, question.flow)
@@ -239,7 +239,7 @@ class MessageServer:
                 removed=removed,
             )
 
-    def _confirm(self, twin: int, question: Question, flow: _Flow) -> None:
+    def _confirm(self, twin: int, question: MessagesRequest, flow: _Flow) -> None:
         """Pass the reader's confirmed sequence to the durable consumers of the flow's stream."""
         if flow.cursor is None or flow.source is None or question.author != self.author:
             return
@@ -259,7 +259,7 @@ class MessageServer:
             evicted.append(self._flows.pop(next(one for one in self._flows if one[0] == largest)))
         return flow, evicted
 
-    async def _ensure_open(self, flow: _Flow, question: Question) -> tuple[Cursor | Peeker, Source]:
+    async def _ensure_open(self, flow: _Flow, question: MessagesRequest) -> tuple[Cursor | Peeker, Source]:
         if flow.cursor is None or flow.source is None:
             flow.source, cursor = await (
                 self._open_published if question.author == self.author else self._open_mirrored
@@ -272,7 +272,7 @@ class MessageServer:
             flow.cursor = cursor
         return flow.cursor, flow.source
 
-    async def _open_published(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
+    async def _open_published(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
         """Return the source and cursor for a locally published stream, after checking the reader's position in it."""
         facts = await stream_facts(self._connection, question.stream)
         history = History(self._connection, facts)
@@ -291,7 +291,7 @@ class MessageServer:
     async def _transforms(self, stream: str) -> bool:
         return "subject_transform" in (await self._connection.api(f"STREAM.INFO.{stream}"))["config"]
 
-    async def _open_mirrored(self, flow: _Flow, question: Question) -> tuple[Source, Cursor | Peeker]:
+    async def _open_mirrored(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
         """Return the source and cursor for another author's records, read from the start of the local copy."""
         stream = question.stream
         followers = [
@@ -309,7 +309,7 @@ class MessageServer:
         same = question.incarnation_ns in (0, position().incarnation_ns)
         flow.through = question.after if same else 0
         time_ns = (question.after_time_ns or 0) if same else 0
-        source = HeldStream(question.author, stream, flow.through, position, flow.filters, time_ns)
+        source = MirroredStream(question.author, stream, flow.through, position, flow.filters, time_ns)
         filters = without_covered(
             one.subscription.target_of(both)
             for one in followers

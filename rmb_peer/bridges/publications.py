@@ -9,7 +9,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.history import History
-from rmb_peer.bridges.nats.peeking import reader
+from rmb_peer.bridges.nats.peeker import reader
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import short, unexpected
 

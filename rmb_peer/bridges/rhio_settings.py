@@ -22,7 +22,7 @@ from rmb_peer.bridges.settings import (
     NETWORK,
     BridgeSettings,
     DirectLinks,
-    Wanted,
+    SubscriptionSettings,
     check_author,
     check_iroh_relay,
     check_listen,
@@ -250,8 +250,8 @@ def _publication(entry: Fields, has_relays: bool) -> Publication:
     return Publication(entry.checked("subject", check_filter), entry.checked("stream", check_stream), readers)
 
 
-def _wanted(entry: Fields) -> Wanted:
-    return Wanted(
+def _wanted(entry: Fields) -> SubscriptionSettings:
+    return SubscriptionSettings(
         entry.checked("subject", check_filter),
         entry.checked("stream", check_stream),
         entry.checked("public_key", check_author),

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from rmb_peer.bridges.bucket_settings import BucketSettings, PublishedBucket, WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketPublication, BucketSettings, BucketSubscription
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.core.subjects import check_filter
 from rmb_peer.bridges.errors import Readers
@@ -18,7 +18,10 @@ from rmb_peer.bridges.rules import VERSION, Rules
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.setting_values import listen_address
+
+keep_former_names(__name__)
 
 NETWORK = "rhio-default-network-1"
 """The default network name, as in rhio."""
@@ -27,7 +30,7 @@ _STREAM = re.compile(r"[^\s.*>/\\]+")
 
 
 @dataclass(frozen=True)
-class Wanted:
+class SubscriptionSettings:
     """Settings of a subscription that replicates subjects of a remote bridge into a local stream.
 
     Attributes:
@@ -96,7 +99,7 @@ class BridgeSettings:
     network: str = NETWORK
     nats: NatsLogin = field(default_factory=NatsLogin)
     publish: tuple[Publication, ...] = ()
-    subscribe: tuple[Wanted, ...] = ()
+    subscribe: tuple[SubscriptionSettings, ...] = ()
     relays: tuple[str, ...] = ("ws://localhost:8080",)
     registry: str | None = None
     register: bool = False
@@ -146,7 +149,10 @@ class BridgeSettings:
 
     def may_know(self, twin: int) -> bool:
         """Return whether a twin may learn this bridge's direct addresses, which requires that it is a reader."""
-        offered: list[Publication | Wanted | PublishedBucket | WantedBucket] = [*self.publish, *self.subscribe]
+        offered: list[Publication | SubscriptionSettings | BucketPublication | BucketSubscription] = [
+            *self.publish,
+            *self.subscribe,
+        ]
         if self.buckets is not None:
             offered += [*self.buckets.publish, *self.buckets.subscribe]
         readers = [one.readers for one in offered]
@@ -204,7 +210,9 @@ def check_author(text: str) -> bytes:
     return key
 
 
-def check_rules(publish: Sequence[Publication], subscribe: Sequence[Wanted], own: bytes | None = None) -> None:
+def check_rules(
+    publish: Sequence[Publication], subscribe: Sequence[SubscriptionSettings], own: bytes | None = None
+) -> None:
     """Check that the stream publications and subscriptions do not conflict (spec bridge 6).
 
     Args:

@@ -9,9 +9,12 @@ from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import SUBJECT, Record, came_from_elsewhere, encode, from_stored, is_signed
 from rmb_peer.bridges.core.signatures import Verifier, sign
 from rmb_peer.bridges.core.subjects import matches
-from rmb_peer.bridges.nats.cursor import Cursor, Stored
-from rmb_peer.bridges.nats.peeking import Peeker
+from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
+from rmb_peer.bridges.nats.peeker import Peeker
 from rmb_peer.bridges.nats.stream import StreamFacts
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
@@ -37,7 +40,7 @@ class Source(Protocol):
     incarnation_ns: int
     first: int
 
-    def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
+    def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
         """Return the encoded record and signature for each of these messages that is to be sent."""
         ...
 
@@ -64,7 +67,7 @@ class OwnStream:
         self.name, self.incarnation_ns, self.first = facts.name, facts.incarnation_ns, facts.first
         self._network, self._key, self._author = network, key, bytes(key.verify_key)
 
-    def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
+    def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
         """Encode and sign messages as records. Omit messages that a bridge stored, to prevent replication loops."""
         records = [
             encode(
@@ -88,7 +91,7 @@ class OwnStream:
             self.dropped[LOOPS] += len(messages) - len(records)
         return list(zip(records, sign(self._key, records), strict=True))
 
-    def _is_copy(self, message: Stored) -> bool:
+    def _is_copy(self, message: StreamMessage) -> bool:
         """Return whether a bridge stored this message, and not a program that copied its headers."""
         found = from_stored(message.subject, message.headers, message.payload)
         if found is None:  # rhio's headers cannot be verified
@@ -106,7 +109,7 @@ class OwnStream:
         return self._last
 
 
-class HeldStream:
+class MirroredStream:
     """Record source for a mirror: another author's records from a local stream, with their original signatures."""
 
     first = 0  # messages expire independently at the author and here
@@ -131,7 +134,7 @@ class HeldStream:
         self.incarnation_ns = self._known.incarnation_ns
         self._last = after
 
-    def records(self, messages: Sequence[Stored]) -> list[tuple[bytes, bytes]]:
+    def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
         """Rebuild and verify the author's next records from stored messages; return them with their signatures."""
         found = []
         for message in messages:

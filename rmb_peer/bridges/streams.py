@@ -17,11 +17,11 @@ from rmb_peer.bridges.positions import Positions
 from rmb_peer.bridges.publications import PublicationChecks
 from rmb_peer.bridges.receive_window import ReceiveWindow
 from rmb_peer.bridges.restarts import keep_running
-from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.stream_commands import rewind, skip
 from rmb_peer.bridges.subscriber import Follower
 from rmb_peer.bridges.subscription import Subscription, parse_start
-from rmb_peer.bridges.transport import Carrier
+from rmb_peer.bridges.transport import BridgeTransport
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.tasks import end_tasks
 
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 class _Entry(NamedTuple):
     """A subscription, with the overlapping filters of other subscriptions to the same author that take precedence."""
 
-    wanted: Wanted
+    wanted: SubscriptionSettings
     left_to_others: tuple[str, ...]
 
     @classmethod
-    def of(cls, wanted: Wanted, all_wanted: Sequence[Wanted]) -> "_Entry":
+    def of(cls, wanted: SubscriptionSettings, all_wanted: Sequence[SubscriptionSettings]) -> "_Entry":
         """Build the entry for `wanted`. Where filters overlap, the alphabetically first one stores the message."""
         subjects = {one.subject for one in all_wanted if one.source == wanted.source and one.subject < wanted.subject}
         return cls(wanted, tuple(sorted(one for one in subjects if overlap(one, wanted.subject))))
@@ -62,7 +62,7 @@ class Streams:
         settings: BridgeSettings,
         key: "SigningKey",
         nats: NatsConnection,
-        carrier: Carrier,
+        carrier: BridgeTransport,
         authors: Authors,
         positions: Positions,
     ) -> None:

@@ -17,10 +17,9 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any
 
-from rmb_peer.bridges.copying import StreamCopy
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step, step
-from rmb_peer.bridges.core.requests import MESSAGES, NUMBER_MAX, Question, Reply
+from rmb_peer.bridges.core.requests import MESSAGES, NUMBER_MAX, MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.subjects import is_stream_name
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
@@ -32,6 +31,7 @@ from rmb_peer.bridges.receive_window import UNKNOWN_BYTES, ReceiveWindow, Slot
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.signing_work import in_thread_unless_few
 from rmb_peer.bridges.sources import REMOVED
+from rmb_peer.bridges.stream_copy import StreamCopy
 from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
@@ -216,7 +216,7 @@ class Follower:
 
     async def _list_streams(self, twin: int) -> Sequence[str]:
         """Request the names of the matching streams from a twin; return at most `STREAMS_MAX` + 1."""
-        question = Question(self._network, self.subscription.author, (self.subscription.subject,))
+        question = MessagesRequest(self._network, self.subscription.author, (self.subscription.subject,))
         reply = Reply.from_bytes(await self._ask(twin, MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S))
         names = reply.streams[: STREAMS_MAX + 1]
         for name in names:
@@ -343,10 +343,10 @@ class Follower:
                     event(_LOG, logging.INFO, "cannot read a holder", holder=peer_name(holder), reason=_reason(error))
             await asyncio.sleep(backoff.next_s())
 
-    def _first_request(self, stream: str, position: Position) -> Question:
+    def _first_request(self, stream: str, position: Position) -> MessagesRequest:
         """Return the request that starts reading a stream at `position`, with a new flow id."""
         copy = self.copies[stream]
-        return Question(
+        return MessagesRequest(
             self._network,
             self.subscription.author,
             (self.subscription.subject,),
@@ -374,14 +374,14 @@ class Follower:
         requests: list[asyncio.Task[bytes]] = []
         slots: list[Slot] = []
 
-        async def request(question: Question, slot: Slot, is_idle: bool) -> bytes:
+        async def request(question: MessagesRequest, slot: Slot, is_idle: bool) -> bytes:
             timeout_s = (WAIT_S + RESPONSE_TIMEOUT_S) * (1 if is_idle else 1.5)  # a backlog may fill a slow link
             data = await self._ask(twin, MESSAGES, question.to_bytes(), timeout_s)
             self._response_bytes[stream] = len(data)
             slot.fill(len(data))
             return data
 
-        def send(question: Question, slot: Slot, is_idle: bool) -> None:
+        def send(question: MessagesRequest, slot: Slot, is_idle: bool) -> None:
             slots.append(slot)
             requests.append(asyncio.create_task(request(question, slot, is_idle)))
 

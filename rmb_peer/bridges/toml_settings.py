@@ -36,7 +36,7 @@ from rmb_peer.bridges.settings import (
     NETWORK,
     BridgeSettings,
     DirectLinks,
-    Wanted,
+    SubscriptionSettings,
     check_author,
     check_iroh_relay,
     check_listen,
@@ -98,10 +98,10 @@ def _publication(entry: Fields) -> Publication:
     return made
 
 
-def _wanted(entry: Fields) -> Wanted:
+def _wanted(entry: Fields) -> SubscriptionSettings:
     if "twin" not in entry and "author" not in entry:
         raise entry.wrong("", 'name the author by `twin = N`, by `author = "KEY"`, or by both')
-    made = Wanted(
+    made = SubscriptionSettings(
         entry.checked("subject", check_filter),
         entry.checked("stream", check_stream),
         entry.checked("author", check_author) if "author" in entry else None,

@@ -25,7 +25,7 @@ from rmb_peer.runtime.logs import event, get_logger
 _LOG = get_logger("bridge")
 
 
-class Carrier(Protocol):
+class BridgeTransport(Protocol):
     """The interface of a transport that sends requests to other bridges.
 
     Attributes:
@@ -90,7 +90,7 @@ async def open_carrier(
     answer: Handler,
     may_know: Callable[[int], bool],
     admission: Admission | None = None,
-) -> AsyncIterator[Carrier]:
+) -> AsyncIterator[BridgeTransport]:
     """Open the transport that the settings select, and close it when the block ends.
 
     Args:
@@ -103,8 +103,8 @@ async def open_carrier(
     Raises:
         LocalError: direct links are configured but unavailable.
     """
-    from rmb_peer.bridges.node_carrier import NodeCarrier
-    from rmb_peer.bridges.relay_carrier import RelayCarrier
+    from rmb_peer.bridges.node_transport import NodeBridgeTransport
+    from rmb_peer.bridges.relay_transport import RelayBridgeTransport
     from rmb_peer.direct.quic import open_socket
     from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.known_twins import open_known_twins
@@ -139,8 +139,8 @@ async def open_carrier(
             registry = open_registry(settings.registry or "relay:", relays=settings.relays, credentials=credentials)
             stack.push_async_callback(registry.close)
             registry.remember(known)
-            yield RelayCarrier(settings, identity, registry, answer, socket, may_know, ticket_of, admission)
+            yield RelayBridgeTransport(settings, identity, registry, answer, socket, may_know, ticket_of, admission)
         else:
             assert direct is not None, "a bridge has relays or direct links"
             assert socket is not None
-            yield NodeCarrier(dict(direct.nodes), admission.guarded(answer), socket)
+            yield NodeBridgeTransport(dict(direct.nodes), admission.guarded(answer), socket)

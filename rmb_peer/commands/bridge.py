@@ -189,7 +189,7 @@ def main(argv: list[str]) -> int:
 
             return sync(settings, identity, arguments.json, arguments.bucket, dry_run=arguments.dry_run)
 
-        from rmb_peer.bridges.running import run
+        from rmb_peer.bridges.runner import run
 
         run(read, identity, arguments.config)
     except (BadSetting, BadRequest) as error:

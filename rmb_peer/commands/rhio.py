@@ -110,7 +110,7 @@ def _run(arguments: argparse.Namespace) -> int:
             _check(settings(), identity)
             return EXIT_OK
 
-        from rmb_peer.bridges.running import run
+        from rmb_peer.bridges.runner import run
 
         run(settings, identity, file, health_is_liveness=True)
     except (BadSetting, BadRequest) as error:

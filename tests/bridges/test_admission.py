@@ -8,12 +8,12 @@ from dataclasses import replace
 import pytest
 import pytest_asyncio
 
-from rmb_peer.bridges import running as program
-from rmb_peer.bridges.bucket_settings import WantedBucket
-from rmb_peer.bridges.core.requests import MESSAGES, Question, Reply
+from rmb_peer.bridges import runner as program
+from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.core.requests import MESSAGES, MessagesRequest, Reply
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import NETWORK, BridgeSettings, Wanted
+from rmb_peer.bridges.settings import NETWORK, BridgeSettings, SubscriptionSettings
 from rmb_peer.commands import bridge as bridge_command
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.sdk import DirectClient
@@ -74,7 +74,7 @@ def settings_of(text, directory, monkeypatch):
 async def test_rules_apply_to_requests_and_are_reloaded(servers, tmp_path, monkeypatch):
     async with publisher_and_two_readers(servers) as (bridge, first, second):
         one, two = first.twin.id, second.twin.id
-        request = Question(NETWORK, bridge.author, ("plant.>",)).to_bytes()
+        request = MessagesRequest(NETWORK, bridge.author, ("plant.>",)).to_bytes()
         everybody = '"*"'
         for rules, readers, stream, version in (
             (f'deny = ["bad:*"]\ngroup = {{bad = [{one}]}}', everybody, [403, 200], [403, 200]),
@@ -98,7 +98,7 @@ def test_an_invalid_rule_is_a_usage_error(tmp_path, monkeypatch, capsys):
 @in_module_loop
 async def test_requests_are_limited_in_size_and_per_twin(servers):
     async with publisher_and_two_readers(servers) as (bridge, first, second):
-        request = Question(NETWORK, bridge.author, ("plant.>",), "PLANT")
+        request = MessagesRequest(NETWORK, bridge.author, ("plant.>",), "PLANT")
         padding = b"\xfa\x07\xe0\xd4\x03" + bytes(60_000)  # an unknown field
         assert await code_of(first, bridge, MESSAGES, request.to_bytes() + 2 * padding) == 413
         assert await code_of(first, bridge, MESSAGES, request.to_bytes() + padding, tags="x" * 10_000) == 413
@@ -129,13 +129,15 @@ async def test_an_author_key_is_dropped_when_its_signing_key_is_revoked(servers,
 
         @client.command(MESSAGES)
         async def streams(request):
-            asked.put_nowait(Question.from_bytes(request.payload).author)
+            asked.put_nowait(MessagesRequest.from_bytes(request.payload).author)
             return Reply().to_bytes()
 
         return client
 
     key = await working_key(relay, tmp_path)
-    wants = replace(settings, publish=(), subscribe=(Wanted("plant.>", "PLANT", twin=key.twin),), data=tmp_path / "r")
+    wants = replace(
+        settings, publish=(), subscribe=(SubscriptionSettings("plant.>", "PLANT", twin=key.twin),), data=tmp_path / "r"
+    )
     async with asyncio.timeout(60):
         async with running(wants, 2) as reader, author(key.secret, b"s" * 32):
             assert await asked.get() == b"s" * 32
@@ -152,7 +154,9 @@ async def test_an_author_key_stored_by_an_earlier_release_is_used_and_then_confi
         await until(lambda: author.status()["relay"])
         twin, file = author.twin.id, tmp_path / "bridge.json"
         file.write_text(json.dumps({f"author {twin}": author.author.hex()}))
-        wants = replace(settings, publish=(), subscribe=(Wanted("other.>", "PLANT", twin=twin),), data=tmp_path)
+        wants = replace(
+            settings, publish=(), subscribe=(SubscriptionSettings("other.>", "PLANT", twin=twin),), data=tmp_path
+        )
         async with running(wants, 2):
             await until(lambda: f"signer {twin} {author.author.hex()}" in json.loads(file.read_text()))
 
@@ -168,4 +172,4 @@ async def test_an_author_key_stored_by_an_earlier_release_is_used_and_then_confi
     ],
 )
 def test_keys_stay_inside_the_prefix_and_outside_the_sidecars(prefix, key, is_stored):
-    assert (WantedBucket("remote", "local", prefix=prefix).refusal(key, 1) == "") == is_stored
+    assert (BucketSubscription("remote", "local", prefix=prefix).refusal(key, 1) == "") == is_stored

@@ -10,7 +10,7 @@ from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.health import health, metrics
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.commands import bridge_status
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.sdk import DirectClient
@@ -46,7 +46,9 @@ async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monke
         offers = BridgeSettings(data=tmp_path / "1", http="127.0.0.1:0", **common)
         async with running(offers, 1) as author:
             await until(lambda: author.twin is not None)
-            wants = BridgeSettings(data=tmp_path / "2", subscribe=(Wanted("b.*", "B", author.author),), **common)
+            wants = BridgeSettings(
+                data=tmp_path / "2", subscribe=(SubscriptionSettings("b.*", "B", author.author),), **common
+            )
             async with running(wants, 2) as reader:
                 entry = lambda: reader.status()["subscribed"][0]  # noqa: E731 - read anew each time
                 await until(lambda: reader.status()["subscribed"] and "matching b.*" in entry()["last_error"])
@@ -63,7 +65,7 @@ async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monke
                 reader.reload(wants.__class__(**common))
                 await until(lambda: not reader.status()["subscribed"])
                 with pytest.raises(BadSetting, match="own key"):
-                    reader.reload(BridgeSettings(subscribe=(Wanted("x", "B", reader.author),), **common))
+                    reader.reload(BridgeSettings(subscribe=(SubscriptionSettings("x", "B", reader.author),), **common))
         await side.say("b.x")
 
 
@@ -76,7 +78,9 @@ async def test_skipped_messages_are_shown(tmp_path, relay, capsys):
         offers = BridgeSettings(data=tmp_path / "1", publish=(Publication("_own.>", "A", None),), **common)
         async with running(offers, 1) as author:
             await until(lambda: author.status()["relay"])
-            wants = BridgeSettings(data=tmp_path / "2", subscribe=(Wanted(">", "A", author.author),), **common)
+            wants = BridgeSettings(
+                data=tmp_path / "2", subscribe=(SubscriptionSettings(">", "A", author.author),), **common
+            )
             async with running(wants, 2) as reader:
                 await until(lambda: any(one["skipped"]["total"] for one in reader.status()["subscribed"]))
                 status = reader.status()

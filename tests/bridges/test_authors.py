@@ -9,7 +9,7 @@ from nacl.signing import SigningKey
 from rmb_peer.bridges import author_search
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.protocol.errors import NoAnswer
 from tests.bridges.test_app import relay, until  # noqa: F401 - a fixture
 from tests.support.bridge_programs import running
@@ -42,7 +42,7 @@ async def test_the_author_key_of_an_sr25519_twin(tmp_path, relay):  # noqa: F811
         async with running(offers, new_secret()) as publisher:
             await until(lambda: publisher.status()["relay"])
             twin, other = publisher.twin.id, bytes(KEY.verify_key)
-            wanted = (Wanted("a.x", "A", publisher.author), Wanted("a.y", "A", other, twin))
+            wanted = (SubscriptionSettings("a.x", "A", publisher.author), SubscriptionSettings("a.y", "A", other, twin))
             async with running(replace(common, data=tmp_path / "2", subscribe=wanted), 2) as subscriber:
 
                 def errors():

@@ -10,7 +10,7 @@ import pytest
 from blake3 import blake3
 
 from rmb_peer.bridges import message_server
-from rmb_peer.bridges.bucket_settings import BucketSettings, PublishedBucket
+from rmb_peer.bridges.bucket_settings import BucketPublication, BucketSettings
 from rmb_peer.bridges.core.object_requests import (
     BYTES,
     OBJECTS,
@@ -20,7 +20,7 @@ from rmb_peer.bridges.core.object_requests import (
     Piece,
     read_bytes_answer,
 )
-from rmb_peer.bridges.core.requests import MESSAGES, Question, Reply
+from rmb_peer.bridges.core.requests import MESSAGES, MessagesRequest, Reply
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.settings import NETWORK, BridgeSettings
@@ -49,7 +49,7 @@ def valid_requests(author):
     root = blake3(CONTENT).digest()
     pieces = [Piece(root, 0, len(CONTENT)), Piece(root, 0, 64, is_outboard=True)]
     return {
-        MESSAGES: pb.MessagesQuestion.FromString(Question(NETWORK, author, ("plant.>",), "PLANT").to_bytes()),
+        MESSAGES: pb.MessagesQuestion.FromString(MessagesRequest(NETWORK, author, ("plant.>",), "PLANT").to_bytes()),
         OBJECTS: pb.ObjectsQuestion.FromString(ObjectsQuestion(NETWORK, author, "out").to_bytes()),
         BYTES: pb.BytesQuestion.FromString(BytesQuestion(NETWORK, author, "out", pieces).to_bytes()),
     }
@@ -88,7 +88,7 @@ async def test_hostile_requests_disturb_neither_the_bridge_nor_another_reader(tm
         settings = BridgeSettings(
             nats=NatsLogin((nats.url,)), relays=(relay.url,), register=True, data=tmp_path / "data",
             publish=(Publication("plant.>", "PLANT", None),),
-            buckets=BucketSettings(login_of(s3), publish=(PublishedBucket("out", None),)),
+            buckets=BucketSettings(login_of(s3), publish=(BucketPublication("out", None),)),
         )  # fmt: skip
         async with running(settings, 1) as bridge:
             await until(lambda: [one["objects"] for one in bridge.status()["buckets"]["published"]] == [1])
@@ -103,7 +103,7 @@ async def test_hostile_requests_disturb_neither_the_bridge_nor_another_reader(tm
                 with suppress(ErrorAnswer):
                     await ask(attacker, command, payload)
 
-            flow = Question(NETWORK, bridge.author, ("plant.>",), "PLANT", flow=b"honest")
+            flow = MessagesRequest(NETWORK, bridge.author, ("plant.>",), "PLANT", flow=b"honest")
             assert Reply.from_bytes(await ask(honest, MESSAGES, flow.to_bytes())).through == 1
             valid, before = valid_requests(bridge.author), resident_bytes()
             for sequence, rng in enumerate(hostile.rounds(4), 2):

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from rmb_peer.bridges import publications, subscriber
-from rmb_peer.bridges.core.requests import Question, Reply
+from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.message_server import ALIKE_FLOWS_MAX, Publication
@@ -151,7 +151,7 @@ async def test_a_changed_creation_time_repeats_nothing(pair, monkeypatch):
 async def test_a_subscriber_of_an_earlier_release_is_told_that_the_stream_went_back(pair):
     a, _ = pair
     with pytest.raises(OriginAway, match="went back to sequence 0"):
-        await a.server.answer(2, Question(NETWORK, a.author, ("s.>",), "S", after=7).to_bytes())
+        await a.server.answer(2, MessagesRequest(NETWORK, a.author, ("s.>",), "S", after=7).to_bytes())
 
 
 @pytest.mark.parametrize(
@@ -276,7 +276,7 @@ async def test_requests_keep_their_order_while_abandoned_flows_are_closed(pair):
     a, _ = pair
     await write(a, [0])
     for flow in range(ALIKE_FLOWS_MAX + 2):
-        request = Question(NETWORK, a.author, ("s.>",), "S", flow=bytes([flow])).to_bytes()
+        request = MessagesRequest(NETWORK, a.author, ("s.>",), "S", flow=bytes([flow])).to_bytes()
         responses = await asyncio.gather(a.server.answer(2, request), a.server.answer(2, request))
         assert [Reply.from_bytes(one).after for one in responses] == [0, 1]
     assert (await a.connection.api("STREAM.INFO.S"))["state"]["consumer_count"] == ALIKE_FLOWS_MAX
@@ -288,7 +288,7 @@ async def test_a_silent_publisher_is_reported_and_a_lost_request_is_repeated(pai
     monkeypatch.setattr(subscriber, "SILENCE_S", 0.3)
 
     async def silent(twin, data):
-        if Question.from_bytes(data).bytes_max == 1:  # a probe
+        if MessagesRequest.from_bytes(data).bytes_max == 1:  # a probe
             raise OriginAway("starting")
         await asyncio.Event().wait()
 

@@ -9,12 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.bridges import rhio_settings, toml_settings
-from rmb_peer.bridges.bucket_settings import BucketSettings, PublishedBucket, WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketPublication, BucketSettings, BucketSubscription
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.keys import read_seed
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.s3.login import S3Login
-from rmb_peer.bridges.settings import DirectLinks, Wanted, check_rules
+from rmb_peer.bridges.settings import DirectLinks, SubscriptionSettings, check_rules
 from rmb_peer.direct.core.peers import peer_of_key
 from rmb_peer.gateway.config import read_config_file
 from tests.support.toml_values import ANY_VALUE
@@ -64,12 +64,12 @@ def test_every_key_of_rhio(tmp_path, encoding, line_end):
     assert settings.relays == ("wss://relay.example.org",)
     assert settings.http == "0.0.0.0:3001"
     assert settings.publish == (Publication("plant.*.energy", "PLANT", None),)
-    assert settings.subscribe == (Wanted("plant.>", "PLANT", bytes.fromhex(KEY), readers=None),)
+    assert settings.subscribe == (SubscriptionSettings("plant.>", "PLANT", bytes.fromhex(KEY), readers=None),)
     assert settings.buckets == BucketSettings(
         S3Login("http://minio:9000", "eu", "a", "secret"),
         poll_s=60,
-        publish=(PublishedBucket("bucket-out", None),),
-        subscribe=(WantedBucket("bucket-out", "bucket-in", bytes.fromhex(KEY), readers=None, deletes=False),),
+        publish=(BucketPublication("bucket-out", None),),
+        subscribe=(BucketSubscription("bucket-out", "bucket-in", bytes.fromhex(KEY), readers=None, deletes=False),),
     )
     assert [note.split()[0] for note in notes] == ["`nodes`", "everybody"]
 
@@ -162,7 +162,7 @@ def test_our_own_form_as_people_write_it():
     values = toml([entry], wanted, Server="nats://a, b:4222", user="me", password='"p"', ca_file="")
     settings = toml_settings.read(values | {"relay": "r.example.org"})
     assert settings.publish == (Publication("a", "S", frozenset({7, 8})),)
-    assert settings.subscribe == (Wanted("x.>", "S", twin=12, also=(13, 14)),)
+    assert settings.subscribe == (SubscriptionSettings("x.>", "S", twin=12, also=(13, 14)),)
     assert (settings.nats.servers, settings.nats.password) == (("nats://a", "b:4222"), '"p"')
     assert settings.relays == ("wss://r.example.org",)
 
@@ -185,7 +185,7 @@ def test_our_own_form():
         | {"relay": "ws://r:1", "redis": "redis://h"}
     )
     assert [one.readers for one in settings.publish] == [frozenset(), frozenset({7}), None]
-    assert settings.subscribe == (Wanted("x.>", "S", twin=12, also=(13,)),)
+    assert settings.subscribe == (SubscriptionSettings("x.>", "S", twin=12, also=(13,)),)
     assert (settings.relays, settings.redis, settings.http) == (("ws://r:1",), "redis://h", None)
 
 
@@ -215,8 +215,8 @@ AUTHOR = bytes.fromhex(KEY)
     [
         ([Publication("a", "S"), Publication("a", "T")], [], "the subject a is published 2 times"),
         ([Publication("a", "S"), Publication("a", "S")], [], "the subject a is published 2 times"),
-        ([], [Wanted("a", "S", AUTHOR), Wanted("a", "T", AUTHOR)], "is subscribed 2 times"),
-        ([], [Wanted("a", "S", bytes(32))], "own key"),
+        ([], [SubscriptionSettings("a", "S", AUTHOR), SubscriptionSettings("a", "T", AUTHOR)], "is subscribed 2 times"),
+        ([], [SubscriptionSettings("a", "S", bytes(32))], "own key"),
     ],
 )
 def test_what_does_not_go_together(publish, subscribe, words):
@@ -226,7 +226,8 @@ def test_what_does_not_go_together(publish, subscribe, words):
 
 def test_overlapping_publications_are_merged():
     check_rules(
-        [Publication("a.>", "S"), Publication("a.b", "S")], [Wanted("a", "S", AUTHOR), Wanted("b", "S", AUTHOR)]
+        [Publication("a.>", "S"), Publication("a.b", "S")],
+        [SubscriptionSettings("a", "S", AUTHOR), SubscriptionSettings("b", "S", AUTHOR)],
     )
 
 

@@ -9,7 +9,7 @@ from nats.protocol.command import hpub_cmd, pub_cmd
 
 from rmb_peer.bridges.core.headers import serialize
 from rmb_peer.bridges.core.records import Record, encode
-from rmb_peer.bridges.core.requests import Question, Reply
+from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.signatures import sign
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.protocol.errors import PeerError
@@ -71,7 +71,7 @@ class Liar:
         self.records, self.answer_ = records, answer
 
     async def answer(self, twin, data):
-        question = Question.from_bytes(data)
+        question = MessagesRequest.from_bytes(data)
         if not question.stream:
             return Reply(streams=["PLANT"]).to_bytes()
         await asyncio.sleep(0.01)
@@ -123,7 +123,9 @@ def _signed(key, record):
     return data, *sign(key, [data])
 
 
-@pytest.mark.parametrize("noise", [b"", b"\xff" * 30, Question("other", b"k" * 32, ("a",)).to_bytes(), os.urandom(200)])
+@pytest.mark.parametrize(
+    "noise", [b"", b"\xff" * 30, MessagesRequest("other", b"k" * 32, ("a",)).to_bytes(), os.urandom(200)]
+)
 async def test_questions_of_strangers(tmp_path, noise):
     """They are answered with an error, and counted."""
     async with sides(tmp_path) as (a, _):

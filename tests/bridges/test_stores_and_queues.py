@@ -15,7 +15,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.connection import NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.embedded.folder import free_port
 from tests.support.bridge_programs import running
 from tests.support.nats import PATIENCE_S, connected, make_stream, nats_server
@@ -107,7 +107,7 @@ async def bridged(folder, stream, subject, origin, target, *, durable=False, beh
             return status["relay"] and [one["last_error"] for one in status["published"]]
 
         await eventually(is_ready, [""])
-        wanted = Wanted(subject, stream, twin=1)
+        wanted = SubscriptionSettings(subject, stream, twin=1)
         wants = BridgeSettings(nats=here.login, data=folder / "2", subscribe=(wanted,), **common)
         yield there, here, lambda: running(wants, 2)
     assert not [log for log in folder.glob("*/*/*.log") if "Violation" in log.read_text()]

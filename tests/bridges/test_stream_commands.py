@@ -9,7 +9,7 @@ from rmb_peer.bridges.core.subjects import mapped
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings, Wanted
+from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.protocol.errors import BadRequest
 from tests.support.bridge_programs import running, two_clusters
@@ -68,7 +68,7 @@ async def test_skip_rewind_and_a_durable_publication(tmp_path, monkeypatch):
         for subject, size in (("jobs.a", 3000), ("jobs.a", 1), ("plant.a", 1)):
             await a.connection.request(subject, bytes(size))
         publish = (Publication("jobs.>", "JOBS", frozenset({2}), durable=True), Publication("plant.>", "PLANT", None))
-        subscribe = (Wanted("jobs.>", "JOBS", twin=1), Wanted("plant.>", "PLANT", twin=1))
+        subscribe = (SubscriptionSettings("jobs.>", "JOBS", twin=1), SubscriptionSettings("plant.>", "PLANT", twin=1))
         async with running(settings(a, publish=publish), 1) as author:
             await until(lambda: author.twin)
             async with running(settings(b, subscribe=subscribe), 2) as subscriber:

@@ -11,7 +11,7 @@ from nacl.signing import SigningKey
 from rmb_peer.bridges.core.records import Record, from_stored
 from rmb_peer.bridges.message_server import MessageServer, Publication
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
-from rmb_peer.bridges.nats.cursor import Cursor, Stored
+from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.positions import FilePositions
@@ -78,7 +78,7 @@ class Side:
         await client.publish(subject, payload)
         await client.flush()
 
-    async def stored(self, stream: str) -> list[Stored]:
+    async def stored(self, stream: str) -> list[StreamMessage]:
         """All messages of a stream of this side."""
         cursor = Cursor(self.connection, stream, (), 0)
         await cursor.open()

@@ -9,15 +9,15 @@ from pathlib import Path
 
 from nacl.signing import SigningKey
 
-from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
-from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketPublication as Publication
+from rmb_peer.bridges.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.object_requests import BYTES
-from rmb_peer.bridges.objects.following import BucketFollower
-from rmb_peer.bridges.objects.published import PublishedBucket, open_published
-from rmb_peer.bridges.objects.publishing import Publisher
-from rmb_peer.bridges.objects.rate_limit import Pace
-from rmb_peer.bridges.objects.serving import ObjectServer, Offer
-from rmb_peer.bridges.objects.subscribed import open_subscribed
+from rmb_peer.bridges.objects.publisher import Publisher
+from rmb_peer.bridges.objects.publisher_db import PublishedBucket, open_published
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.server import ObjectServer, Offer
+from rmb_peer.bridges.objects.subscriber import BucketFollower
+from rmb_peer.bridges.objects.subscriber_db import open_subscribed
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.protocol.errors import NoAnswer, PeerError, RefusedByRelay
 from tests.support.s3 import contents
@@ -65,7 +65,7 @@ class Side:
         database = open_published(self.folder)
         known = PublishedBucket(database, bucket)
         publisher = Publisher(
-            self.store, known, self.folder / "hashing", poll_s, Pace(), Publication(bucket, **settings)
+            self.store, known, self.folder / "hashing", poll_s, ByteRateLimiter(), Publication(bucket, **settings)
         )
         self.server.offers = {**self.server.offers, bucket: Offer(publisher, readers)}
         async with _running(publisher.run()):
@@ -83,7 +83,7 @@ class Side:
             return next(filter(None, (one.place(root) for one in self.server.holders)), None)
 
         follower = BucketFollower(
-            NETWORK, other.author, (other.twin, *also), WantedBucket(remote, local, **more), self.store,
+            NETWORK, other.author, (other.twin, *also), BucketSubscription(remote, local, **more), self.store,
             database, self.folder / "fetching", self.ask, lambda twin: self.sides[twin].is_direct, locate,
             self._coming,
         )  # fmt: skip

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.core.records import Record, encode
-from rmb_peer.bridges.core.requests import Question, Reply
+from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.subscriber import Follower, Subscription
 from rmb_peer.protocol.errors import RefusedByRelay
@@ -69,7 +69,7 @@ async def subscribed(connection, author, subject, peers=None, positions=None):
 
     async def ask(twin, command, payload, timeout_s):
         await asyncio.sleep(0.005)  # the network
-        reply = peers[twin - 1](Question.from_bytes(payload))
+        reply = peers[twin - 1](MessagesRequest.from_bytes(payload))
         return reply if isinstance(reply, bytes) else reply.to_bytes()
 
     subscription = Subscription(author.public_key, tuple(range(1, len(peers) + 1)), subject)

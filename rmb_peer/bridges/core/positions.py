@@ -52,7 +52,7 @@ class Position:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class VerifiedResponse:
     """A decoded `bridge.messages` response from an author or a mirror; see `schemas/bridge.proto`."""
 
     incarnation_ns: int
@@ -81,7 +81,7 @@ class Step:
     missed: int = 0
 
 
-def step(position: Position, answer: Answer) -> Step | None:
+def step(position: Position, answer: VerifiedResponse) -> Step | None:
     """Return the effect of a response on a position, or `None` if the response does not apply to it.
 
     A response does not apply if it is for an older incarnation or would leave a gap. The caller then repeats the
@@ -136,3 +136,7 @@ def recovered(
     if is_kept and len(latest) > WINDOW:
         position = replace(position, sequence=max(position.sequence, latest[-1]))
     return position, frozenset(sequence for sequence in sequences if sequence > position.sequence)
+
+
+Answer = VerifiedResponse
+"""Deprecated alias."""

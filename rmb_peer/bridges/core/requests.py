@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from google.protobuf.message import DecodeError
 
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.core.positions import Answer
+from rmb_peer.bridges.core.positions import VerifiedResponse
 from rmb_peer.bridges.core.records import AUTHOR_BYTES, Record, decode
 from rmb_peer.bridges.core.signatures import Verifier
 from rmb_peer.bridges.core.subjects import BadSubject, check_filter
@@ -29,7 +29,7 @@ FILTERS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class MessagesRequest:
     """A `bridge.messages` request for the next records of a stream; the fields are those of `MessagesQuestion`."""
 
     network: str
@@ -65,7 +65,7 @@ class Question:
         ).SerializeToString()
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> "Question":
+    def from_bytes(cls, data: bytes) -> "MessagesRequest":
         """Parse a request, and clamp its sizes and times to their limits.
 
         Raises:
@@ -158,7 +158,7 @@ class Reply:
             response.removed,
         )
 
-    def verified(self, question: Question) -> tuple[Answer, dict[int, bytes]]:
+    def verified(self, question: MessagesRequest) -> tuple[VerifiedResponse, dict[int, bytes]]:
         """Decode and verify the records; return the decoded response and the signatures by sequence.
 
         Raises:
@@ -174,7 +174,7 @@ class Reply:
             verifier.check(data, signature)
             records.append(record)
             signatures[record.sequence] = signature
-        answer = Answer(
+        answer = VerifiedResponse(
             self.incarnation_ns, self.after, records, self.through, self.first, self.pending, self.through_time_ns
         )
         return answer, signatures

@@ -38,7 +38,7 @@ _NS = 1_000_000_000
 _THRESHOLD_ABOVE_LIMIT = 10153
 
 
-class Stored(NamedTuple):
+class StreamMessage(NamedTuple):
     """A message read from a JetStream stream, with its sequence and timestamp."""
 
     sequence: int
@@ -100,7 +100,7 @@ class Cursor:
         self._undelivered = 0
         self._consumer = ""
         self._pulls = Pulls(connection, stream, self._on_message)
-        self._ready: deque[Stored] = deque()
+        self._ready: deque[StreamMessage] = deque()
         self._ready_bytes = 0
         self._deliveries = 0
         self._filters_here = False
@@ -168,7 +168,7 @@ class Cursor:
         self._filters_here = True
         return {"filter_subject": common_filter(self._filters)}
 
-    async def read(self, bytes_max: int, wait_s: float) -> list[Stored]:
+    async def read(self, bytes_max: int, wait_s: float) -> list[StreamMessage]:
         """Return the next messages, waiting up to `wait_s` for the first. Only the first may exceed `bytes_max`.
 
         Raises:
@@ -215,9 +215,9 @@ class Cursor:
         if not count and not pulls.has_more:
             self._undelivered = 0
 
-    def _pop_ready(self, bytes_max: int) -> list[Stored]:
+    def _pop_ready(self, bytes_max: int) -> list[StreamMessage]:
         self._connection.budget.keep(self._ready_bytes)
-        messages: list[Stored] = []
+        messages: list[StreamMessage] = []
         if self._ready_bytes <= bytes_max:
             messages, self._ready_bytes = list(self._ready), 0
             self._ready.clear()
@@ -241,7 +241,7 @@ class Cursor:
                 self.position = metadata.sequence
             return
         headers = parse_stored(message.headers) if message.headers else ()
-        stored = Stored(
+        stored = StreamMessage(
             metadata.sequence, metadata.timestamp_ns, message.subject, headers, message.payload, metadata.pending
         )
         self._ready.append(stored)

@@ -22,7 +22,7 @@ from rmb_peer.bridges.nats.connection import (
     NatsUnavailable,
 )
 from rmb_peer.bridges.nats.cursor import AckMetadata, Cursor, place_of
-from rmb_peer.bridges.nats.peeking import Peeker
+from rmb_peer.bridges.nats.peeker import Peeker
 from rmb_peer.bridges.nats.pulls import Pulls, StreamGone
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import unexpected

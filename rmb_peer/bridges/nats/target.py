@@ -28,7 +28,7 @@ from rmb_peer.bridges.core.stores import control_headers, is_object_info
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.client import Denial
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, JetStreamRefused, NatsConnection, Raw
-from rmb_peer.bridges.nats.peeking import reader
+from rmb_peer.bridges.nats.peeker import reader
 from rmb_peer.bridges.nats.stores import free_replaced
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts, streams_with
 from rmb_peer.runtime.former_names import keep_former_names

@@ -10,7 +10,7 @@ from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
-from rmb_peer.bridges.objects.rate_limit import Pace
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 
 LOOK_EVERY_S = 0.25
 LIVE_S = 2.0
@@ -45,7 +45,7 @@ def next_rate(bytes_per_s: float, before: Sample, now: Sample) -> float:
     return UP * bytes_per_s if bytes_per_s < 4 * max(passed_per_s, BYTES_PER_S_MIN) else 0.0
 
 
-class GivingWay(Pace):
+class AdaptiveThrottle(ByteRateLimiter):
     """Adaptive rate limiter for all object data that a bridge hashes, sends and fetches; it prioritises messages."""
 
     def __init__(self, messages: Callable[[], int]) -> None:

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from itertools import count
 from weakref import WeakSet
 
-from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects.local import LocalObjects
-from rmb_peer.bridges.objects.subscribed import Stored, SubscribedBucket
+from rmb_peer.bridges.objects.subscriber_db import ReplicatedObject, SubscribedBucket
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
 
@@ -145,7 +145,7 @@ class Comparison:
                     await self._inspect(suspects[start : start + INSPECTORS], refetch, found)
         return found
 
-    async def _inspect(self, suspects: list[Stored], refetch: tuple[str, ...], found: Differences) -> None:
+    async def _inspect(self, suspects: list[ReplicatedObject], refetch: tuple[str, ...], found: Differences) -> None:
         lost = []
         for one, there in zip(
             suspects, await asyncio.gather(*(self._local.head(one.key) for one in suspects)), strict=True
@@ -161,7 +161,7 @@ class Comparison:
             await asyncio.to_thread(self._notes.lost, lost)
             self._lost(len(lost))
 
-    async def _differs(self, one: Stored, version: Version) -> bool:
+    async def _differs(self, one: ReplicatedObject, version: Version) -> bool:
         """Return whether an object's content differs from the recorded one, hashing it if its ETag is new.
 
         The same content can get a new ETag, for example after a restore from a backup.
@@ -186,7 +186,7 @@ class Audit:
         may_store: set unless the bucket is missing or has not been listed yet.
     """
 
-    def __init__(self, comparison: Comparison, wanted: WantedBucket) -> None:
+    def __init__(self, comparison: Comparison, wanted: BucketSubscription) -> None:
         self._comparison, self._wanted = comparison, wanted
         self.error = "the local bucket has not been listed yet"
         self.latest = Differences()

@@ -9,21 +9,21 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.bridges.authors import Authors
-from rmb_peer.bridges.bucket_settings import BucketSettings, WantedBucket
-from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
+from rmb_peer.bridges.bucket_settings import BucketPublication as Publication
+from rmb_peer.bridges.bucket_settings import BucketSettings, BucketSubscription
 from rmb_peer.bridges.core.object_requests import BYTES, OBJECTS
 from rmb_peer.bridges.core.s3_events import changed_objects
-from rmb_peer.bridges.objects.adaptive_throttle import GivingWay
+from rmb_peer.bridges.objects.adaptive_throttle import AdaptiveThrottle
 from rmb_peer.bridges.objects.dry_run import DryRun
-from rmb_peer.bridges.objects.following import BucketFollower
 from rmb_peer.bridges.objects.operations import Operations
-from rmb_peer.bridges.objects.published import PublishedBucket, open_published
-from rmb_peer.bridges.objects.publishing import Publisher
-from rmb_peer.bridges.objects.rate_limit import Pace
-from rmb_peer.bridges.objects.serving import ObjectServer, Offer
+from rmb_peer.bridges.objects.publisher import Publisher
+from rmb_peer.bridges.objects.publisher_db import PublishedBucket, open_published
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.server import ObjectServer, Offer
 from rmb_peer.bridges.objects.sources import Ask
 from rmb_peer.bridges.objects.status import of_follower, of_publisher, of_stopped, of_unknown
-from rmb_peer.bridges.objects.subscribed import FILE, open_subscribed
+from rmb_peer.bridges.objects.subscriber import BucketFollower
+from rmb_peer.bridges.objects.subscriber_db import FILE, open_subscribed
 from rmb_peer.bridges.restarts import keep_running
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.protocol.errors import BadRequest
@@ -62,14 +62,14 @@ class Buckets:
         self._store = S3Store(settings.login)
         self._published, self._subscribed = open_published(self._folder), open_subscribed(self._folder)
         self._operations = Operations(self._subscribed, self._store, self._folder)
-        self._common_pace = GivingWay(messages) if settings.messages_first else None
+        self._common_pace = AdaptiveThrottle(messages) if settings.messages_first else None
         self.server = ObjectServer(network, key, self._store, self._common_pace)
-        self._pace = Pace(settings.hash_bytes_per_s, self._common_pace)
+        self._pace = ByteRateLimiter(settings.hash_bytes_per_s, self._common_pace)
         self._publishers: dict[Publication, Publisher] = {}
-        self._followers: dict[WantedBucket, BucketFollower] = {}
+        self._followers: dict[BucketSubscription, BucketFollower] = {}
         self._fetching_roots: set[bytes] = set()
-        self._errors: dict[Publication | WantedBucket, str] = {}
-        self._tasks: dict[Publication | WantedBucket, asyncio.Task[None]] = {}
+        self._errors: dict[Publication | BucketSubscription, str] = {}
+        self._tasks: dict[Publication | BucketSubscription, asyncio.Task[None]] = {}
 
     async def apply(self, settings: BucketSettings, tasks: asyncio.TaskGroup) -> None:
         """Start and stop bucket publications and subscriptions to match `settings`."""
@@ -105,11 +105,11 @@ class Buckets:
         self._offer()
         await publisher.run()
 
-    async def _subscribe(self, wanted: WantedBucket) -> None:
+    async def _subscribe(self, wanted: BucketSubscription) -> None:
         stopped, follow = partial(self._stopped, wanted), partial(self._follow, wanted)
         await keep_running(lambda: self._authors.follow(wanted.author, wanted.twin, stopped, follow), stopped)
 
-    async def _follow(self, wanted: WantedBucket, author: bytes, peers: tuple[int, ...]) -> None:
+    async def _follow(self, wanted: BucketSubscription, author: bytes, peers: tuple[int, ...]) -> None:
         store = self._store.writing(wanted.write)
         follower = (BucketFollower if self._scratch is None else DryRun)(
             self._network, author, (*peers, *wanted.also), wanted, store, self._subscribed,
@@ -121,12 +121,12 @@ class Buckets:
         self._offer()
         await follower.run()
 
-    def _stopped(self, one: Publication | WantedBucket, why: str) -> None:
+    def _stopped(self, one: Publication | BucketSubscription, why: str) -> None:
         self._errors[one] = why
         self._withdraw(one)
 
-    def _withdraw(self, one: Publication | WantedBucket) -> None:
-        if isinstance(one, WantedBucket):
+    def _withdraw(self, one: Publication | BucketSubscription) -> None:
+        if isinstance(one, BucketSubscription):
             self._followers.pop(one, None)
         else:
             self._publishers.pop(one, None)

@@ -14,7 +14,7 @@ from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.object_requests import ARCHIVED, OBJECTS, Listing, ObjectsQuestion, ObjectsReply
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.sources import Sources
-from rmb_peer.bridges.objects.subscribed import SubscribedBucket
+from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.protocol.errors import RmbError
 
 WAIT_S, TIMEOUT_S = 8.0, 20.0

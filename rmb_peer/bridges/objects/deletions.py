@@ -6,10 +6,10 @@ stay within the limit. Otherwise they are held, and so is every later one.
 
 import sqlite3
 
-from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.objects.database import Database
-from rmb_peer.bridges.objects.subscribed import HELD, PENDING, WANTED
+from rmb_peer.bridges.objects.subscriber_db import HELD, PENDING, WANTED
 
 WINDOW_MINUTES = 60
 
@@ -29,7 +29,7 @@ class Deletions:
         held: how many deletions wait for `confirm`.
     """
 
-    def __init__(self, database: Database, subscription: int, wanted: WantedBucket) -> None:
+    def __init__(self, database: Database, subscription: int, wanted: BucketSubscription) -> None:
         """Load the subscription's deletion state. A changed limit applies to all deletions not yet executed."""
         self._database, self._id, self.limit = database, subscription, wanted.delete_limit
         setting = "" if self.limit is None else str(self.limit)

@@ -3,8 +3,8 @@
 import asyncio
 
 from rmb_peer.bridges.core.changes import GONE
-from rmb_peer.bridges.objects.following import BucketFollower
-from rmb_peer.bridges.objects.subscribed import Wanted
+from rmb_peer.bridges.objects.subscriber import BucketFollower
+from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.s3.store import ObjectArchived
 
 READY_EVERY_S = 0.1
@@ -45,7 +45,7 @@ class DryRun(BucketFollower):
         self._is_planned = True
         await asyncio.Event().wait()
 
-    def _report(self, one: Wanted, action: str, reason: str) -> None:
+    def _report(self, one: PendingObject, action: str, reason: str) -> None:
         assert self._single_run is not None
         assert self._single_run.planned is not None
         self.counts["planned"] += 1
@@ -54,12 +54,12 @@ class DryRun(BucketFollower):
             size = one.size if one.root != GONE else None
             self._single_run.planned({"action": action, "bucket": bucket, "key": key, "bytes": size, "reason": reason})
 
-    async def _action(self, one: Wanted) -> tuple[str, str]:
+    async def _action(self, one: PendingObject) -> tuple[str, str]:
         with self._reported(one):
             return await self._decide(one)
         return "", ""
 
-    async def _decide(self, one: Wanted) -> tuple[str, str]:
+    async def _decide(self, one: PendingObject) -> tuple[str, str]:
         if one.root == GONE:
             return ("delete" if await self._may_delete(one) else ""), ""
         if why := await self._why_skipped(one):

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
-from rmb_peer.bridges.objects.subscribed import Wanted
+from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.restarts import short
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -42,7 +42,7 @@ class Failures:
         self._progress: Hashable = None
         self._moved_s = time.monotonic()
 
-    def failed(self, why: str, *objects: Wanted) -> None:
+    def failed(self, why: str, *objects: PendingObject) -> None:
         """Record that these objects could not be fetched or deleted."""
         why = short(why)
         is_new = len(self.stuck) < STUCK_MAX and all(one.reason != why for one in self.stuck.values())
@@ -61,7 +61,7 @@ class Failures:
         before, self.sidecar = self.sidecar, short(why)
         self._count(self.sidecar, is_new=self.sidecar != before)
 
-    def unsafe(self, one: Wanted, why: str) -> None:
+    def unsafe(self, one: PendingObject, why: str) -> None:
         """Count and log an object that is skipped as unsafe. Only the first per reason is logged as a warning.
 
         This keeps an author from flooding the log.

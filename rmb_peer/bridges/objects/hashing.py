@@ -18,9 +18,12 @@ from rmb_peer.bao.core.engines.constants import CV_BYTES
 from rmb_peer.bao.files.encoding import PlacedPairs
 from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, pieces
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.rate_limit import Pace
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, Version
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 UNDER_WAY = 2
 """Number of byte ranges that are read or hashed concurrently; each is one 4 MiB batch of the engine."""
@@ -29,14 +32,14 @@ STEP_BYTES = 256 * 1024 * 1024
 """Bytes hashed between two checkpoints; the size of a complete subtree of the hash tree."""
 
 
-class Hashing:
+class ObjectHasher:
     """Resumable hashing job for one version of one S3 object."""
 
     def __init__(
         self,
         store: S3Store,
         folder: Path,
-        pace: Pace,
+        pace: ByteRateLimiter,
         step_bytes: int = STEP_BYTES,
         watch: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:

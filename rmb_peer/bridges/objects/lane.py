@@ -8,7 +8,7 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
-from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
+from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
 from rmb_peer.protocol.backoff import Backoff
 
 RETRY_S_FIRST, RETRY_S_MAX = 0.25, 10.0
@@ -22,7 +22,7 @@ class Lane:
     """
 
     def __init__(
-        self, notes: SubscribedBucket, sizes: range, work: Callable[[Sequence[Wanted]], Awaitable[None]],
+        self, notes: SubscribedBucket, sizes: range, work: Callable[[Sequence[PendingObject]], Awaitable[None]],
         busy: set[int], *, batch: int, under_way: int,
     ) -> None:  # fmt: skip
         """Call `work` with up to `batch` objects, `under_way` calls at once; `busy` holds all lanes' active row ids."""
@@ -59,7 +59,7 @@ class Lane:
                 return after > 0
             after = found[-1].number
 
-    async def _do(self, batch: Sequence[Wanted]) -> None:
+    async def _do(self, batch: Sequence[PendingObject]) -> None:
         try:
             await self._work(batch)
         finally:

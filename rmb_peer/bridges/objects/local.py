@@ -4,11 +4,11 @@ import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
-from rmb_peer.bridges.objects.hashing import Hashing
-from rmb_peer.bridges.objects.rate_limit import Pace
+from rmb_peer.bridges.objects.hashing import ObjectHasher
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.objects.sources import RELAYED_BYTES
 from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, Version
 
@@ -16,11 +16,13 @@ from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, Version
 class LocalObjects:
     """Reader of a subscription's local bucket. Keys are the publisher's, without the subscription's prefix."""
 
-    def __init__(self, store: S3Store, wanted: WantedBucket, directory: Path, pace: Pace | None = None) -> None:
+    def __init__(
+        self, store: S3Store, wanted: BucketSubscription, directory: Path, pace: ByteRateLimiter | None = None
+    ) -> None:
         """Keep temporary hash trees in `directory`."""
-        self.store, self.wanted, self._directory, self._pace = store, wanted, directory, pace or Pace()
+        self.store, self.wanted, self._directory, self._pace = store, wanted, directory, pace or ByteRateLimiter()
         self._one_large = asyncio.Lock()  # hashing a large object takes about 20 MiB
-        self._running: set[Hashing] = set()
+        self._running: set[ObjectHasher] = set()
         self._hashed_bytes = 0
 
     @property
@@ -44,7 +46,7 @@ class LocalObjects:
         if version.size != size:
             return False
         bucket, key = self.wanted.local, self.wanted.prefix + key
-        hashing = Hashing(self.store, self._directory, self._pace)
+        hashing = ObjectHasher(self.store, self._directory, self._pace)
         async with AsyncExitStack() as stack:
             if size > RELAYED_BYTES:
                 await stack.enter_async_context(self._one_large)

@@ -24,10 +24,10 @@ from rmb_peer.bao.core.geometry import pairs_bytes
 from rmb_peer.bridges.core.object_requests import Piece
 from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, part_bytes, piece_bytes, pieces
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.hashing import Hashing
-from rmb_peer.bridges.objects.rate_limit import Pace, Rate
+from rmb_peer.bridges.objects.hashing import ObjectHasher
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sources import DIRECT_BYTES, RELAYED_BYTES, NotFetched, Sources
-from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
+from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
 from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
 
 PARTS_UNDER_WAY = 3
@@ -53,11 +53,11 @@ class TransferContext:
 
     sources: Sources
     relay_bytes: int
-    pace: Pace
+    pace: ByteRateLimiter
     rate: Rate
     slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PIECES_UNDER_WAY))
 
-    def piece_bytes(self, wanted: Wanted, start: int) -> int:
+    def piece_bytes(self, wanted: PendingObject, start: int) -> int:
         """Return the length of the byte range to request at `start`, based on the link type and measured rate.
 
         Raises:
@@ -88,7 +88,7 @@ class LargeFetch:
         self,
         store: S3Store,
         target: tuple[str, str],
-        wanted: Wanted,
+        wanted: PendingObject,
         notes: SubscribedBucket,
         line: TransferContext,
         folder: Path,
@@ -198,7 +198,7 @@ class LargeFetch:
             return None
         if version.size != self._wanted.size:
             return None
-        root, outboard = await Hashing(self._store, self._folder, Pace()).run(*self._target, version)
+        root, outboard = await ObjectHasher(self._store, self._folder, ByteRateLimiter()).run(*self._target, version)
         if root != self._wanted.root:
             outboard.unlink()
             return None

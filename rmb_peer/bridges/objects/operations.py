@@ -7,16 +7,19 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, Protocol
 
-from rmb_peer.bridges.bucket_settings import BucketSettings, WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketSettings, BucketSubscription
 from rmb_peer.bridges.objects.audit import MISSING, REPLACED, Comparison
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.local import LocalObjects
-from rmb_peer.bridges.objects.subscribed import FILE, SubscribedBucket, known_author, open_subscribed
+from rmb_peer.bridges.objects.subscriber_db import FILE, SubscribedBucket, known_author, open_subscribed
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import S3Store, StoreError
 from rmb_peer.protocol.errors import BadRequest, OtherError
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 _LOG = get_logger("bridge")
 
@@ -33,7 +36,7 @@ class Subscription(Protocol):
         ...
 
 
-class Stopped:
+class StoppedSubscription:
     """The stored state of a bucket subscription that is not running, opened for operator commands."""
 
     def __init__(self, database: Database, author: bytes, local: LocalObjects) -> None:
@@ -54,7 +57,7 @@ class Operations:
         self._checking: list[tuple[Subscription, int]] = []
 
     async def execute(
-        self, request: dict[str, Any], subscriptions: dict[WantedBucket, Subscription | None]
+        self, request: dict[str, Any], subscriptions: dict[BucketSubscription, Subscription | None]
     ) -> dict[str, Any]:
         """Execute a command on the configured subscriptions; those that are not running map to `None`.
 
@@ -79,13 +82,13 @@ class Operations:
         expected = sum(one.notes.totals().held for one, _ in self._checking)
         return {"message": f"listed {listed} of {expected} objects", "listed": listed, "expected": expected}
 
-    def _stopped(self, wanted: WantedBucket) -> Stopped | None:
+    def _stopped(self, wanted: BucketSubscription) -> StoppedSubscription | None:
         author = known_author(self._database, wanted)
         local = LocalObjects(self._store, wanted, self._directory / "fetching")
-        return None if author is None else Stopped(self._database, author, local)
+        return None if author is None else StoppedSubscription(self._database, author, local)
 
 
-def select(subscriptions: Iterable[WantedBucket], bucket: str | None) -> Sequence[WantedBucket]:
+def select(subscriptions: Iterable[BucketSubscription], bucket: str | None) -> Sequence[BucketSubscription]:
     """Return the subscriptions whose remote or local bucket is `bucket`, or all if `bucket` is `None`.
 
     Raises:
@@ -116,7 +119,7 @@ async def without_bridge(settings: BucketSettings, data: Path) -> AsyncIterator[
         await store.close()
 
 
-async def _confirm(chosen: dict[WantedBucket, Subscription | None]) -> dict[str, Any]:
+async def _confirm(chosen: dict[BucketSubscription, Subscription | None]) -> dict[str, Any]:
     total = 0
     for wanted, one in chosen.items():
         if one is not None and (count := await asyncio.to_thread(one.deletions.confirm)):
@@ -126,7 +129,7 @@ async def _confirm(chosen: dict[WantedBucket, Subscription | None]) -> dict[str,
     return {"message": f"confirmed {total} deletions" if total else "no deletion is held", "confirmed": total}
 
 
-async def _check(wanted: WantedBucket, one: Subscription | None, is_repair: bool) -> dict[str, Any]:
+async def _check(wanted: BucketSubscription, one: Subscription | None, is_repair: bool) -> dict[str, Any]:
     result: dict[str, Any] = {"source": wanted.source, "bucket": wanted.remote, "local_bucket": wanted.local}
     result |= dict.fromkeys(("objects", MISSING, REPLACED, "wanted", "left_out", "held_deletions"), 0)
     result |= {"differences": [], "error": ""}

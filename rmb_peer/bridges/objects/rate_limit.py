@@ -4,10 +4,10 @@ import asyncio
 from collections import deque
 
 
-class Pace:
+class ByteRateLimiter:
     """A rate limiter in bytes per second, shared by all its callers."""
 
-    def __init__(self, bytes_per_s: float = 0.0, within: "Pace | None" = None) -> None:
+    def __init__(self, bytes_per_s: float = 0.0, within: "ByteRateLimiter | None" = None) -> None:
         """Limit the rate to `bytes_per_s` (0 means unlimited), and also apply the parent limiter `within`."""
         self._within = within
         self.bytes_per_s = bytes_per_s

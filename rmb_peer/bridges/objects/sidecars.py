@@ -42,7 +42,7 @@ RETRY_S = 10.0
 _LOG = get_logger("bridge")
 
 
-class Described(Protocol):
+class SidecarBacklog(Protocol):
     """The interface of a database that persistently tracks which objects still need a sidecar."""
 
     def without_sidecar(self, after: int, count: int) -> list[tuple[int, Meta]]:
@@ -75,7 +75,7 @@ class Sidecars:
         self._found: set[str] = set()
         self.is_idle, self.written = False, 0
 
-    async def run(self, objects: Described, prefix: str, is_busy: Callable[[], bool]) -> None:
+    async def run(self, objects: SidecarBacklog, prefix: str, is_busy: Callable[[], bool]) -> None:
         """Write the missing sidecars of `objects` until cancelled; `prefix` is prepended to each object key."""
         while not self.is_read_only:
             self._is_due.clear()

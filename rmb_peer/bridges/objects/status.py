@@ -3,13 +3,13 @@
 import time
 from typing import Any
 
-from rmb_peer.bridges.bucket_settings import PublishedBucket, WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketPublication, BucketSubscription
 from rmb_peer.bridges.core.object_requests import Listing
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.audit import REPLACED
-from rmb_peer.bridges.objects.following import BucketFollower
-from rmb_peer.bridges.objects.publishing import Publisher
-from rmb_peer.bridges.objects.subscribed import LEFT, PENDING
+from rmb_peer.bridges.objects.publisher import Publisher
+from rmb_peer.bridges.objects.subscriber import BucketFollower
+from rmb_peer.bridges.objects.subscriber_db import LEFT, PENDING
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.runtime.printable import printable
 
@@ -35,7 +35,7 @@ def of_publisher(publisher: Publisher, readers: Readers) -> Status:
     }
 
 
-def of_stopped(publication: PublishedBucket, why: str) -> Status:
+def of_stopped(publication: BucketPublication, why: str) -> Status:
     """Return the status entry of a bucket publication that is starting, or waits to restart after an error."""
     return {
         "bucket": publication.bucket,
@@ -126,7 +126,7 @@ def _cut(text: str) -> str:
     return data[:TEXT_BYTES_MAX].decode(errors="ignore") + ("…" if len(data) > TEXT_BYTES_MAX else "")
 
 
-def of_unknown(wanted: WantedBucket, why: str) -> Status:
+def of_unknown(wanted: BucketSubscription, why: str) -> Status:
     """Return the status entry of a bucket subscription whose author is not found yet, or that waits to restart."""
     return {
         "source": wanted.source,

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from rmb_peer.bridges.core.positions import WINDOW, Answer, Position, recovered, step
+from rmb_peer.bridges.core.positions import WINDOW, Position, VerifiedResponse, recovered, step
 from rmb_peer.bridges.core.records import Record
 
 
@@ -30,7 +30,7 @@ def test_a_position_as_text():
 
 
 def test_what_has_expired_is_named():
-    answer = Answer(5, 10, [record(5, 21)], through=21, first=21)
+    answer = VerifiedResponse(5, 10, [record(5, 21)], through=21, first=21)
     made = step(Position(5, 10), answer)
     assert made is not None
     assert (made.missed, made.end) == (10, Position(5, 21))
@@ -45,7 +45,7 @@ class Positions(RuleBasedStateMachine):
         self.position = Position()  # in memory
         self.kept = Position()  # in the store
         self.target: list[tuple[int, int]] = []
-        self.answers: list[Answer] = []
+        self.answers: list[VerifiedResponse] = []
         self.expected: list[tuple[int, int]] = []
 
     @initialize()
@@ -67,7 +67,7 @@ class Positions(RuleBasedStateMachine):
         left = [sequence for sequence in self.stream.matching if sequence > after]
         through = left[most - 1] if len(left) > most else self.stream.last
         records = [record(self.stream.incarnation, sequence) for sequence in left[:most]]
-        self.answers.append(Answer(self.stream.incarnation, after, records, through, self.stream.first))
+        self.answers.append(VerifiedResponse(self.stream.incarnation, after, records, through, self.stream.first))
 
     @precondition(lambda self: self.answers)
     @rule(data=st.data(), again=st.booleans(), stored=st.integers(0, 3))

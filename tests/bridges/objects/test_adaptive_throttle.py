@@ -3,8 +3,8 @@
 from itertools import count
 from math import inf
 
-from rmb_peer.bridges.objects.adaptive_throttle import BYTES_PER_S_MIN, LOOK_EVERY_S, GivingWay, Sample
-from rmb_peer.bridges.objects.rate_limit import Pace
+from rmb_peer.bridges.objects.adaptive_throttle import BYTES_PER_S_MIN, LOOK_EVERY_S, AdaptiveThrottle, Sample
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 
 MIB = 1024 * 1024
 FULL = 200 * MIB
@@ -12,7 +12,7 @@ FULL = 200 * MIB
 
 def rates(messages, crowded_above):
     """Of 25 seconds; `crowded_above` has for each look the rate above which processors are short."""
-    pace, now, seen = GivingWay(messages), Sample(0, 0, 0, 0), []
+    pace, now, seen = AdaptiveThrottle(messages), Sample(0, 0, 0, 0), []
     for limit in crowded_above:
         pace.look(now)
         seen.append(rate := min(FULL, pace.bytes_per_s or inf))
@@ -42,8 +42,8 @@ def test_full_speed_two_seconds_after_the_last_message():
 
 async def test_what_passes_a_subscription_is_seen(monkeypatch):
     monkeypatch.setattr("rmb_peer.bridges.objects.adaptive_throttle.LOOK_EVERY_S", 0)
-    common, seen = GivingWay(int), []
+    common, seen = AdaptiveThrottle(int), []
     common.look = seen.append
     for size in (5, 7, 1):
-        await Pace(within=common).take(size)
+        await ByteRateLimiter(within=common).take(size)
     assert [sample.passed_bytes for sample in seen] == [0, 5, 12]

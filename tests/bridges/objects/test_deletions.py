@@ -8,15 +8,15 @@ import pytest
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges import toml_settings
-from rmb_peer.bridges.bucket_settings import DeleteLimit, WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketSubscription, DeleteLimit
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.objects.deletions import Deletions
-from rmb_peer.bridges.objects.subscribed import SubscribedBucket, open_subscribed
+from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket, open_subscribed
 from rmb_peer.bridges.s3.headers import WriteOptions
-from tests.bridges.objects.test_subscribed import AUTHOR, NEW, change, wanted
+from tests.bridges.objects.test_subscriber_db import AUTHOR, NEW, change, wanted
 
-LIMITED = WantedBucket("out", "in", max_delete=DeleteLimit(2))
+LIMITED = BucketSubscription("out", "in", max_delete=DeleteLimit(2))
 
 
 @pytest.fixture

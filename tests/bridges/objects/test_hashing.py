@@ -6,8 +6,8 @@ import pytest
 
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.hashing import Hashing
-from rmb_peer.bridges.objects.rate_limit import Pace
+from rmb_peer.bridges.objects.hashing import ObjectHasher
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.s3.store import StoreError, Version
 
 STEP = 64 * 1024
@@ -31,7 +31,9 @@ async def test_steps_make_the_tree_of_the_whole(tmp_path, monkeypatch, size):
     """Root and outboard are those of the content, at every boundary."""
     monkeypatch.setattr(small_engine(), "levels_chunks_max", 32)
     content = random.Random(size).randbytes(size)
-    root, pairs = await Hashing(Store(content), tmp_path, Pace(), STEP).run("b", "k", Version("e", size, 0))
+    root, pairs = await ObjectHasher(Store(content), tmp_path, ByteRateLimiter(), STEP).run(
+        "b", "k", Version("e", size, 0)
+    )
     assert (root, pairs.read_bytes()) == encode_outboard(content)
 
 
@@ -41,9 +43,11 @@ async def test_a_killed_program_goes_on_where_it_was(tmp_path, monkeypatch):
     content = random.Random(1).randbytes(6 * STEP + 5)
     version = Version("e", len(content), 0)
     with pytest.raises(StoreError):
-        await Hashing(Store(content, fails_at=4 * STEP + 100), tmp_path, Pace(), STEP).run("b", "k", version)
+        await ObjectHasher(Store(content, fails_at=4 * STEP + 100), tmp_path, ByteRateLimiter(), STEP).run(
+            "b", "k", version
+        )
     store = Store(content)
-    root, pairs = await Hashing(store, tmp_path, Pace(), STEP).run("b", "k", version)
+    root, pairs = await ObjectHasher(store, tmp_path, ByteRateLimiter(), STEP).run("b", "k", version)
     assert (root, pairs.read_bytes()) == encode_outboard(content)
     assert store.read_bytes == 2 * STEP + 5
     assert [path.name for path in tmp_path.iterdir()] == [pairs.name]

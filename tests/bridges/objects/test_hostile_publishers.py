@@ -14,10 +14,10 @@ from nacl.signing import SigningKey
 
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.authors import Authors
-from rmb_peer.bridges.bucket_settings import BucketSettings, PublishedBucket, WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketPublication, BucketSettings, BucketSubscription
 from rmb_peer.bridges.core.changes import GONE, Change, encode
 from rmb_peer.bridges.core.object_requests import OBJECTS, BytesQuestion, ObjectsQuestion, ObjectsReply, bytes_answer
-from rmb_peer.bridges.objects import published, subscribed
+from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.bridges.objects.buckets import Buckets
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.positions import FilePositions
@@ -91,8 +91,8 @@ async def subscriber(store, directory, respond, publish=()):
         return await (honest.respond if twin == HONEST else respond)(command, payload)
 
     wanted = (
-        WantedBucket("remote", "local", AUTHORS[HOSTILE], also=(HOLDER,), prefix=f"{name}/hostile/"),
-        WantedBucket("remote", "local", AUTHORS[HONEST], prefix=f"{name}/honest/"),
+        BucketSubscription("remote", "local", AUTHORS[HOSTILE], also=(HOLDER,), prefix=f"{name}/hostile/"),
+        BucketSubscription("remote", "local", AUTHORS[HONEST], prefix=f"{name}/honest/"),
     )
     settings = BucketSettings(store.login, subscribe=wanted, publish=publish, messages_first=False)
     own = SigningKey(bytes(32))
@@ -158,9 +158,9 @@ async def test_any_error_restarts_only_its_subscription_or_publication(store, tm
     author = Author(HOSTILE)
     author.add("a", b"1")
     await store.put("own", "a", b"own")
-    monkeypatch.setattr(subscribed.SubscribedBucket, "note", fail)
-    monkeypatch.setattr(published.PublishedBucket, "note", fail)
-    async with subscriber(store, tmp_path, author.respond, (PublishedBucket("own"),)) as buckets:
+    monkeypatch.setattr(subscriber_db.SubscribedBucket, "note", fail)
+    monkeypatch.setattr(publisher_db.PublishedBucket, "note", fail)
+    async with subscriber(store, tmp_path, author.respond, (BucketPublication("own"),)) as buckets:
 
         def both():
             return [entry(buckets), *buckets.status()["published"]]

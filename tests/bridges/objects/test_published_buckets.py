@@ -18,7 +18,7 @@ from rmb_peer.bridges.core.object_requests import (
     read_bytes_answer,
 )
 from rmb_peer.bridges.core.sidecars import OUTBOARD, former_key, outboard_key
-from rmb_peer.bridges.objects import listings, problems, published
+from rmb_peer.bridges.objects import listings, problems, publisher_db
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.s3.store import Version
 from rmb_peer.protocol.pb import bridge_pb2 as pb
@@ -266,9 +266,9 @@ async def test_an_untrusted_listing_is_cut_to_its_limits():
 
 async def test_headers_that_an_older_version_misread_are_read_again(tmp_path):
     version = Version("e", 1, 1)
-    with closing(Database(tmp_path / published.FILE, published.MIGRATIONS[:2], "FULL")) as old:
+    with closing(Database(tmp_path / publisher_db.FILE, publisher_db.MIGRATIONS[:2], "FULL")) as old:
         names = ("Köln".encode().decode("latin-1"), "Bonn")
-        objects = [published.Noted(name, version, b"r" * 32, (("x-amz-meta-city", name),)) for name in names]
-        published.PublishedBucket(old, "b").note(objects)
-    with closing(published.open_published(tmp_path)) as new:
-        assert published.PublishedBucket(new, "b").compare(dict.fromkeys(names, version))[0] == [names[0]]
+        objects = [publisher_db.HashedObject(name, version, b"r" * 32, (("x-amz-meta-city", name),)) for name in names]
+        publisher_db.PublishedBucket(old, "b").note(objects)
+    with closing(publisher_db.open_published(tmp_path)) as new:
+        assert publisher_db.PublishedBucket(new, "b").compare(dict.fromkeys(names, version))[0] == [names[0]]

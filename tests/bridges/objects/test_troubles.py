@@ -8,7 +8,9 @@ from blake3 import blake3
 
 from rmb_peer.bridges.core import parts
 from rmb_peer.bridges.core.sidecars import meta_key, outboard_key
-from rmb_peer.bridges.objects import following, published, publishing, serving
+from rmb_peer.bridges.objects import publisher as publisher_module
+from rmb_peer.bridges.objects import publisher_db, subscriber
+from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.s3.store import StoreError
 from tests.support.objects import becomes, sides, until
 from tests.support.s3 import contents, s3_server, s3_store
@@ -76,8 +78,8 @@ async def test_a_holder_tells_changes_to_its_readers_only(store, three):
 
 async def test_a_newcomer_reads_past_forgotten_deletions(store, three, monkeypatch):
     """The bucket takes several answers, and the first ones end before what was forgotten."""
-    monkeypatch.setattr(serving, "CHANGES", 2)
-    monkeypatch.setattr(published, "KEEP_GONE_S", -10)
+    monkeypatch.setattr(server_module, "CHANGES", 2)
+    monkeypatch.setattr(publisher_db, "KEEP_GONE_S", -10)
     a, b, _ = three
     for key in "abcdef":
         await store.put(a.bucket, key, key.encode())
@@ -91,7 +93,7 @@ async def test_a_newcomer_reads_past_forgotten_deletions(store, three, monkeypat
 
 async def test_more_equal_objects_than_the_cache_holds(store, three, monkeypatch):
     """They count once in it."""
-    monkeypatch.setattr(publishing, "CACHE_BYTES", 25)
+    monkeypatch.setattr(publisher_module, "CACHE_BYTES", 25)
     a, *_ = three
     for key in "abcdef":
         await store.put(a.bucket, key, bytes(10))
@@ -103,7 +105,7 @@ async def test_more_equal_objects_than_the_cache_holds(store, three, monkeypatch
 @pytest.mark.parametrize("copy_bytes_max", [5 << 30, 1 << 20], ids=["at once", "in parts"])
 async def test_a_copy_is_as_good_as_what_was_fetched(store, three, monkeypatch, copy_bytes_max):
     """Nothing crosses for it, and it has its headers and its tree of hashes; also when S3 copies only parts of it."""
-    monkeypatch.setattr(following, "COPY_BYTES_MAX", copy_bytes_max)
+    monkeypatch.setattr(subscriber, "COPY_BYTES_MAX", copy_bytes_max)
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
     a, b, _ = three
     content, headers = noise(6 << 20), (("content-type", "text/csv"),)
@@ -122,7 +124,7 @@ async def test_a_copy_is_as_good_as_what_was_fetched(store, three, monkeypatch, 
 @pytest.mark.parametrize("copy_bytes_max", [5 << 30, 1], ids=["at once", "in parts"])
 async def test_what_somebody_has_replaced_here_is_not_copied(store, three, monkeypatch, copy_bytes_max):
     """The content is fetched instead."""
-    monkeypatch.setattr(following, "COPY_BYTES_MAX", copy_bytes_max)
+    monkeypatch.setattr(subscriber, "COPY_BYTES_MAX", copy_bytes_max)
     a, b, _ = three
     await store.put(a.bucket, "one", noise(300_000))
     async with a.publishing(a.bucket), b.following(a, a.bucket, b.bucket) as follower:

@@ -10,7 +10,8 @@ import pytest_asyncio
 from rmb_peer.bridges.bucket_settings import DeleteLimit
 from rmb_peer.bridges.core.object_requests import ARCHIVED
 from rmb_peer.bridges.core.sidecars import outboard_key
-from rmb_peer.bridges.objects import audit, change_feed, following, serving
+from rmb_peer.bridges.objects import audit, change_feed, subscriber
+from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.objects.status import of_follower
 from rmb_peer.bridges.s3.store import StoreError
 from tests.support.objects import becomes, sides, until
@@ -156,7 +157,7 @@ async def test_a_silent_publisher_is_noticed_within_the_promised_time(pair):
 
 async def test_a_lost_request_is_an_error_and_is_repeated_when_the_publisher_is_back(pair, monkeypatch):
     a, b = pair
-    monkeypatch.setattr(following, "STALL_S", 0.1)
+    monkeypatch.setattr(subscriber, "STALL_S", 0.1)
     monkeypatch.setattr(change_feed, "WAIT_S", 0.1)
     respond, a.server.contents = a.server.contents, lambda *_: asyncio.Event().wait()
     async with a.publishing("out"), b.following(a, "out", "into") as follower:
@@ -185,7 +186,7 @@ async def test_a_mass_deletion_is_held_until_it_is_confirmed(pair, monkeypatch, 
     """In several responses, or found by comparing with a publisher that has started again; also after a restart."""
     a, b = pair
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(serving, "CHANGES", 1)
+    monkeypatch.setattr(server_module, "CHANGES", 1)
     subscription = lambda: b.following(a, "out", "into", max_delete=DeleteLimit.parse(limit))  # noqa: E731
     async with a.publishing("out"), subscription() as follower:
         await until(lambda: follower.is_complete)

@@ -8,7 +8,7 @@ from nacl.signing import SigningKey
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.rules import Rules
-from rmb_peer.bridges.settings import BridgeSettings, DirectLinks, Wanted
+from rmb_peer.bridges.settings import BridgeSettings, DirectLinks, SubscriptionSettings
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.gateway.access import Access
 from tests.support.bridge_programs import SEEDS, program, running, says, two_clusters, working_key
@@ -55,7 +55,7 @@ async def test_twins_link_directly_and_need_the_relay_no_more(clusters, tmp_path
     offered = Publication("plant.>", "PLANT", None)
     offers = BridgeSettings(nats=NatsLogin((a.nats.url,)), data=tmp_path / "a", publish=(offered,), **common)
     async with running(offers, 1) as author:
-        wanted = Wanted("plant.>", "PLANT", author.author)
+        wanted = SubscriptionSettings("plant.>", "PLANT", author.author)
         wants = BridgeSettings(nats=NatsLogin((b.nats.url,)), data=tmp_path / "b", subscribe=(wanted,), **common)
         async with running(wants, 2) as reader:
             await a.say("plant.a", b"1")
@@ -80,7 +80,7 @@ async def test_revoking_a_key_closes_its_link(clusters, tmp_path, revoked):
         await until(lambda: author.status()["relay"])
         wants = BridgeSettings(
             nats=NatsLogin((b.nats.url,)), data=tmp_path / "b", register=revoked != "reader",
-            subscribe=(Wanted("plant.>", "PLANT", twin=author.twin.id),), **common,
+            subscribe=(SubscriptionSettings("plant.>", "PLANT", twin=author.twin.id),), **common,
         )  # fmt: skip
         async with running(wants, key.secret if revoked == "reader" else 2) as reader:
             await a.say("plant.a", b"1")
@@ -123,7 +123,7 @@ async def test_an_author_without_direct_links_is_asked_through_the_relay(cluster
     async with running(offers, 1) as author:
         wants = BridgeSettings(
             nats=NatsLogin((b.nats.url,)), data=tmp_path / "b", direct=DirectLinks("127.0.0.1:0"),
-            subscribe=(Wanted("plant.>", "PLANT", author.author),), **common,
+            subscribe=(SubscriptionSettings("plant.>", "PLANT", author.author),), **common,
         )  # fmt: skip
         async with running(wants, 2) as reader:
             await a.say("plant.a", b"1")

@@ -15,9 +15,6 @@ from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.s3.store import Headers, Version
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 FILE = "published.sqlite"
 
@@ -59,7 +56,7 @@ RUNS_MAX = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class Noted:
+class HashedObject:
     """A hashed version of an object, ready to be recorded as a change: key, version, root hash and headers."""
 
     key: str
@@ -167,7 +164,7 @@ class PublishedBucket:
             )
             return {key for (key,) in found}
 
-    def note(self, objects: Sequence[Noted]) -> None:
+    def note(self, objects: Sequence[HashedObject]) -> None:
         """Record these object versions as changes, assigning the next change numbers."""
         now_s = int(self._clock())
         with self._database.change() as rows:
@@ -187,7 +184,7 @@ class PublishedBucket:
     def note_gone(self, keys: Iterable[str]) -> None:
         """Record a deletion change for each of these keys."""
         now_ns = int(self._clock() * 1e9)
-        self.note([Noted(key, Version("", 0, now_ns), GONE) for key in keys])
+        self.note([HashedObject(key, Version("", 0, now_ns), GONE) for key in keys])
 
     def withdraw(self, is_published: Callable[[str], bool]) -> int:
         """Announce the objects that are no longer published as deleted, and return their number."""

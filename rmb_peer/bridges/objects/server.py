@@ -29,10 +29,10 @@ from rmb_peer.bridges.core.sidecars import OUTBOARD, former_key, outboard_key
 from rmb_peer.bridges.core.signatures import sign
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.published import ObjectRef
-from rmb_peer.bridges.objects.publishing import SMALL_BYTES, Publisher
-from rmb_peer.bridges.objects.rate_limit import Pace
-from rmb_peer.bridges.objects.subscribed import SubscribedBucket
+from rmb_peer.bridges.objects.publisher import SMALL_BYTES, Publisher
+from rmb_peer.bridges.objects.publisher_db import ObjectRef
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.errors import PeerError
@@ -102,10 +102,10 @@ class ObjectServer:
         counts: bytes sent and requests rejected.
     """
 
-    def __init__(self, network: str, key: "SigningKey", store: S3Store, pace: Pace | None = None) -> None:
+    def __init__(self, network: str, key: "SigningKey", store: S3Store, pace: ByteRateLimiter | None = None) -> None:
         """Sign changes with `key`. The caller sets `offers` and `holders` afterwards."""
         self._network, self._key, self._store = network, key, store
-        self._pace = pace or Pace()
+        self._pace = pace or ByteRateLimiter()
         self.author = bytes(key.verify_key)
         self.offers: Mapping[str, Offer] = {}
         self.holders: Sequence[Holder] = ()

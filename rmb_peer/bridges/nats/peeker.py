@@ -13,7 +13,7 @@ from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.subjects import covers
 from rmb_peer.bridges.nats.client import INVALID_BYTE, Client
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
-from rmb_peer.bridges.nats.cursor import Cursor, Stored, StreamGone
+from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
 from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
 
 LOOK_EVERY_S = 0.25
@@ -70,7 +70,7 @@ class Peeker:
         missed, self._missed = self._missed, 0
         return missed
 
-    async def read(self, bytes_max: int, wait_s: float) -> list[Stored]:
+    async def read(self, bytes_max: int, wait_s: float) -> list[StreamMessage]:
         """Return the next messages, polling for up to `wait_s`. Return early, possibly empty, if any were missed."""
         clock = asyncio.get_running_loop().time
         until = clock() + wait_s
@@ -104,10 +104,10 @@ class Peeker:
         except JetStreamRefused as error:
             raise StreamGone(f"stream {self._stream}: {error.text}") from None
 
-    async def _read_stored(self, bytes_max: int) -> list[Stored]:
+    async def _read_stored(self, bytes_max: int) -> list[StreamMessage]:
         budget = self._connection.budget
         await budget.reserve(bytes_max + self._connection.max_payload)
-        messages: list[Stored] = []
+        messages: list[StreamMessage] = []
         size_bytes, self._probes_left = 0, PROBES_MAX
         try:
             while size_bytes < bytes_max and len(messages) < MESSAGES_MAX and self.position < self._last:
@@ -123,7 +123,7 @@ class Peeker:
             budget.keep(size_bytes)
         return messages
 
-    async def _nearest(self) -> Stored | None:
+    async def _nearest(self) -> StreamMessage | None:
         nearest = None
         for subject in self._filters:
             found = await self._next(subject, self.position)
@@ -147,7 +147,7 @@ class Peeker:
             self._missed += present - at - 1
             at = present
 
-    async def _next(self, subject: str, after: int) -> Stored | None:
+    async def _next(self, subject: str, after: int) -> StreamMessage | None:
         request = {"seq": after + 1, "next_by_subj": subject}
         try:
             response: dict[str, Any] = await self._connection.api(f"STREAM.MSG.GET.{self._stream}", request)
@@ -156,7 +156,7 @@ class Peeker:
                 return None
             raise StreamGone(f"stream {self._stream}: {error.text}") from None
         message = response["message"]
-        return Stored(
+        return StreamMessage(
             message["seq"],
             nanoseconds(message["time"]),
             message["subject"].replace("\ufffd", INVALID_BYTE),  # how JSON shows bytes that are not UTF-8

@@ -10,11 +10,11 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE, Change, encode
 from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database
-from rmb_peer.bridges.objects.published import KEEP_GONE_S
+from rmb_peer.bridges.objects.publisher_db import KEEP_GONE_S
 from rmb_peer.bridges.s3.store import Headers
 
 FILE = "subscribed.sqlite"
@@ -75,7 +75,7 @@ _UNCONFIRMED = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class PendingObject:
     """An object that is pending: it has to be fetched into the local bucket or deleted from it.
 
     Attributes:
@@ -101,7 +101,7 @@ class Wanted:
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class LocalObjectRef:
     """The key, ETag and size of a replicated object in the local bucket."""
 
     key: str
@@ -110,11 +110,11 @@ class Held:
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class ReplicatedObject:
     """An object that the database records as stored in the local bucket.
 
     Attributes:
-        id, key, root, size: as in `Wanted`.
+        id, key, root, size: as in `PendingObject`.
         etag: the ETag with which the object was stored.
         other_etag: the ETag of a version that is known to have other content; empty if there is none.
     """
@@ -147,7 +147,9 @@ class SubscribedBucket:
         run: the id of the publisher's start in which that change was read; 0 if unknown.
     """
 
-    def __init__(self, database: Database, author: bytes, wanted: WantedBucket, *, reconsider: bool = True) -> None:
+    def __init__(
+        self, database: Database, author: bytes, wanted: BucketSubscription, *, reconsider: bool = True
+    ) -> None:
         """Load the subscription. With `reconsider`, skipped objects become pending, as settings may have changed."""
         self._database, self._author, self._bucket = database, author, wanted.remote
         self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
@@ -263,21 +265,21 @@ class SubscribedBucket:
                 (self.id, after, count),
             ).fetchall()
 
-    def wanted(self, after: int, count: int, size_min: int, size_max: int) -> list[Wanted]:
+    def wanted(self, after: int, count: int, size_min: int, size_max: int) -> list[PendingObject]:
         """Return up to `count` pending objects within the size range after change `after`, in change order."""
         return self._select(
             "state = ? AND number > ? AND size BETWEEN ? AND ? ORDER BY number LIMIT ?",
             WANTED, after, size_min, size_max, count,
         )  # fmt: skip
 
-    def outstanding(self, after_key: str) -> list[Wanted]:
+    def outstanding(self, after_key: str) -> list[PendingObject]:
         """Return the next objects to fetch or delete, held deletions included, in key order."""
         return self._select("+state IN (?, ?) AND key > ? ORDER BY key LIMIT 100", WANTED, PENDING, after_key)
 
-    def _select(self, condition: str, *values: int | str) -> list[Wanted]:
+    def _select(self, condition: str, *values: int | str) -> list[PendingObject]:
         with self._database.look() as rows:
             return [
-                Wanted(
+                PendingObject(
                     id_, key, number, size, root, tuple((name, value) for name, value in json.loads(headers)),
                     signature, held_root, held_etag, upload,
                 )
@@ -287,13 +289,13 @@ class SubscribedBucket:
                 )
             ]  # fmt: skip
 
-    def is_newest(self, one: Wanted) -> bool:
+    def is_newest(self, one: PendingObject) -> bool:
         """Return whether `one` is still the latest announced content of its key."""
         with self._database.look() as rows:
             (root,) = rows.execute("SELECT root FROM objects WHERE id = ?", (one.id,)).fetchone()
         return bool(root == one.root)
 
-    def held(self, objects: Sequence[tuple[Wanted, str]], *, needs_sidecar: bool = True) -> None:
+    def held(self, objects: Sequence[tuple[PendingObject, str]], *, needs_sidecar: bool = True) -> None:
         """Record these versions as stored with the given ETags. A key stays pending if it has a newer version."""
         with self._database.change() as rows:
             rows.executemany(
@@ -326,13 +328,13 @@ class SubscribedBucket:
                 [(id_, meta.etag) for id_, meta in written],
             )
 
-    def removed(self, one: Wanted) -> None:
+    def removed(self, one: PendingObject) -> None:
         """Record that the author's deletion of an object has been handled, whether or not it was applied locally."""
         with self._database.change() as rows:
             rows.execute("DELETE FROM objects WHERE id = ? AND root = ?", (one.id, GONE))
             rows.execute("UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0 WHERE id = ?", (one.id,))
 
-    def left(self, one: Wanted, reason: str) -> None:
+    def left(self, one: PendingObject, reason: str) -> None:
         """Mark this version of an object as skipped, with the reason."""
         with self._database.change() as rows:
             rows.execute(
@@ -348,12 +350,12 @@ class SubscribedBucket:
                 (WANTED, self.id, LEFT, reason),
             )
 
-    def uploads(self, one: Wanted, upload: str | None) -> None:
+    def uploads(self, one: PendingObject, upload: str | None) -> None:
         """Record an object's unfinished multipart upload, or clear it with `None`."""
         with self._database.change() as rows:
             rows.execute("UPDATE objects SET upload = ? WHERE id = ?", (upload, one.id))
 
-    def find(self, root: bytes) -> Held | None:
+    def find(self, root: bytes) -> LocalObjectRef | None:
         """Return a stored object with this root hash, or `None`."""
         with self._database.look() as rows:
             found = rows.execute(
@@ -361,7 +363,7 @@ class SubscribedBucket:
                 " WHERE held_root = ? AND subscription = ? LIMIT 1",
                 (root, self.id),
             ).fetchone()
-        return None if found is None else Held(*found)
+        return None if found is None else LocalObjectRef(*found)
 
     def etags_of(self, keys: Sequence[str]) -> dict[str, tuple[int, str | None]]:
         """Return the row id and stored ETag of each of these keys that is known."""
@@ -369,7 +371,7 @@ class SubscribedBucket:
         with self._database.look() as rows:
             return {key: row for key in keys if (row := rows.execute(query, (self.id, key)).fetchone())}
 
-    def stored(self, after_key: str) -> tuple[list[Stored], str | None]:
+    def stored(self, after_key: str) -> tuple[list[ReplicatedObject], str | None]:
         """Scan the next batch of rows; return its stored objects and the key to continue after (`None` at the end)."""
         with self._database.look() as rows:
             found = rows.execute(
@@ -377,21 +379,21 @@ class SubscribedBucket:
                 " WHERE subscription = ? AND key > ? ORDER BY key LIMIT ?",
                 (self.id, after_key, SCAN_ROWS),
             ).fetchall()
-        return [Stored(*row[1:]) for row in found if row[0] == HELD], found[-1][2] if found else None
+        return [ReplicatedObject(*row[1:]) for row in found if row[0] == HELD], found[-1][2] if found else None
 
-    def note_difference(self, one: Stored, other_etag: str) -> bool:
+    def note_difference(self, one: ReplicatedObject, other_etag: str) -> bool:
         """Record the ETag found in place of a stored object; return false if the object's row has changed since."""
         query = "UPDATE objects SET reason = ? WHERE id = ? AND held_etag = ? AND state = ?"
         with self._database.change() as rows:
             return bool(rows.execute(query, (other_etag, one.id, one.etag, HELD)).rowcount)
 
-    def note_etag(self, one: Stored, etag: str) -> None:
+    def note_etag(self, one: ReplicatedObject, etag: str) -> None:
         """Record a new ETag for a stored object whose content is unchanged."""
         query = "UPDATE objects SET held_etag = ?, reason = '' WHERE id = ? AND held_etag = ? AND state = ?"
         with self._database.change() as rows:
             rows.execute(query, (etag, one.id, one.etag, HELD))
 
-    def lost(self, objects: Sequence[Stored]) -> None:
+    def lost(self, objects: Sequence[ReplicatedObject]) -> None:
         """Mark objects that the local bucket has lost as pending again."""
         with self._database.change() as rows:
             rows.executemany(
@@ -426,11 +428,11 @@ class SubscribedBucket:
         return Totals(*found[WANTED], *found[HELD], found[LEFT][0])
 
 
-def _name_after_author(wanted: WantedBucket) -> str:
+def _name_after_author(wanted: BucketSubscription) -> str:
     return f" {wanted.remote} {wanted.local} {wanted.prefix}"
 
 
-def known_author(database: Database, wanted: WantedBucket) -> bytes | None:
+def known_author(database: Database, wanted: BucketSubscription) -> bytes | None:
     """Return the author key with which a subscription has run, the newest of several; `None` if it never has."""
     with database.look() as rows:
         found = rows.execute(

@@ -4,15 +4,15 @@ from contextlib import closing
 
 import pytest
 
-from rmb_peer.bridges.bucket_settings import WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE, Change
-from rmb_peer.bridges.objects import published, subscribed
+from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.bridges.objects.database import Database
-from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Totals, open_subscribed
+from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket, Totals, open_subscribed
 from rmb_peer.bridges.s3.store import Version
 
 AUTHOR, OLD, NEW = b"a" * 32, b"o" * 32, b"n" * 32
-WANTED = WantedBucket("out", "in")
+WANTED = BucketSubscription("out", "in")
 
 
 def change(number, key, root, incarnation_ns=7):
@@ -58,7 +58,7 @@ def test_what_only_a_holder_has_told_goes_when_the_author_does_not_know_it(notes
 def test_a_subscriber_of_version_1_fetches_nothing_again(tmp_path):
     """It reads the changes once more, to be able to hand them on."""
     with (
-        closing(Database(tmp_path / subscribed.FILE, subscribed.MIGRATIONS[:1], "NORMAL")) as old,
+        closing(Database(tmp_path / subscriber_db.FILE, subscriber_db.MIGRATIONS[:1], "NORMAL")) as old,
         old.change() as rows,
     ):
         rows.execute("INSERT INTO subscriptions VALUES (1, ?, 7, 5, 1, 0)", (f"{AUTHOR.hex()} out in ",))
@@ -75,13 +75,16 @@ def test_a_subscriber_of_version_1_fetches_nothing_again(tmp_path):
 
 def test_a_publisher_of_version_1_keeps_its_numbers(tmp_path):
     """And its totals follow what is replaced and deleted."""
-    with closing(Database(tmp_path / published.FILE, published.MIGRATIONS[:1], "FULL")) as old, old.change() as rows:
+    with (
+        closing(Database(tmp_path / publisher_db.FILE, publisher_db.MIGRATIONS[:1], "FULL")) as old,
+        old.change() as rows,
+    ):
         rows.execute("INSERT INTO buckets VALUES (1, 'out', 7, 5, 0, 1)")
         rows.execute("INSERT INTO objects VALUES (1, 1, 'a', 5, 'e', 10, 0, ?, '[]', 0)", (NEW,))
-    with closing(published.open_published(tmp_path)) as database:
-        bucket = published.PublishedBucket(database, "out")
+    with closing(publisher_db.open_published(tmp_path)) as database:
+        bucket = publisher_db.PublishedBucket(database, "out")
         assert (bucket.changes("tests", AUTHOR, 0, 10), bucket.totals()) == ([change(5, "a", NEW)[0]], (1, 10))
-        bucket.note([published.Noted("a", Version("f", 3, 0), OLD)])
+        bucket.note([publisher_db.HashedObject("a", Version("f", 3, 0), OLD)])
         assert bucket.totals() == (1, 3)
         bucket.note_gone(["a"])
         assert bucket.totals() == (0, 0)

@@ -40,7 +40,7 @@ SEARCH_PAUSE_S_PER_TWIN = 0.3
 _LOG = get_logger("bridge")
 
 
-class RelayCarrier:
+class RelayBridgeTransport:
     """A `Carrier` that sends requests through relays, and prefers direct links where they are configured."""
 
     def __init__(

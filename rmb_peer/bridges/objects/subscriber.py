@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from rmb_peer.bao.core import encode_outboard
-from rmb_peer.bridges.bucket_settings import SingleRun, WantedBucket
+from rmb_peer.bridges.bucket_settings import BucketSubscription, SingleRun
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece
 from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
@@ -30,10 +30,10 @@ from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures
 from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded, TransferContext
-from rmb_peer.bridges.objects.rate_limit import Pace, Rate
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.sources import RELAYED_BYTES, Archived, Ask, NotFetched, NotThere, Sources
-from rmb_peer.bridges.objects.subscribed import SubscribedBucket, Wanted
+from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.headers import TAGS
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
@@ -87,9 +87,9 @@ class BucketFollower:
     """
 
     def __init__(
-        self, network: str, author: bytes, twins: tuple[int, ...], wanted: WantedBucket, store: S3Store,
+        self, network: str, author: bytes, twins: tuple[int, ...], wanted: BucketSubscription, store: S3Store,
         database: Database, folder: Path, ask: Ask, is_direct: Callable[[int], bool], locate: Locate,
-        coming: set[bytes], pace: Pace | None = None, single_run: SingleRun | None = None,
+        coming: set[bytes], pace: ByteRateLimiter | None = None, single_run: SingleRun | None = None,
     ) -> None:  # fmt: skip
         """Replicate `wanted` into `store` from `twins`, the first of which is the author's.
 
@@ -104,13 +104,15 @@ class BucketFollower:
         self.sidecars = Sidecars(store, wanted.local, self.failures.sidecar_failed)
         self._lost_count = 0
         self.rate = Rate()
-        self._transfer = TransferContext(self.sources, wanted.relay_bytes, Pace(wanted.bytes_per_s, pace), self.rate)
+        self._transfer = TransferContext(
+            self.sources, wanted.relay_bytes, ByteRateLimiter(wanted.bytes_per_s, pace), self.rate
+        )
         self.deletions = Deletions(database, notes.id, wanted)
         self.feed = ChangeFeed(
             self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None
         )
         self._has_author = False
-        self._fetches: dict[Wanted, LargeFetch] = {}
+        self._fetches: dict[PendingObject, LargeFetch] = {}
         self._busy: set[int] = set()
         self.local = LocalObjects(store, wanted, folder, pace)
         self.comparison = Comparison(self.local, notes, self._lost)
@@ -123,7 +125,7 @@ class BucketFollower:
         )
 
     @property
-    def large(self) -> tuple[Wanted, LargeFetch] | None:
+    def large(self) -> tuple[PendingObject, LargeFetch] | None:
         """The largest object that is being fetched in byte ranges, with its transfer; `None` if there is none."""
         return max(self._fetches.items(), key=lambda item: item[0].size, default=None)
 
@@ -259,7 +261,7 @@ class BucketFollower:
             lane.news.set()
 
     @contextmanager
-    def _reported(self, *objects: Wanted) -> Iterator[None]:
+    def _reported(self, *objects: PendingObject) -> Iterator[None]:
         """Record an exception in the block as a failure of `objects`, which stay pending and block no others."""
         try:
             yield
@@ -271,7 +273,7 @@ class BucketFollower:
         except Exception as error:  # noqa: BLE001 - shown in the status, and retried
             self.failures.failed(unexpected(error), *objects)
 
-    def _claim(self, one: Wanted, claims: ExitStack) -> bool:
+    def _claim(self, one: PendingObject, claims: ExitStack) -> bool:
         """Claim the download of an object's content; return false if another task is already fetching that content.
 
         The object is then copied locally once the other download has finished.
@@ -286,7 +288,7 @@ class BucketFollower:
 
     # --- small objects ------------------------------------------------------------------------------------------------
 
-    async def _small(self, batch: Sequence[Wanted]) -> None:
+    async def _small(self, batch: Sequence[PendingObject]) -> None:
         await self.audit.may_store.wait()
         with self._reported(*batch), ExitStack() as claims:
             to_ask = []
@@ -301,7 +303,7 @@ class BucketFollower:
                         to_ask.append(one)
             await self._fetch_small(to_ask)
 
-    async def _fetch_small(self, to_ask: list[Wanted]) -> None:
+    async def _fetch_small(self, to_ask: list[PendingObject]) -> None:
         most = BATCH_BYTES if self.sources.has_direct else RELAYED_BYTES
         while to_ask:
             asked, total = 0, 0
@@ -339,8 +341,8 @@ class BucketFollower:
         return await self.sources.pieces(pieces)
 
     async def _store_small(
-        self, one: Wanted, content: bytes, root: bytes, outboard: bytes, twin: int
-    ) -> tuple[Wanted, str] | None:
+        self, one: PendingObject, content: bytes, root: bytes, outboard: bytes, twin: int
+    ) -> tuple[PendingObject, str] | None:
         if root != one.root:
             self.sources.sent_wrong(twin)
             self.failures.failed(f"twin {twin} sent content with the wrong hash for {one.key}", one)
@@ -358,7 +360,7 @@ class BucketFollower:
 
     # --- objects of any size ------------------------------------------------------------------------------------------
 
-    async def _complete_locally(self, one: Wanted, fetch: LargeFetch | None = None) -> bool:
+    async def _complete_locally(self, one: PendingObject, fetch: LargeFetch | None = None) -> bool:
         """Try to finish an object without a download, by skipping, adopting or copying it; return whether it worked."""
         if why := await self._why_skipped(one):
             await self._leave_out(one, why)
@@ -380,22 +382,22 @@ class BucketFollower:
         await self._mark_stored([(one, etag)], "copied")
         return True
 
-    async def _why_skipped(self, one: Wanted) -> str:
+    async def _why_skipped(self, one: PendingObject) -> str:
         policy = self.subscription
         if unsafe := unsafe_key(policy.prefix, one.key) or unsafe_headers(one.headers):
             self.failures.unsafe(one, unsafe)
             return unsafe
         return policy.refusal(one.key, one.size) or ("" if policy.overwrite else await self._overwrite_conflict(one))
 
-    async def _leave_out(self, one: Wanted, why: str) -> None:
+    async def _leave_out(self, one: PendingObject, why: str) -> None:
         self.counts["left out"] += 1
         await asyncio.to_thread(self.notes.left, one, why)
 
-    def _may_exist(self, one: Wanted) -> bool:
+    def _may_exist(self, one: PendingObject) -> bool:
         """Return whether the object may exist locally, judging by the database and the last listing, without a HEAD."""
         return one.held_etag is not None or self.comparison.may_be_unknown(one.key)
 
-    async def _adopt(self, one: Wanted, fetch: LargeFetch | None) -> bool:
+    async def _adopt(self, one: PendingObject, fetch: LargeFetch | None) -> bool:
         """Adopt an existing local object if it has the right content, fixing its metadata; return whether it did."""
         policy = self.subscription
         try:
@@ -412,7 +414,7 @@ class BucketFollower:
         await self._mark_stored([(one, etag)], "adopted")
         return True
 
-    async def _copy(self, one: Wanted, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
+    async def _copy(self, one: PendingObject, source: tuple[str, str], etag: str, fetch: LargeFetch | None) -> str:
         bucket, key = self.subscription.local, self.subscription.prefix + one.key
         if (await self._store.head(*source))[0].etag != etag:  # some servers ignore a copy's condition
             raise ObjectChanged(f"{'/'.join(source)} has changed")
@@ -427,15 +429,15 @@ class BucketFollower:
                 await self._store.copy(bucket, outboard_key(key), outboard, version.etag, ())
         return made
 
-    async def _overwrite_conflict(self, one: Wanted) -> str:
+    async def _overwrite_conflict(self, one: PendingObject) -> str:
         there = await self.local.head(one.key)
         is_ours = there is None or there[0].etag == one.held_etag
         return "" if is_ours else "another object has its key here, and is not overwritten"
 
-    async def _may_delete(self, one: Wanted) -> bool:
+    async def _may_delete(self, one: PendingObject) -> bool:
         return self.subscription.deletes and one.held_etag is not None and not await self._overwrite_conflict(one)
 
-    async def _remove(self, one: Wanted) -> None:
+    async def _remove(self, one: PendingObject) -> None:
         """Apply the author's deletion of an object, unless another writer has replaced the local copy."""
         policy = self.subscription
         key = policy.prefix + one.key
@@ -448,11 +450,11 @@ class BucketFollower:
             self.counts["deletions not applied"] += 1
         await asyncio.to_thread(self.notes.removed, one)
 
-    def _fetch_of(self, one: Wanted) -> LargeFetch:
+    def _fetch_of(self, one: PendingObject) -> LargeFetch:
         target = self.subscription.local, self.subscription.prefix + one.key
         return LargeFetch(self._store, target, one, self.notes, self._transfer, self._folder)
 
-    async def _large(self, batch: Sequence[Wanted]) -> None:
+    async def _large(self, batch: Sequence[PendingObject]) -> None:
         (one,) = batch
         await self.audit.may_store.wait()
         with self._reported(one), ExitStack() as claims:
@@ -474,7 +476,7 @@ class BucketFollower:
                 await fetch.clear_away()
                 await self._mark_stored([(one, etag)], "fetched")
 
-    async def _mark_stored(self, objects: Sequence[tuple[Wanted, str]], how: str) -> None:
+    async def _mark_stored(self, objects: Sequence[tuple[PendingObject, str]], how: str) -> None:
         self.counts[how] += len(objects)
         await asyncio.to_thread(self.notes.held, objects)
         self.sidecars.wake()

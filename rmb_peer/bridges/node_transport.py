@@ -12,7 +12,7 @@ from rmb_peer.direct.quic import Socket
 from rmb_peer.protocol.twin import Twin
 
 
-class NodeCarrier:
+class NodeBridgeTransport:
     """A `Carrier` that uses only direct links to configured nodes, without relays or a registry."""
 
     twin: Twin | None = None

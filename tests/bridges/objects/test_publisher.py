@@ -4,9 +4,9 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 
-from rmb_peer.bridges.objects.published import Noted, PublishedBucket, open_published
-from rmb_peer.bridges.objects.publishing import Publisher
-from rmb_peer.bridges.objects.rate_limit import Pace
+from rmb_peer.bridges.objects.publisher import Publisher
+from rmb_peer.bridges.objects.publisher_db import HashedObject, PublishedBucket, open_published
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.s3.store import ObjectGone, Version
 from tests.support.objects import until
 
@@ -40,10 +40,10 @@ async def test_a_bucket_that_stays_as_it_is_costs_its_listing(tmp_path):
     objects = {f"k{number}": Version("e", 5, 7) for number in range(10_000)}
     database = open_published(tmp_path)
     bucket = PublishedBucket(database, "many")
-    bucket.note([Noted(key, version, b"r" * 32) for key, version in objects.items()])
+    bucket.note([HashedObject(key, version, b"r" * 32) for key, version in objects.items()])
     bucket.note_sidecars(bucket.without_sidecar(0, len(objects)))
     store = Store(objects)
-    publisher = Publisher(store, bucket, tmp_path, 0.01, Pace())
+    publisher = Publisher(store, bucket, tmp_path, 0.01, ByteRateLimiter())
     running = asyncio.create_task(publisher.run())
     await until(lambda: store.asked["pages"] >= 20)
     assert set(store.asked) == {"pages"}

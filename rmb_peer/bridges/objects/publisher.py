@@ -19,23 +19,20 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.bao.core import encode_outboard
-from rmb_peer.bridges.bucket_settings import PublishedBucket as Publication
+from rmb_peer.bridges.bucket_settings import BucketPublication as Publication
 from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Listing, Problem
 from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.hashing import Hashing
+from rmb_peer.bridges.objects.hashing import ObjectHasher
 from rmb_peer.bridges.objects.listings import Listings, stall_alarm
 from rmb_peer.bridges.objects.problems import Problems
-from rmb_peer.bridges.objects.published import Noted, PublishedBucket
-from rmb_peer.bridges.objects.rate_limit import Pace
+from rmb_peer.bridges.objects.publisher_db import HashedObject, PublishedBucket
+from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.trees import LocalTrees
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError, Version
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-
-keep_former_names(__name__)
 
 SMALL_BYTES = 1024 * 1024
 """Objects up to this size are read in one request, several at a time; larger ones are hashed one at a time."""
@@ -65,7 +62,7 @@ class Publisher:
     """
 
     def __init__(
-        self, store: S3Store, bucket: PublishedBucket, folder: Path, poll_s: float, pace: Pace,
+        self, store: S3Store, bucket: PublishedBucket, folder: Path, poll_s: float, pace: ByteRateLimiter,
         publication: Publication | None = None, trees: Path | None = None,
     ) -> None:  # fmt: skip
         """List the bucket every `poll_s`; keep hashing checkpoints in `folder`, and hash trees below `trees`."""
@@ -89,7 +86,7 @@ class Publisher:
         self._storing: set[bytes] = set()  # roots of local trees that are not announced yet
         self._vanished: dict[str, Version] = {}
         self._again: set[str] = set()
-        self._ready: list[Noted] = []
+        self._ready: list[HashedObject] = []
         self._is_ready = asyncio.Event()
         self._cache: OrderedDict[bytes, bytes] = OrderedDict()
         self._cached_bytes = 0
@@ -312,12 +309,12 @@ class Publisher:
             self.listings.done(key)
             self._has_progress.set()
 
-    async def _hash_object(self, key: str, version: Version) -> Noted:
+    async def _hash_object(self, key: str, version: Version) -> HashedObject:
         known = await self._sidecars.taken_over(key, version)
         if known is not None:
             self.counts["taken over"] += 1
             _, headers = await self._store.head(self.bucket.name, key, tags=True)
-            return Noted(key, version, known[0].root, headers)
+            return HashedObject(key, version, known[0].root, headers)
         if version.size > SMALL_BYTES:
             return await self._hash_large_object(key, version)
         await self._pace.take(version.size)
@@ -331,12 +328,12 @@ class Publisher:
         if outboard:
             await self._sidecars.put_tree(key, outboard)  # not needed here: a small tree is computed on request
         self._add_to_cache(root, content)
-        return Noted(key, read, root, headers)
+        return HashedObject(key, read, root, headers)
 
-    async def _hash_large_object(self, key: str, version: Version) -> Noted:
+    async def _hash_large_object(self, key: str, version: Version) -> HashedObject:
         with self._reading(key):
             _, headers = await self._store.head(self.bucket.name, key, tags=True)
-        hashing = Hashing(self._store, self._folder, self._pace, watch=partial(self._reading, key))
+        hashing = ObjectHasher(self._store, self._folder, self._pace, watch=partial(self._reading, key))
         root, outboard = await hashing.run(self.bucket.name, key, version)
         try:
             with outboard.open("rb") as file:
@@ -346,7 +343,7 @@ class Publisher:
                 await asyncio.to_thread(self.trees.keep, root, outboard)
         finally:
             outboard.unlink(missing_ok=True)
-        return Noted(key, version, root, headers)
+        return HashedObject(key, version, root, headers)
 
     def _add_to_cache(self, root: bytes, content: bytes) -> None:
         if root in self._cache or not content:
