@@ -32,7 +32,7 @@ from rmb_peer.gateway.probe import Prober
 from rmb_peer.gateway.registration import DesiredRecord
 from rmb_peer.gateway.relay_comparison import compare_relays
 from rmb_peer.gateway.status import GatewayComponents, StatusCollector
-from rmb_peer.gossip.closed import ClosedTopics
+from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.topics import Topics, direct_socket
 from rmb_peer.order.lists import OrderedLists

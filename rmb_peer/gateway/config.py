@@ -30,7 +30,7 @@ from rmb_peer.runtime.settings import merge_layers, read_toml
 from rmb_peer.store.url import FORMS, PORT_MAX, normal_url
 
 if TYPE_CHECKING:
-    from rmb_peer.gossip.closed import ClosedTopics
+    from rmb_peer.gossip.closed_topics import ClosedTopics
 
 EMBEDDED_PORT = 6379
 """Default port of the embedded server: the standard Redis port, so clients need no configuration."""
@@ -175,7 +175,7 @@ class GatewayConfig:
         Raises:
             BadRequest: the ticket file cannot be used.
         """
-        from rmb_peer.gossip.closed import ClosedTopics, read_tickets
+        from rmb_peer.gossip.closed_topics import ClosedTopics, read_tickets
 
         return ClosedTopics(read_tickets(self.topic_ticket_file), topic_members(self.topic_members, self.group))
 

@@ -13,9 +13,12 @@ from typing import NamedTuple, Protocol
 from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.large_data import FETCH_TIMEOUT_S, LargeData
-from rmb_peer.gossip.membership import Topic
+from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import Position
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 GAP_S = 60.0
 """Seconds that a restarted publisher's first message waits for earlier ones; longer while the core fetches them."""
@@ -26,11 +29,11 @@ WAITING_BYTES_MAX = 64 * 1024 * 1024
 AUTHORS_MAX = 16_384
 """Maximum number of publishers per topic whose last sequence number is tracked; equal to the core's limit."""
 
-Lane = tuple[Topic, PeerId]
+Lane = tuple[JoinedTopic, PeerId]
 """A topic and a publisher: the unit within which publications are ordered."""
 
 
-class Arrival(NamedTuple):
+class ReceivedPublication(NamedTuple):
     """A received publication with its delivery metadata.
 
     Attributes:
@@ -48,10 +51,10 @@ class Arrival(NamedTuple):
     batch: int = 0
 
 
-class Give(Protocol):
+class DeliverPublication(Protocol):
     """Callback that delivers a publication to the local subscribers of its topic."""
 
-    def __call__(self, topic: Topic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
+    def __call__(self, topic: JoinedTopic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
         """Deliver a publication to the topic's subscribers; `replayed` means that it was fetched or resent."""
         ...
 
@@ -62,12 +65,12 @@ class Arrivals:
     def __init__(
         self,
         large: LargeData,
-        give: Give,
+        give: DeliverPublication,
         tasks: asyncio.TaskGroup,
         lacks: Callable[[TopicId, PeerId], bool] = lambda topic, author: False,
         *,
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
-        missed: Callable[[Topic, PeerId, Publication], None] = lambda topic, author, publication: None,
+        missed: Callable[[JoinedTopic, PeerId, Publication], None] = lambda topic, author, publication: None,
     ) -> None:
         """Create an empty buffer.
 
@@ -76,14 +79,14 @@ class Arrivals:
         """
         self._lacks, self._missed = lacks, missed
         self._large, self._give, self._tasks = large, give, tasks
-        self._waiting: dict[Lane, list[tuple[tuple[int, int, int], int, Arrival]]] = {}
+        self._waiting: dict[Lane, list[tuple[tuple[int, int, int], int, ReceivedPublication]]] = {}
         """Buffered publications, as heaps sorted by `Publication.order` and then by arrival."""
         self._order = count()
-        self._quota: Quota[Topic] = Quota(WAITING_BYTES_MAX, lambda topic: is_closed(topic.id))
-        self._dropped: dict[Lane, Arrival] = {}
+        self._quota: Quota[JoinedTopic] = Quota(WAITING_BYTES_MAX, lambda topic: is_closed(topic.id))
+        self._dropped: dict[Lane, ReceivedPublication] = {}
         """The last publication dropped for exceeding the quota; reported once the earlier ones are delivered."""
 
-    def came(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
+    def came(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
         """Deliver a received publication to subscribers, or buffer it until its predecessors and data have arrived."""
         lane, publication = (topic, author), arrival.publication
         is_next = lane not in self._waiting and not _is_early(topic.positions.get(author), arrival)
@@ -102,7 +105,7 @@ class Arrivals:
             else:
                 self._report_dropped(topic, author, arrival)
 
-    async def _deliver_in_order(self, topic: Topic, author: PeerId) -> None:
+    async def _deliver_in_order(self, topic: JoinedTopic, author: PeerId) -> None:
         waiting = self._waiting[topic, author]
         clock = asyncio.get_running_loop().time
         moved_s = clock()
@@ -127,7 +130,7 @@ class Arrivals:
         if dropped := self._dropped.pop((topic, author), None):
             self._report_dropped(topic, author, dropped)
 
-    def _report_dropped(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
+    def _report_dropped(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
         """Report a dropped publication as missed; the publisher may never send a later one that reveals the gap."""
         last = topic.positions.get(author)
         if last is None or last.epoch != arrival.publication.epoch or last.number < arrival.publication.number:
@@ -135,11 +138,13 @@ class Arrivals:
             topic.counts["missed"] += 1
             self._missed(topic, author, arrival.publication)
 
-    def _deliver(self, topic: Topic, author: PeerId, arrival: Arrival, publication: Publication) -> None:
+    def _deliver(
+        self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication, publication: Publication
+    ) -> None:
         self._advance(topic, author, arrival)
         self._give(topic, author, publication, replayed=arrival.replayed)
 
-    def _advance(self, topic: Topic, author: PeerId, arrival: Arrival) -> None:
+    def _advance(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
         publication = arrival.publication
         now = Position(publication.epoch, publication.number, arrival.life, arrival.batch)
         last = topic.positions.pop(author, now)
@@ -155,7 +160,7 @@ def _size_of(publication: Publication) -> int:
     return len(publication.data) + 4 * len(publication.schema or "")
 
 
-def _is_early(last: Position | None, arrival: Arrival) -> bool:
+def _is_early(last: Position | None, arrival: ReceivedPublication) -> bool:
     """Return whether the publisher has a new incarnation and publications before `arrival` are still missing."""
     if last is None or last.life == arrival.life:
         return False

@@ -5,6 +5,9 @@ from dataclasses import dataclass, field
 
 from rmb_peer.gossip.core.messages import Held, Stamp
 from rmb_peer.gossip.core.node import LIVES_BITS
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 STEP_MAX = 2**20
 """Largest random increment of the incarnation. Two starts from the same snapshot must not choose the same value."""
@@ -54,7 +57,7 @@ class SentBatches:
 
 
 @dataclass(slots=True)
-class Claims:
+class IncarnationLimiter:
     """Rate limiter, with exponential backoff, for the new incarnations that neighbors' digests trigger in one topic."""
 
     _next_at_s: float = 0.0

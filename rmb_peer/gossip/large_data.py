@@ -20,7 +20,7 @@ from rmb_peer.gossip.bundles import Route
 from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.core.publication import Publication, Reference
 from rmb_peer.gossip.core.tickets import SEAL_BYTES
-from rmb_peer.gossip.membership import Topic
+from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 
@@ -138,7 +138,7 @@ class LargeData:
             done.set()
 
     async def fill(
-        self, topic: Topic, publication: Publication, peers: Sequence[PeerId], patience_s: float = 0.0
+        self, topic: JoinedTopic, publication: Publication, peers: Sequence[PeerId], patience_s: float = 0.0
     ) -> Publication | None:
         """Return the publication with its referenced data fetched and decrypted, or None if that fails.
 

@@ -9,18 +9,21 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from rmb_peer.gossip.closed import ClosedTopics
+from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core.events import NeighborDown, NeighborUp
 from rmb_peer.gossip.core.messages import PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.tickets import NONCE_BYTES, TopicKeys
-from rmb_peer.gossip.incarnations import Claims
+from rmb_peer.gossip.incarnations import IncarnationLimiter
 from rmb_peer.gossip.search import PeerSearch
 from rmb_peer.gossip.store import Position, TopicStore
 from rmb_peer.gossip.subscribers import Subscriber
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
+
+keep_former_names(__name__)
 
 TOPICS_MAX = 1000
 """Maximum number of topics that a gateway is in at the same time. Estimate."""
@@ -34,7 +37,7 @@ _LOG = get_logger("topics")
 
 
 @dataclass(slots=True, eq=False)
-class Topic:
+class JoinedTopic:
     """The gateway's state for one joined topic.
 
     Attributes:
@@ -61,7 +64,7 @@ class Topic:
     neighbors: dict[PeerId, None] = field(default_factory=dict)
     positions: dict[PeerId, Position] = field(default_factory=dict)
     counts: Counter[str] = field(default_factory=Counter)
-    claims: Claims = field(default_factory=Claims)
+    claims: IncarnationLimiter = field(default_factory=IncarnationLimiter)
 
     @property
     def said(self) -> int:
@@ -81,7 +84,7 @@ class Topic:
         return content if self.keys is None else self.keys.open(content)
 
 
-class Membership:
+class JoinedTopics:
     """The set of topics that this gateway has joined.
 
     Attributes:
@@ -100,12 +103,12 @@ class Membership:
         closed: ClosedTopics,
     ) -> None:
         """Start with no topics. `peers` are bootstrap peers for every topic."""
-        self.topics: dict[str, Topic] = {}
+        self.topics: dict[str, JoinedTopic] = {}
         self.closed = closed
         self.counts_of_left: Counter[str] = Counter()
         self._swarm, self._registry, self._store = swarm, registry, store
         self._me, self._peers = me, tuple(peers)
-        self._by_id: dict[TopicId, Topic] = {}
+        self._by_id: dict[TopicId, JoinedTopic] = {}
         self._known: dict[str, tuple[PeerId, ...]] = {}
         """The neighbors stored in Redis, by topic."""
         self._positions: dict[str, dict[PeerId, Position]] = {}
@@ -124,7 +127,7 @@ class Membership:
         """Return whether joining this topic would exceed `TOPICS_MAX`."""
         return name not in self.topics and len(self.topics) >= TOPICS_MAX
 
-    def by_id(self, identity: TopicId) -> Topic | None:
+    def by_id(self, identity: TopicId) -> JoinedTopic | None:
         """Return the joined topic with this id, or None."""
         return self._by_id.get(identity)
 
@@ -132,11 +135,11 @@ class Membership:
         """Return the neighbors of all joined topics."""
         return {peer for topic in self.topics.values() for peer in topic.neighbors}
 
-    def join(self, name: str, via: Sequence[PeerId]) -> Topic:
+    def join(self, name: str, via: Sequence[PeerId]) -> JoinedTopic:
         """Join a topic if necessary and return it. `via` are additional bootstrap peers."""
         topic = self.topics.get(name)
         if topic is None:
-            topic = self.topics[name] = Topic(name, self.closed.id_of(name), self.closed.keys_of(name))
+            topic = self.topics[name] = JoinedTopic(name, self.closed.id_of(name), self.closed.keys_of(name))
             resume = None
             if name in self._positions:
                 topic.positions |= self._positions[name]
@@ -147,7 +150,7 @@ class Membership:
             self._swarm.join(topic.id, others)
         return topic
 
-    def _enter(self, topic: Topic, via: Sequence[PeerId], resume: tuple[Stamp, ...] | None) -> None:
+    def _enter(self, topic: JoinedTopic, via: Sequence[PeerId], resume: tuple[Stamp, ...] | None) -> None:
         known = (*self.closed.peers_of(topic.name), *self._peers, *self._known.get(topic.name, ()))
         peers = tuple(peer for peer in dict.fromkeys((*via, *known)) if peer != self._me)
         topic.named = frozenset(via)
@@ -160,13 +163,13 @@ class Membership:
         topic.searching = asyncio.create_task(topic.search.run(topic.neighbors, asked=bool(peers)))
         ask(peers or (self._me,), resume)
 
-    def _quit(self, topic: Topic) -> None:
+    def _quit(self, topic: JoinedTopic) -> None:
         self._swarm.quit(topic.id)
         topic.searching.cancel()
         topic.neighbors.clear()
         del self._by_id[topic.id]
 
-    def close_by(self, closed: ClosedTopics) -> list[Topic]:
+    def close_by(self, closed: ClosedTopics) -> list[JoinedTopic]:
         """Apply new member lists and tickets, and return the topics that were rejoined because their ticket changed."""
         moved = {
             topic: tuple(topic.neighbors) for topic in self.topics.values() if closed.id_of(topic.name) != topic.id
@@ -179,7 +182,7 @@ class Membership:
             self._enter(topic, neighbors, ())
         return list(moved)
 
-    def changed(self, topic: Topic, change: NeighborUp | NeighborDown) -> None:
+    def changed(self, topic: JoinedTopic, change: NeighborUp | NeighborDown) -> None:
         """Add or remove a neighbor of a topic."""
         if type(change) is NeighborUp:
             topic.neighbors[change.peer] = None

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from rmb_peer.gossip.core.messages import Held, Stamp
 from rmb_peer.gossip.core.publication import INLINE_BYTES_MAX, Publication, batches, encode_batch
 from rmb_peer.gossip.large_data import LargeData
-from rmb_peer.gossip.membership import KEPT_S, Topic
+from rmb_peer.gossip.membership import KEPT_S, JoinedTopic
 from rmb_peer.gossip.pacer import Pacer
 from rmb_peer.gossip.swarm import Swarm
 
@@ -52,7 +52,7 @@ class _Sent(NamedTuple):
 class Outbox:
     """Send queue of one topic, which batches publications and tracks those that no neighbor has confirmed."""
 
-    def __init__(self, topic: Topic, swarm: Swarm, large: LargeData) -> None:
+    def __init__(self, topic: JoinedTopic, swarm: Swarm, large: LargeData) -> None:
         self.topic = topic
         self._swarm, self._large = swarm, large
         self._pacer = Pacer(PAUSE_S_MIN, self.flush)

@@ -11,23 +11,23 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.gossip.arrivals import Arrival, Arrivals
+from rmb_peer.gossip.arrivals import Arrivals, ReceivedPublication
 from rmb_peer.gossip.bundles import Bundles
-from rmb_peer.gossip.carrier import GatewayCarrier
-from rmb_peer.gossip.closed import ClosedTopics
+from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core import publication as publications
 from rmb_peer.gossip.core.config import Profile
 from rmb_peer.gossip.core.events import Delivered, NeighborDown, NeighborUp, TopicEvent
 from rmb_peer.gossip.core.messages import Digest, Gossip, Join, Message, Neighbor, PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.node import GossipNode
 from rmb_peer.gossip.envelopes import Envelopes
+from rmb_peer.gossip.gateway_transport import GatewayCarrier
 from rmb_peer.gossip.large_data import LargeData
-from rmb_peer.gossip.membership import Membership, Topic
-from rmb_peer.gossip.publishing import Publisher
+from rmb_peer.gossip.membership import JoinedTopic, JoinedTopics
+from rmb_peer.gossip.publisher import Publisher
 from rmb_peer.gossip.signatures import Signatures
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribers import count_too_old
-from rmb_peer.gossip.subscribing import Subscriptions
+from rmb_peer.gossip.subscriptions import Subscriptions
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.names import TOPIC_COMMAND
@@ -116,7 +116,7 @@ class Topics:
         self._store = store
         self._denies: Callable[[PeerId], bool] = lambda author: author != me and denies(author, TOPIC_COMMAND)
         self._counts: Counter[str] = Counter()
-        self._samples: deque[tuple[float, dict[Topic, int]]] = deque([(time.monotonic(), {})], RATE_TICKS)
+        self._samples: deque[tuple[float, dict[JoinedTopic, int]]] = deque([(time.monotonic(), {})], RATE_TICKS)
         self._offers: Lru[PeerId, bool] = Lru(OFFERS_MAX)
         relays = Envelopes(endpoint)
         self._direct = None
@@ -136,7 +136,7 @@ class Topics:
             verify=self._signatures.is_genuine,
         )
         self._swarm = swarm = Swarm(node, carrier, self)
-        self._membership: Membership = Membership(swarm, registry, store, me, peers, closed)
+        self._membership: JoinedTopics = JoinedTopics(swarm, registry, store, me, peers, closed)
         parts = (me, self._membership, swarm, self._large, queues, store)
         self._subscriptions = Subscriptions(*parts, wall_clock, self._denies)
         self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock)
@@ -240,13 +240,13 @@ class Topics:
             self._offers.put(peer, body.data == OFFERS_DIRECT)
         self._signatures.take(peer, message)
 
-    def _count_duplicate(self, topic: Topic, message: Gossip) -> None:
+    def _count_duplicate(self, topic: JoinedTopic, message: Gossip) -> None:
         if type(message.id) is Stamp and self._swarm.node.is_too_old(topic.id, message.id):
             count_too_old(self._counts, topic.name, message.id.author)
         else:
             topic.counts["duplicates"] += 1
 
-    def _delivered(self, topic: Topic, event: Delivered) -> None:
+    def _delivered(self, topic: JoinedTopic, event: Delivered) -> None:
         assert isinstance(event.id, Stamp)
         author, life, number = event.id
         if self._denies(author):  # the core still forwards it: other gateways have their own rules
@@ -261,7 +261,9 @@ class Topics:
         topic.counts["received"] += len(batch)
         for publication in batch:
             complete = number if publication is batch[-1] else number - 1
-            self._arrivals.came(topic, author, Arrival(publication, life, event.via, event.replayed, complete))
+            self._arrivals.came(
+                topic, author, ReceivedPublication(publication, life, event.via, event.replayed, complete)
+            )
 
     async def _maintain(self) -> None:
         while True:

@@ -6,11 +6,11 @@ from typing import Any, cast
 import pytest
 
 from rmb_peer.gossip import arrivals
-from rmb_peer.gossip.arrivals import Arrival, Arrivals
+from rmb_peer.gossip.arrivals import Arrivals, ReceivedPublication
 from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.core.publication import Publication, Reference
 from rmb_peer.gossip.large_data import LargeData
-from rmb_peer.gossip.membership import Topic
+from rmb_peer.gossip.membership import JoinedTopic
 
 REFERENCE = Reference(bytes(32), 5)
 
@@ -19,16 +19,18 @@ class Subscribers:
     """Who is given publications, and where large data comes from when it is `there`."""
 
     def __init__(self) -> None:
-        self.topic = Topic("news", bytes(32))
+        self.topic = JoinedTopic("news", bytes(32))
         self.given: list[int] = []
         self.there = asyncio.Event()
         self.changed = asyncio.Event()
 
-    def give(self, topic: Topic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
+    def give(self, topic: JoinedTopic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
         self.given.append(publication.number)
         self.changed.set()
 
-    async def fill(self, topic: Topic, publication: Publication, peers: Any, patience_s: float) -> Publication | None:
+    async def fill(
+        self, topic: JoinedTopic, publication: Publication, peers: Any, patience_s: float
+    ) -> Publication | None:
         if publication.reference is None:
             return publication
         await self.there.wait()
@@ -41,8 +43,8 @@ class Subscribers:
                 await self.changed.wait()
 
 
-def arrival(number: int, life: int = 1, reference: Reference | None = None) -> Arrival:
-    return Arrival(Publication(5, number, 0, None, b"", reference), life, 8, False)
+def arrival(number: int, life: int = 1, reference: Reference | None = None) -> ReceivedPublication:
+    return ReceivedPublication(Publication(5, number, 0, None, b"", reference), life, 8, False)
 
 
 async def test_large_data_holds_up_its_author_only() -> None:

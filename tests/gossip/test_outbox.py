@@ -13,7 +13,7 @@ from rmb_peer.gossip.core.node import GossipNode
 from rmb_peer.gossip.core.publication import INLINE_BYTES_MAX, SCHEMA_BYTES_MAX, Publication, decode_batch
 from rmb_peer.gossip.core.tickets import Ticket, TopicKeys
 from rmb_peer.gossip.large_data import LargeData
-from rmb_peer.gossip.membership import Topic
+from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.outbox import WINDOW_BYTES, Outbox
 from rmb_peer.gossip.swarm import Swarm
 
@@ -27,7 +27,7 @@ class Author:
     """Twin 7, who has said this in a topic with a ticket."""
 
     def __init__(self, *sizes, schema=None):
-        self.topic = Topic("news", bytes(32), TopicKeys(Ticket("news", bytes(32))), neighbors={8: None})
+        self.topic = JoinedTopic("news", bytes(32), TopicKeys(Ticket("news", bytes(32))), neighbors={8: None})
         self.node = GossipNode(7, Profile.gateways(), random.Random(1), sign=lambda _: bytes(65))
         swarm = Swarm(self.node, None, None)
         swarm.join(self.topic.id, ())

@@ -8,7 +8,7 @@ import pytest
 from rmb_peer.commands import topic
 from rmb_peer.commands.topic_join import _ticket_from_input
 from rmb_peer.direct.core.addresses import Address
-from rmb_peer.gossip.closed import read_tickets
+from rmb_peer.gossip.closed_topics import read_tickets
 from rmb_peer.gossip.core.tickets import Ticket
 from rmb_peer.gossip.iroh_topic import read_ticket, ticket_text
 from rmb_peer.protocol.errors import BadRequest

@@ -8,15 +8,15 @@ import pytest
 
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.gossip import arrivals, bundles, large_data, subscribers
-from rmb_peer.gossip.arrivals import Arrival, Arrivals
+from rmb_peer.gossip.arrivals import Arrivals, ReceivedPublication
 from rmb_peer.gossip.bundles import Bundles
-from rmb_peer.gossip.carrier import GatewayCarrier
-from rmb_peer.gossip.closed import ClosedTopics
+from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.messages import Announcement, Gossip, IHave, Message, Prune, Stamp
 from rmb_peer.gossip.core.publication import SCHEMA_BYTES_MAX, Publication, Reference, decode, encode
+from rmb_peer.gossip.gateway_transport import GatewayCarrier
 from rmb_peer.gossip.large_data import LargeData
-from rmb_peer.gossip.membership import Topic
+from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.signatures import Signatures
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers
@@ -55,7 +55,7 @@ def test_publications_that_no_gateway_sends_are_rejected(fields):
 
 async def test_arrivals_count_content_types_and_report_what_they_drop(monkeypatch):
     monkeypatch.setattr(arrivals, "WAITING_BYTES_MAX", 40_000)
-    topic, given, missed = Topic("news", OPEN), [], []
+    topic, given, missed = JoinedTopic("news", OPEN), [], []
 
     async def fill(topic, publication, peers, patience_s):
         return publication
@@ -69,7 +69,7 @@ async def test_arrivals_count_content_types_and_report_what_they_drop(monkeypatc
         )
         for number in range(1, 21):
             publication = Publication(1, number, 1, "x" * 2000, b"", Reference(bytes(32), 5))
-            made.came(topic, 7, Arrival(publication, 1, 7, False))
+            made.came(topic, 7, ReceivedPublication(publication, 1, 7, False))
     assert (given, missed) == ([1, 2, 3, 4, 5], [20])
     assert topic.counts["over quota"] == topic.counts["missed"] == 15
 

@@ -5,7 +5,7 @@ import json
 from rmb_peer.gossip.core.authors import AuthorMemory
 from rmb_peer.gossip.core.config import Limits
 from rmb_peer.gossip.core.messages import Gossip, Held, Stamp
-from rmb_peer.gossip.incarnations import AHEAD_MS_MAX, Claims, next_incarnation
+from rmb_peer.gossip.incarnations import AHEAD_MS_MAX, IncarnationLimiter, next_incarnation
 from rmb_peer.gossip.store import PUSHED, REPEATED, TOO_OLD, Push
 from rmb_peer.queues import keys
 from tests.gossip.test_store import redis as redis
@@ -88,9 +88,9 @@ def test_incarnations_grow_whatever_the_clock_says():
 
 
 def test_claims_of_neighbors_are_bounded():
-    claims, ours = Claims(), Stamp(1, NOW << 20, 3)
+    claims, ours = IncarnationLimiter(), Stamp(1, NOW << 20, 3)
     assert not claims.accept(Held(1, ours.incarnation, 1, 3), ours, NOW, 0.0)
     assert not claims.accept(Held(1, (NOW + AHEAD_MS_MAX + 1) << 20, 1, 1), ours, NOW, 0.0)
     ahead = Held(1, (NOW + YEAR) << 20, 1, 1)
     assert 1 <= sum(claims.accept(ahead, ours, NOW, float(second)) for second in range(600)) <= 10
-    assert Claims().accept(Held(1, ours.incarnation, 1, 4), ours, NOW, 0.0)
+    assert IncarnationLimiter().accept(Held(1, ours.incarnation, 1, 4), ours, NOW, 0.0)

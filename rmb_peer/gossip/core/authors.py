@@ -115,7 +115,7 @@ class AuthorLog:
             del self.beyond[self.upto]
 
 
-class Kept(NamedTuple):
+class CachedPayload(NamedTuple):
     """A cached payload message and its expiry time."""
 
     message: Gossip
@@ -148,7 +148,7 @@ class AuthorMemory(Memory):
         """Incarnations known only from a neighbor's digest. They are evicted first."""
         self._bytes = 0
         self.logs: dict[Life, AuthorLog] = {}
-        self.kept: dict[Stamp, Kept] = {}
+        self.kept: dict[Stamp, CachedPayload] = {}
         self.holes: dict[Life, None] = {}
         self.news: dict[Life, None] = {}
         self.synced = False
@@ -318,7 +318,7 @@ class AuthorMemory(Memory):
 
     def _keep(self, stamp: Stamp, message: Gossip, now_s: float) -> None:
         limits = self._limits
-        self.kept[stamp] = Kept(message, now_s + self._retention_s)
+        self.kept[stamp] = CachedPayload(message, now_s + self._retention_s)
         self._bytes += len(message.content)
         while self._bytes > limits.payload_bytes or len(self.kept) > limits.payloads:
             self._drop(next(iter(self.kept)))
@@ -328,3 +328,7 @@ class AuthorMemory(Memory):
         log = self.logs.get(stamp[:2])
         if log is not None and stamp.number >= log.kept_from:
             log.kept_from = stamp.number + 1
+
+
+Kept = CachedPayload
+"""Deprecated alias."""

@@ -47,7 +47,7 @@ _INFO_BYTES = 40
 """Upper bound of the encoded size of a `PeerInfo`, excluding its data."""
 
 
-class Request:
+class NeighborRequest:
     """A Neighbor request that awaits its response.
 
     Attributes:
@@ -64,7 +64,7 @@ class Request:
         self.sent_at_s = sent_at_s
 
 
-class Membership:
+class HyParView:
     """HyParView state machine: the active and passive views of one topic.
 
     Attributes:
@@ -89,7 +89,7 @@ class Membership:
         self._my_data: bytes | None = b""
         self.active: dict[PeerId, None] = {}
         self.passive: dict[PeerId, None] = {}
-        self.pending: dict[PeerId, Request] = {}
+        self.pending: dict[PeerId, NeighborRequest] = {}
         self.changes: list[tuple[PeerId, bool]] = []
         self.failed: list[PeerId] = []
         self.refused: dict[PeerId, float] = {}
@@ -220,7 +220,7 @@ class Membership:
         if peer in self.pending or len(self.pending) >= self._limits.pending:
             return
         self._attempts += 1
-        self.pending[peer] = Request(self._attempts, priority if ours is None else ours, now_s)
+        self.pending[peer] = NeighborRequest(self._attempts, priority if ours is None else ours, now_s)
         self._send(peer, Neighbor(priority, self._my_data, None if self._iroh_wire else False), out)
         out.append(SetTimer(self.neighbor_timeout_s, NeighborTimeout(self._topic, peer, self._attempts)))
 
@@ -424,3 +424,11 @@ class Membership:
         self.passive.pop(peer, None)
         if data:
             self._peer_data.pop(peer, None)
+
+
+Membership = HyParView
+"""Deprecated alias."""
+
+
+Request = NeighborRequest
+"""Deprecated alias."""

@@ -67,7 +67,7 @@ class Gap:
         self.beyond = 0
 
 
-class Allowance:
+class RepairBudget:
     """A token bucket that limits how much is sent to neighbors for repair."""
 
     __slots__ = ("at_s", "tokens")
@@ -109,14 +109,14 @@ class Repair:
         self._history_asked_at_s = 0.0
         self._history_tries = 0
         self._gaps: dict[Life, Gap] = {}
-        self._allowances: dict[PeerId, Allowance] = {}
+        self._allowances: dict[PeerId, RepairBudget] = {}
         self._recent_news: deque[dict[Life, None]] = deque(maxlen=profile.repair.digests_after_news)
         self._turn: list[PeerId] = []
         self._next_at_s: float | None = None
         self._idle_at_s: float | None = None
         self._first_neighbor_at_s: float | None = None
         self._rotation = 0
-        self._greetings = Allowance(float(GREETINGS_BURST * 8 * entries_max), 0.0)
+        self._greetings = RepairBudget(float(GREETINGS_BURST * 8 * entries_max), 0.0)
         self.handlers: dict[type[Any], Callable[[PeerId, Any, float, list[Output]], None]] = {
             Digest: self._on_digest,
             Fetch: self._on_fetch,
@@ -137,7 +137,7 @@ class Repair:
 
     def neighbor_up(self, peer: PeerId, now_s: float, out: list[Output]) -> None:
         """Send our digests to a new neighbor, and request history from it if needed."""
-        self._allowances.setdefault(peer, Allowance(float(self._config.history_max), now_s))
+        self._allowances.setdefault(peer, RepairBudget(float(self._config.history_max), now_s))
         if self._first_neighbor_at_s is None:
             self._first_neighbor_at_s = now_s
         most = 8 * self.entries_max
@@ -359,3 +359,7 @@ class Repair:
 
     def _send(self, peer: PeerId, body: Gossip | Digest | Fetch | HistoryRequest | Summary, out: list[Output]) -> None:
         out.append(Send(peer, Message(self._topic, body)))
+
+
+Allowance = RepairBudget
+"""Deprecated alias."""

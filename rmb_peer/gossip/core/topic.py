@@ -29,7 +29,7 @@ from rmb_peer.gossip.core.events import (
     ShuffleDue,
     Timer,
 )
-from rmb_peer.gossip.core.hyparview import HIGH, Membership
+from rmb_peer.gossip.core.hyparview import HIGH, HyParView
 from rmb_peer.gossip.core.identity import content_id, signed_bytes
 from rmb_peer.gossip.core.liveness import Liveness
 from rmb_peer.gossip.core.memory import ContentMemory, Memory
@@ -89,7 +89,7 @@ class Topic:
         self._direct: dict[Life, AuthorLog] = {}
         self.links = Liveness(profile.links)
         self.contacts = Contacts(me, profile.contacts, rng)
-        self.membership = Membership(me, topic, profile, rng)
+        self.membership = HyParView(me, topic, profile, rng)
         config = profile.broadcast
         self._authors: AuthorMemory | None = None
         memory: Memory

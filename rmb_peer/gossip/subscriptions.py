@@ -13,8 +13,8 @@ import orjson
 from rmb_peer.gossip.core.messages import PeerId, Stamp
 from rmb_peer.gossip.core.publication import Publication, decode_batch
 from rmb_peer.gossip.large_data import LargeData
-from rmb_peer.gossip.membership import TOO_MANY_TOPICS, Membership, Topic
-from rmb_peer.gossip.refusals import Refusals
+from rmb_peer.gossip.membership import TOO_MANY_TOPICS, JoinedTopic, JoinedTopics
+from rmb_peer.gossip.rejections import Refusals
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.gossip.swarm import Swarm
@@ -47,7 +47,7 @@ class Subscriptions:
     def __init__(
         self,
         me: PeerId,
-        membership: Membership,
+        membership: JoinedTopics,
         swarm: Swarm,
         large: LargeData,
         queues: LocalQueues,
@@ -91,7 +91,7 @@ class Subscriptions:
         finally:
             await end_tasks(self._filling)
 
-    def give(self, topic: Topic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
+    def give(self, topic: JoinedTopic, author: PeerId, publication: Publication, *, replayed: bool = False) -> None:
         """Queue a publication for all subscribers of its topic."""
         value = message_of(topic.name, author, publication) if topic.subscribers else b""
         if replayed and author == self._me:  # stored together with the lists' positions, so its number alone decides
@@ -100,7 +100,7 @@ class Subscriptions:
             old = replayed and subscriber.began_after(publication.sent_at_s, self._wall_clock())
             self._lists.give(subscriber, author, publication, value, old=old)
 
-    def missed(self, topic: Topic, author: PeerId, publication: Publication) -> None:
+    def missed(self, topic: JoinedTopic, author: PeerId, publication: Publication) -> None:
         """Record for all subscribers of a topic that a publication was dropped, so that they are notified."""
         for subscriber in topic.subscribers.values():
             self._lists.missed(subscriber, author, publication)
@@ -117,7 +117,7 @@ class Subscriptions:
             subscriber.behind = subscriber.given | subscriber.behind  # the script skips what Redis still has
             await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
 
-    async def report_rollback(self, topic: Topic) -> None:
+    async def report_rollback(self, topic: JoinedTopic) -> None:
         """Notify the subscribers of a topic that Redis has lost entries of their lists."""
         for subscriber in list(topic.subscribers.values()):
             await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
@@ -209,7 +209,7 @@ class Subscriptions:
         self._filling.add(task)
         task.add_done_callback(self._filling.discard)
 
-    async def _deliver_history(self, topic: Topic, subscriber: Subscriber, count: int) -> None:
+    async def _deliver_history(self, topic: JoinedTopic, subscriber: Subscriber, count: int) -> None:
         """Deliver up to `count` earlier messages to a new subscriber, once history has arrived or timed out."""
         until_s = time.monotonic() + FILL_S_MAX
         settled = 0
@@ -225,7 +225,7 @@ class Subscriptions:
                 )
         self._lists.release(subscriber)
 
-    def _history(self, topic: Topic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
+    def _history(self, topic: JoinedTopic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
         """Yield the cached publications that precede a subscriber's held messages, newest first."""
         authors = subscriber.wants.authors
         before = {author: publication.order for author, publication in reversed(subscriber.held or ())}

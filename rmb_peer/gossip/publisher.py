@@ -7,15 +7,15 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import orjson
 
-from rmb_peer.gossip.arrivals import Give
+from rmb_peer.gossip.arrivals import DeliverPublication
 from rmb_peer.gossip.core.messages import Digest, Held, PeerId
 from rmb_peer.gossip.core.node import LIVES_BITS
 from rmb_peer.gossip.core.publication import SCHEMA_BYTES_MAX, Publication, decode, encode
 from rmb_peer.gossip.incarnations import SentBatches, next_incarnation
 from rmb_peer.gossip.large_data import DATA_BYTES_MAX, LargeData
-from rmb_peer.gossip.membership import KEPT_S, TOO_MANY_TOPICS, Membership, Topic
+from rmb_peer.gossip.membership import KEPT_S, TOO_MANY_TOPICS, JoinedTopic, JoinedTopics
 from rmb_peer.gossip.outbox import Outbox
-from rmb_peer.gossip.refusals import Refusals
+from rmb_peer.gossip.rejections import Refusals
 from rmb_peer.gossip.store import Batches, TopicStore
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import RmbError
@@ -43,12 +43,12 @@ class Publisher:
     def __init__(
         self,
         me: PeerId,
-        membership: Membership,
+        membership: JoinedTopics,
         swarm: Swarm,
         large: LargeData,
         queues: LocalQueues,
         store: TopicStore,
-        give: Give,
+        give: DeliverPublication,
         wall_clock: Callable[[], float],
     ) -> None:
         """Create the publisher; `give` delivers a publication to this gateway's own subscribers."""
@@ -57,14 +57,14 @@ class Publisher:
         self._queues, self._store, self._give, self._wall_clock = queues, store, give, wall_clock
         self._refusals = Refusals(queues, keys.PUBLICATIONS)
         self._numbers: dict[str, tuple[int, int]] = {}
-        self._outboxes: dict[Topic, Outbox] = {}
+        self._outboxes: dict[JoinedTopic, Outbox] = {}
         self._incarnation = self._stored_incarnation = 0
         self._runs: dict[str, tuple[int, int]] = {}
         """The current run id and its first sequence number, by topic."""
         self._batches: defaultdict[str, SentBatches] = defaultdict(SentBatches)
         self._unstored: set[str] = set()
         """Topics whose record of batches has changed since it was written."""
-        self._rolled_back: set[Topic] = set()
+        self._rolled_back: set[JoinedTopic] = set()
 
     async def begin(self) -> None:
         """Choose this run's incarnation. Call this before any topic is joined."""
@@ -117,7 +117,7 @@ class Publisher:
                 if outbox := self._outboxes.get(self._membership.join(name, ())):
                     await outbox.room()
 
-    def confirm(self, topic: Topic, digest: Digest) -> None:
+    def confirm(self, topic: JoinedTopic, digest: Digest) -> None:
         """Process a neighbor's digest: confirm the batches of ours that it has, and detect a rollback of Redis."""
         for held in digest.entries:
             if held.author == self._me:
@@ -126,7 +126,7 @@ class Publisher:
                 if outbox := self._outboxes.get(topic):
                     outbox.confirm(held)
 
-    async def report_rollbacks(self, report: Callable[[Topic], Awaitable[None]]) -> None:
+    async def report_rollbacks(self, report: Callable[[JoinedTopic], Awaitable[None]]) -> None:
         """Call `report` for each topic in which a neighbor has messages of ours that Redis has lost."""
         while self._rolled_back:
             topic = self._rolled_back.pop()
@@ -152,7 +152,7 @@ class Publisher:
             await self._store.keep_incarnation(self._incarnation)
             await self._store.keep_batches({name: each.last for name, each in self._batches.items()})
 
-    def send_again(self, topic: Topic) -> None:
+    def send_again(self, topic: JoinedTopic) -> None:
         """Resend the unconfirmed publications of a topic after rejoining it."""
         if outbox := self._outboxes.get(topic):
             outbox.send_again()
@@ -170,7 +170,7 @@ class Publisher:
         self._outboxes = {topic: outbox for topic, outbox in self._outboxes.items() if not outbox.is_empty}
         return done
 
-    def _overtake(self, topic: Topic, held: Held) -> bool:
+    def _overtake(self, topic: JoinedTopic, held: Held) -> bool:
         """Start a higher incarnation if a neighbor has seen a later stamp than our latest; return whether it did.
 
         The neighbor might otherwise drop our new messages as old.
@@ -185,7 +185,7 @@ class Publisher:
         self.send_again(topic)
         return True
 
-    def _is_forgotten(self, topic: Topic, held: Held) -> bool:
+    def _is_forgotten(self, topic: JoinedTopic, held: Held) -> bool:
         """Return whether a neighbor has a batch from an earlier incarnation of ours that Redis has no record of."""
         ours = self._swarm.node.last_stamp(topic.id)
         sent = self._batches.get(topic.name) or SentBatches()
@@ -212,7 +212,7 @@ class Publisher:
             self._outboxes[topic] = Outbox(topic, self._swarm, self._large)
         return self._outboxes[topic]
 
-    def _reincarnate(self, above: int, topic: Topic | None = None) -> None:
+    def _reincarnate(self, above: int, topic: JoinedTopic | None = None) -> None:
         self._incarnation = next_incarnation(max(above, self._incarnation), int(self._wall_clock() * 1000))
         self._swarm.node.reincarnate(self._incarnation, topic.id if topic else None)
 

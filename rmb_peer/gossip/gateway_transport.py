@@ -6,7 +6,7 @@ from collections.abc import Callable
 from google.protobuf.message import DecodeError
 
 from rmb_peer.gossip.bundles import BUNDLE_BYTES_MAX, Bundles
-from rmb_peer.gossip.closed import ClosedTopics
+from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.config import GATEWAY_MESSAGE_BYTES_MAX
 from rmb_peer.gossip.core.messages import Disconnect, Join, Message, Neighbor, PeerId, Ping, Reason

@@ -5,12 +5,12 @@ from collections import Counter
 import pytest
 
 from rmb_peer.gateway.config import config_of
-from rmb_peer.gossip.carrier import GatewayCarrier
-from rmb_peer.gossip.closed import ClosedTopics, read_tickets
+from rmb_peer.gossip.closed_topics import ClosedTopics, read_tickets
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.messages import Gossip, Join, Message, Stamp
 from rmb_peer.gossip.core.publication import topic_id
 from rmb_peer.gossip.core.tickets import Ticket
+from rmb_peer.gossip.gateway_transport import GatewayCarrier
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.pb.gossip_pb2 import Bundle
 
