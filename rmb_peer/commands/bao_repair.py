@@ -10,9 +10,9 @@ from typing import BinaryIO
 from rmb_peer.bao.core import Check, ChunkRanges, Planner, VerificationFailed
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.geometry import HEADER_BYTES
-from rmb_peer.bao.files.checking import findings
+from rmb_peer.bao.files.file_repair import FileRepair
 from rmb_peer.bao.files.reading import FileBytes, stream_as_it_comes, stream_pieces
-from rmb_peer.bao.files.repairing import Repair
+from rmb_peer.bao.files.verify import findings
 from rmb_peer.commands.bao_common import (
     PIECE_BYTES,
     PROG,
@@ -59,7 +59,7 @@ def repair(arguments: argparse.Namespace) -> int:
             if stored.wrong_size:
                 complain(PROG, stored.wrong_size)
             return EXIT_FAILED if plan.missing or pairs else EXIT_OK
-        repair = Repair(check, store, content, outboard, plan)
+        repair = FileRepair(check, store, content, outboard, plan)
         repair.write_pairs()
         if plan.missing and copy is not None:
             repair.take_from_copy(copy)

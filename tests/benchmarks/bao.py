@@ -25,8 +25,8 @@ import blake3
 
 from rmb_peer.bao.core import Check, OutboardStore, bytes_reader
 from rmb_peer.bao.core.engines import ENGINE_NAMES, Engine, engine_named
-from rmb_peer.bao.files.checking import findings
 from rmb_peer.bao.files.encoding import encode_file, outboard_buffer
+from rmb_peer.bao.files.verify import findings
 
 MIB = 2**20
 CHUNK_LOG = 4

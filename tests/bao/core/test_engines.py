@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from wasmtime import Engine as Compiler
 from wasmtime import Func, Instance, Module, Store, Trap, _ffi, wat2wasm
 
-from rmb_peer.bao.core.engines import ENGINE_NAMES, Engine, EngineUnavailable, choosing, engine_named
+from rmb_peer.bao.core.engines import ENGINE_NAMES, Engine, EngineUnavailable, engine_named, loader
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
 from rmb_peer.bao.core.engines.llvm_kernel import Lanes
 from rmb_peer.bao.core.engines.llvmlite_engine import LlvmliteEngine, lanes_of
@@ -114,13 +114,13 @@ def test_more_than_one_batch(name: str) -> None:
 @pytest.mark.parametrize("lanes", [4, 8, 16])
 def test_every_width_of_vector_code_is_right(lanes: Lanes) -> None:
     """The code for other machines is checked as far as this one can run it."""
-    choosing.check_engine(LlvmliteEngine(lanes))
+    loader.check_engine(LlvmliteEngine(lanes))
 
 
 def test_the_ordinary_call_does_when_there_is_no_short_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """A version of wasmtime whose insides differ still works."""
     monkeypatch.delattr(_ffi, "wasmtime_func_call_unchecked")
-    choosing.check_engine(WasmtimeEngine(wasm()))
+    loader.check_engine(WasmtimeEngine(wasm()))
 
 
 def test_a_call_that_fails_says_why() -> None:
@@ -170,32 +170,32 @@ def _missing() -> Engine:
 def test_a_wrong_engine_is_not_trusted() -> None:
     """The check before first use finds a wrong value."""
     with pytest.raises(EngineUnavailable, match="engine wrong computes wrong values"):
-        choosing.check_engine(_Wrong())
+        loader.check_engine(_Wrong())
 
 
 def test_the_best_engine_that_works_is_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
     """llvmlite, then wasmtime, then plain Python; what is missing or wrong is passed over; nothing before first use."""
-    monkeypatch.setattr(choosing, "_instances", {})
+    monkeypatch.setattr(loader, "_instances", {})
     for makers, expected in (
         ({"llvmlite": PureEngine, "wasmtime": _missing, "pure": PureEngine}, "pure"),
-        ({"llvmlite": _missing, "wasmtime": choosing._FACTORIES["wasmtime"], "pure": PureEngine}, "wasmtime"),
+        ({"llvmlite": _missing, "wasmtime": loader._FACTORIES["wasmtime"], "pure": PureEngine}, "wasmtime"),
         ({"llvmlite": _Wrong, "wasmtime": _missing, "pure": PureEngine}, "pure"),
-        (choosing._FACTORIES, "llvmlite"),
+        (loader._FACTORIES, "llvmlite"),
     ):
-        monkeypatch.setattr(choosing, "_FACTORIES", makers)
-        monkeypatch.setattr(choosing, "_instances", {})
-        monkeypatch.setattr(choosing, "_chosen", [])
-        assert choosing.chosen_engine_name() is None
-        assert choosing.best_engine().name == expected
-        assert choosing.chosen_engine_name() == expected
-        assert choosing.best_engine() is choosing.best_engine()
+        monkeypatch.setattr(loader, "_FACTORIES", makers)
+        monkeypatch.setattr(loader, "_instances", {})
+        monkeypatch.setattr(loader, "_chosen", [])
+        assert loader.chosen_engine_name() is None
+        assert loader.best_engine().name == expected
+        assert loader.chosen_engine_name() == expected
+        assert loader.best_engine() is loader.best_engine()
 
 
 def test_an_engine_that_cannot_be_used_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unknown, or not installed."""
     with pytest.raises(EngineUnavailable, match="unknown BLAKE3 engine 'x': choose one of llvmlite, wasmtime, pure"):
         engine_named("x")
-    monkeypatch.setattr(choosing, "_instances", {})
-    monkeypatch.setattr(choosing, "_FACTORIES", {"llvmlite": _missing})
+    monkeypatch.setattr(loader, "_instances", {})
+    monkeypatch.setattr(loader, "_FACTORIES", {"llvmlite": _missing})
     with pytest.raises(EngineUnavailable, match=r"install rmb-peer\[bao-fast\]"):
         engine_named("llvmlite")

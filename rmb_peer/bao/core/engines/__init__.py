@@ -1,7 +1,7 @@
 """BLAKE3 engines: interchangeable implementations that compute many compressions per call."""
 
 from rmb_peer.bao.core.engines.base import Bytes, Engine
-from rmb_peer.bao.core.engines.choosing import (
+from rmb_peer.bao.core.engines.loader import (
     ENGINE_NAMES,
     EngineUnavailable,
     best_engine,

@@ -26,7 +26,7 @@ from rmb_peer.bao.files.reading import FileBytes
 
 
 @dataclass(slots=True)
-class Repaired:
+class RepairResult:
     """The result of a repair.
 
     Attributes:
@@ -42,7 +42,7 @@ class Repaired:
     missing: list[Subtree]
 
 
-class Repair:
+class FileRepair:
     """Executor of a repair plan, which writes verified data into a file and its outboard.
 
     Args:
@@ -59,7 +59,7 @@ class Repair:
         self._content = content
         self._outboard = outboard
         self._plan = plan
-        self.done = Repaired(0, 0, 0, list(plan.missing))
+        self.done = RepairResult(0, 0, 0, list(plan.missing))
 
     def write_pairs(self) -> None:
         """Write the parent nodes that the planner recomputed locally into the outboard.
