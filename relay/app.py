@@ -66,8 +66,8 @@ from relay.settings.listening import address_of, local_address_of, raise_open_fi
 from relay.settings.watched_files import WatchedFiles
 from relay.signin.admission import Admission, AdmissionFileBad, AdmissionRule
 from relay.signin.invitations import Invitations
-from relay.signin.membership import Membership
-from relay.signin.suspended import Suspensions
+from relay.signin.membership import AdmissionControl
+from relay.signin.suspensions import Suspensions
 from relay.start_failed import StartFailed
 from relay.store.client import STORE_ERRORS, connect_for_news
 from relay.store.lease import Lease
@@ -181,7 +181,7 @@ class RelayApp:
         self.mailboxes = stored = await self._open_mailboxes(stack, tasks, store_url)
         client = self._redis.connect(stack, store_url)
         invitations = Invitations(client, self._now_s)
-        membership = Membership(admission, invitations, client)
+        membership = AdmissionControl(admission, invitations, client)
         await membership.sync()
         stack.push_async_callback(end_tasks, [tasks.create_task(membership.run())])
         app = web.Application(client_max_size=config.message_bytes_max)

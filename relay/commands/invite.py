@@ -25,7 +25,7 @@ from relay.commands.common import (
     printable,
 )
 from relay.commands.store import add_store_flags, no_store, opened_store
-from relay.signin.invitations import About, Invitations, Ticket, TooMany
+from relay.signin.invitations import InvitationRecord, Invitations, RelayDescription, TooMany
 from relay.store.client import STORE_ERRORS
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
@@ -140,7 +140,7 @@ async def _run(flags: argparse.Namespace) -> int:
         if about.admission == "ticket":
             ticket = secrets.token_urlsafe(TICKET_BYTES)
             try:
-                await invitations.add(ticket, Ticket(flags.name, now_s, until_s))
+                await invitations.add(ticket, InvitationRecord(flags.name, now_s, until_s))
             except TooMany as error:
                 complain(NAME, str(error))
                 return EXIT_FAILED
@@ -154,7 +154,7 @@ async def _run(flags: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _explain(text: str, about: About, url: str, *, open_to_all: bool, named: bool) -> None:
+def _explain(text: str, about: RelayDescription, url: str, *, open_to_all: bool, named: bool) -> None:
     """Print warnings and usage hints to standard error, so that standard output has only the invitation."""
     if about.at_home and not named:
         complain(NAME, f"only this machine reaches {url}: start the relay with --domain, or give --relay")
@@ -190,7 +190,7 @@ def _revoked(flags: argparse.Namespace, count: int) -> int:
     return EXIT_OK
 
 
-def _fields(ticket: Ticket, twins: list[int]) -> dict[str, Any]:
+def _fields(ticket: InvitationRecord, twins: list[int]) -> dict[str, Any]:
     return {"for": ticket.name, "made_s": ticket.made_at_s, "until_s": ticket.until_s, "twins": twins}
 
 

@@ -16,7 +16,7 @@ from relay.commands.common import EXIT_FAILED, EXIT_OK, complain, make_parser, p
 from relay.commands.store import add_store_flags, no_store, opened_store
 from relay.registry.store import RegistryStore, answer_of
 from relay.signin.admission import parse_twin
-from relay.signin.suspended import Suspensions
+from relay.signin.suspensions import Suspensions
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.protocol.ss58 import decode_account, encode_account

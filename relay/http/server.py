@@ -39,7 +39,7 @@ from relay.routing.exchange import Exchange
 from relay.routing_rules import SHUTTING_DOWN, Refusal
 from relay.signin.admission import RETRY_S as ADMISSION_RETRY_S
 from relay.signin.admission import Admission, Admitted
-from relay.signin.membership import Membership
+from relay.signin.membership import AdmissionControl
 from relay.signin.revocations import Revocations
 from relay.signin.token import Proven, SignInRefused, sign_in, sign_in_by_header, ticket_of, token_of
 from rmb_peer.monitoring.status_page.access import Access
@@ -88,7 +88,7 @@ class Server:
         well_known: dict[str, Any],
         admits: TwinLookup,
         session_log: SessionLog,
-        membership: Membership,
+        membership: AdmissionControl,
         body_s: float,
         confirm: Callable[[Twin, str | None], Awaitable[Refusal | None]] | None = None,
     ) -> None:

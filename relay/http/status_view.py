@@ -6,7 +6,7 @@ from typing import Any
 from relay.federation.outbound.health import BreakerState
 from relay.federation.outbound.known_relays import RelayStatus
 from relay.monitoring.totals import Totals, carried
-from relay.signin.invitations import Guest
+from relay.signin.invitations import InvitationUsage
 from rmb_peer import __version__
 from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
@@ -41,7 +41,7 @@ def view_of(
     ready: tuple[int, Mapping[str, Any]],
     totals: Totals,
     remotes: Sequence[RelayStatus],
-    guests: Sequence[Guest] | None,
+    guests: Sequence[InvitationUsage] | None,
     now_s: float,
 ) -> View:
     """Return the contents of the status page, apart from the charts.
@@ -84,7 +84,7 @@ def _problems(totals: Totals, remotes: Sequence[RelayStatus], now_s: float) -> l
     ]
 
 
-def _guests(guests: Sequence[Guest], now_s: float) -> Table:
+def _guests(guests: Sequence[InvitationUsage], now_s: float) -> Table:
     rows = []
     for ticket, twins, connected in ((one.ticket, one.twins, one.connected) for one in guests):
         left = None if ticket.until_s is None else ticket.until_s - now_s

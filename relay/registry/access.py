@@ -11,7 +11,7 @@ from relay.limits.client_address import Network, read_address, within
 from relay.registry.store import RegistryStore
 from relay.routing_rules import Refusal
 from relay.signin.invitations import STORE_AWAY
-from relay.signin.membership import Membership
+from relay.signin.membership import AdmissionControl
 from relay.signin.token import ticket_of
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
@@ -38,7 +38,7 @@ class RegistryAccess:
 
     def __init__(
         self,
-        membership: Membership,
+        membership: AdmissionControl,
         store: RegistryStore,
         names: Collection[str],
         readers: Collection[Network] | None,

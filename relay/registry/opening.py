@@ -15,7 +15,7 @@ from relay.registry.none import NoTwins
 from relay.registry.provisional import ProvisionalIds, ProvisionalSignIn
 from relay.registry.store import RegistryStore, answer_of
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
-from relay.signin.membership import Membership
+from relay.signin.membership import AdmissionControl
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import AGREED_POSITION, twin_key
 from rmb_peer.protocol.errors import BadRequest
@@ -51,7 +51,7 @@ async def open_lookup(
     domains: Collection[str],
     metrics: Metrics,
     connect: Callable[[], Store],
-    membership: Membership,
+    membership: AdmissionControl,
     on_hosted: Callable[[ProvisionalSignIn], None] = lambda sign_in: None,
 ) -> RefreshingLookup:
     """Open the configured registry and return a twin lookup for it.
@@ -128,7 +128,7 @@ def _serve(
     store: RegistryStore,
     config: RelayConfig,
     domains: Collection[str],
-    membership: Membership,
+    membership: AdmissionControl,
     pool: ProvisionalIds,
 ) -> None:
     limits, rule = config.limits, membership.rule

@@ -14,7 +14,7 @@ from relay.registry.store import Claimed, IdNotYours, RegistryFull, RegistryStor
 from relay.routing_rules import Refusal
 from relay.signin.admission import not_admitted
 from relay.signin.invitations import STORE_AWAY
-from relay.signin.membership import Membership
+from relay.signin.membership import AdmissionControl
 from relay.store.client import Store
 from relay.store.keys import PROVISIONAL_ACCOUNTS, PROVISIONAL_RECORDS
 from relay.store.lua import read_lua
@@ -37,7 +37,7 @@ class ProvisionalIds:
         registry: the registry that receives confirmed twins.
     """
 
-    def __init__(self, redis: Store, registry: RegistryStore, membership: Membership) -> None:
+    def __init__(self, redis: Store, registry: RegistryStore, membership: AdmissionControl) -> None:
         self._redis: Any = redis
         self.registry = registry
         self._membership = membership

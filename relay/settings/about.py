@@ -1,11 +1,11 @@
 """The public description of a relay, derived from its settings."""
 
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
-from relay.signin.invitations import About
+from relay.signin.invitations import RelayDescription
 from rmb_peer.protocol.names import normalize_relay
 
 
-def about_relay(config: RelayConfig, port: int, public_key: bytes) -> About:
+def about_relay(config: RelayConfig, port: int, public_key: bytes) -> RelayDescription:
     """Return the relay's URL, key, registry and admission mode, which `rmb-relay invite` puts into invitations.
 
     A relay without a certificate is assumed to be behind a TLS-terminating proxy, unless its name includes the port on
@@ -21,7 +21,7 @@ def about_relay(config: RelayConfig, port: int, public_key: bytes) -> About:
     registry = config.substrate or (
         (config.registry,) if config.registry not in (REGISTRY_HOSTED, REGISTRY_NONE) else ()
     )
-    return About(
+    return RelayDescription(
         url=f"{'ws' if plain else 'wss'}://{name}",
         key=public_key.hex(),
         registry=tuple(url for url in registry if not url.startswith(("file:", REGISTRY_PX))),

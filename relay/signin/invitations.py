@@ -18,6 +18,9 @@ from relay.signin.admission import TICKETS_MAX, Admitted, hash_of, not_admitted
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import ABOUT, INVITATIONS, INVITED, TICKET_CHANGES, presence_key
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 LOOK_S = 3.0
 """Interval at which connected twins are checked for revoked invitations; the same as for ticket file changes."""
@@ -30,7 +33,7 @@ class TooMany(LocalError):
 
 
 @dataclass(frozen=True, slots=True)
-class Ticket:
+class InvitationRecord:
     """The metadata of an invitation.
 
     Attributes:
@@ -49,16 +52,16 @@ class Ticket:
 
 
 @dataclass(frozen=True, slots=True)
-class Guest:
+class InvitationUsage:
     """An invitation, the twins that have used it, and those of them that are connected."""
 
-    ticket: Ticket
+    ticket: InvitationRecord
     twins: list[int]
     connected: list[int]
 
 
 @dataclass(frozen=True, slots=True)
-class About:
+class RelayDescription:
     """Information that a relay stores about itself in Redis, for the `rmb-relay` commands.
 
     Attributes:
@@ -122,7 +125,7 @@ class Invitations:
                     continue  # a Redis outage must not disconnect twins
                 send_away([digest for digest, value in zip(digests, known, strict=True) if value is None])
 
-    async def add(self, ticket: str, about: Ticket) -> None:
+    async def add(self, ticket: str, about: InvitationRecord) -> None:
         """Store an invitation, which admits any twin that presents this ticket.
 
         Raises:
@@ -133,7 +136,7 @@ class Invitations:
         value = orjson.dumps({"for": about.name, "made": about.made_at_s, "until": about.until_s})
         await self._store.hset(INVITATIONS, hash_of(ticket).hex(), value)
 
-    async def listed(self) -> list[tuple[Ticket, list[int]]]:
+    async def listed(self) -> list[tuple[InvitationRecord, list[int]]]:
         """Return all invitations, oldest first, each with the twins that have used it."""
         guests: dict[str, list[int]] = {}
         for field in await self._store.hkeys(INVITED):
@@ -146,11 +149,11 @@ class Invitations:
         ]
         return sorted(found, key=lambda one: (one[0].made_at_s, one[0].name))
 
-    async def guests(self, most: int) -> list[Guest] | None:
+    async def guests(self, most: int) -> list[InvitationUsage] | None:
         """Return the `most` newest invitations with their twins, or `None` if Redis is unavailable."""
         try:
             listed = (await self.listed())[::-1][:most]
-            return [Guest(ticket, twins, await self._connected(twins[:most])) for ticket, twins in listed]
+            return [InvitationUsage(ticket, twins, await self._connected(twins[:most])) for ticket, twins in listed]
         except STORE_ERRORS:
             return None
 
@@ -170,22 +173,22 @@ class Invitations:
                 await self._store.hdel(INVITED, *guests)
         return len(gone)
 
-    async def tell(self, about: About) -> None:
+    async def tell(self, about: RelayDescription) -> None:
         """Store the running relay's description in Redis, for the `rmb-relay` commands."""
         await self._store.set(ABOUT, orjson.dumps(about))
 
-    async def about(self) -> About | None:
+    async def about(self) -> RelayDescription | None:
         """Return the description that the relay stored at its last start; `None` if no relay has used this Redis."""
         value = await self._store.get(ABOUT)
         if value is None:
             return None
         fields = orjson.loads(value)
-        return About(**{**fields, "registry": tuple(fields["registry"])})
+        return RelayDescription(**{**fields, "registry": tuple(fields["registry"])})
 
 
-def read_ticket(value: bytes | None) -> Ticket | None:
+def read_ticket(value: bytes | None) -> InvitationRecord | None:
     """Decode an invitation from its value in the Redis hash; return None for None."""
     if value is None:
         return None
     fields = orjson.loads(value)
-    return Ticket(fields["for"], fields["made"], fields["until"])
+    return InvitationRecord(fields["for"], fields["made"], fields["until"])

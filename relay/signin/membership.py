@@ -13,6 +13,9 @@ from relay.signin.admission import AdmissionRule, Admitted
 from relay.signin.invitations import Invitations
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import INVITATIONS, TICKET_CHANGES, TICKET_HOLDERS
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 LOOK_EVERY_S = 1.0
 """Interval at which a process loads the tickets that twins presented to other processes."""
@@ -20,7 +23,7 @@ LOOK_EVERY_S = 1.0
 _SCAN_COUNT = 1000
 
 
-class Membership:
+class AdmissionControl:
     """Admission check that combines the rule with the invitations, and shares ticket holders between processes.
 
     Attributes:

@@ -17,7 +17,7 @@ from relay.registry.api import add_registry_routes
 from relay.registry.store import RegistryStore
 from relay.signin.admission import Admission, AdmissionRule
 from relay.signin.invitations import Invitations
-from relay.signin.membership import Membership
+from relay.signin.membership import AdmissionControl
 from rmb_peer.endpoint.sealing.own_prekeys import OwnPrekeys
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.signatures import KeyType, Signer, make_signer
@@ -68,7 +68,7 @@ async def hosted(
     names: set[str] = set()
     store = RegistryStore(redis, **limits)
     rule = AdmissionRule(Admission("ticket" if closed else "open"), gives_ids=True)
-    members = Membership(rule, Invitations(redis, time.time), redis)
+    members = AdmissionControl(rule, Invitations(redis, time.time), redis)
     access = RegistryAccess(members, store, names, () if closed else None, time.time)
     claims = AddressRates(claims_per_minute)
     add_registry_routes(app, store, audience_names=names, claim_limit=claims, admission=rule, access=access)

@@ -7,7 +7,7 @@ import pytest
 
 from relay.cli import main
 from relay.commands import invite
-from relay.signin.invitations import About, Invitations
+from relay.signin.invitations import Invitations, RelayDescription
 from rmb_peer.protocol.invitation import Invitation, read_invitation
 from tests.support.processes import run_here
 from tests.support.services import emptied
@@ -45,11 +45,11 @@ async def test_by_admission(store_of_worker: str) -> None:
     """An open relay needs no ticket, and one with a list takes none."""
     async with emptied(store_of_worker) as store:
         invitations = Invitations(store, lambda: 0)
-        await invitations.tell(About("wss://a.test", KEY.hex(), (), "open", False))
+        await invitations.tell(RelayDescription("wss://a.test", KEY.hex(), (), "open", False))
         ended = await run_here(main, "invite", "--redis", store_of_worker, "--relay", "b.test")
         assert read_invitation(ended.out.decode()) == Invitation("wss://b.test", KEY)
         assert ended.err.startswith("rmb-relay invite: the relay is open")
-        await invitations.tell(About("wss://a.test", KEY.hex(), (), "list", False))
+        await invitations.tell(RelayDescription("wss://a.test", KEY.hex(), (), "list", False))
         ended = await run_here(main, "invite", "--redis", store_of_worker)
         assert ended.code == 1 and "--admission ticket" in ended.err
 

@@ -9,7 +9,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from relay.cli import main
 from relay.registry.store import RegistryStore
-from relay.signin import suspended
+from relay.signin import suspensions
 from rmb_peer.protocol.ss58 import encode_account
 from tests.support.hosted_registry import record, signer
 from tests.support.relay import PATIENCE_S, Directory, relay
@@ -53,7 +53,7 @@ async def test_the_life_of_a_twin(tmp_path: Path, capsys: pytest.CaptureFixture[
 
 async def test_a_running_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A suspended twin is sent away, may not come back, and is told why; afterwards it may."""
-    monkeypatch.setattr(suspended, "LOOK_EVERY_S", 0.01)
+    monkeypatch.setattr(suspensions, "LOOK_EVERY_S", 0.01)
     async with relay(tmp_path, Directory(7)) as bed:
         url = str(bed.app._config.redis_url)
         async with bed.client(7) as client:

@@ -4,7 +4,7 @@ from relay.federation.outbound.health import BreakerState, RelayHealth
 from relay.federation.outbound.known_relays import RelayStatus
 from relay.http.status_view import numbers_of, view_of
 from relay.monitoring.totals import Totals, read_totals
-from relay.signin.invitations import Guest, Ticket
+from relay.signin.invitations import InvitationRecord, InvitationUsage
 
 NOW_S = 1_800_000_000.0
 GOOD = 200, {"latency_ms": 4.2}
@@ -60,9 +60,9 @@ process_start_time_seconds 1.79999e+09
 def test_guests() -> None:
     """Who is there, who is away, and how long others may still come."""
     guests = [
-        Guest(Ticket("ann", 0, int(NOW_S) + 7200), [7, 8], [8]),
-        Guest(Ticket("bob", 0, None), [], []),
-        Guest(Ticket("carl", 0, int(NOW_S) - 1), [9], []),
+        InvitationUsage(InvitationRecord("ann", 0, int(NOW_S) + 7200), [7, 8], [8]),
+        InvitationUsage(InvitationRecord("bob", 0, None), [], []),
+        InvitationUsage(InvitationRecord("carl", 0, int(NOW_S) - 1), [9], []),
     ]
     table = view_of("me.test", GOOD, Totals(), [], guests, NOW_S).tables[0]
     assert [[cell.text for cell in row] for row in table.rows] == [

@@ -13,7 +13,7 @@ from relay.registry.store import RegistryStore
 from relay.settings.config import RelayConfig
 from relay.signin import membership
 from relay.signin.admission import hash_of
-from relay.signin.invitations import Invitations, Ticket
+from relay.signin.invitations import InvitationRecord, Invitations
 from rmb_peer.bridges import toml_settings
 from rmb_peer.cli import main
 from rmb_peer.protocol.heartbeat import Rhythm
@@ -52,7 +52,7 @@ class Host:
         self.url, self.names, self.bed = app.url, frozenset({app.address}), TestBed(app, self._redis, lookup, None)
 
     async def invite(self, name, until_s=None):
-        await self.invitations.add(name, Ticket(name, 0, until_s))
+        await self.invitations.add(name, InvitationRecord(name, 0, until_s))
 
     def client(self, twin=None, ticket=None):
         credentials = Credentials(twin and signer(str(twin)), [self.url], lambda url: ticket)

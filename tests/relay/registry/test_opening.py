@@ -12,7 +12,7 @@ from relay.monitoring.metrics import Metrics
 from relay.registry.opening import open_lookup
 from relay.settings.config import RelayConfig
 from relay.signin.admission import AdmissionRule
-from relay.signin.membership import Membership
+from relay.signin.membership import AdmissionControl
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from tests.support.hosted_registry import hosted, signer
@@ -43,5 +43,5 @@ async def _open(redis: Redis, url: str) -> AsyncIterator[TwinLookup]:
             domains=(),
             metrics=Metrics(),
             connect=lambda: redis,
-            membership=Membership(AdmissionRule(), None, None),
+            membership=AdmissionControl(AdmissionRule(), None, None),
         )

@@ -7,7 +7,7 @@ import pytest
 from relay.limits.settings import LimitSettings
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig
-from relay.signin.invitations import About
+from relay.signin.invitations import RelayDescription
 
 TLS = LimitSettings(tls_certificate=Path("c.pem"))
 
@@ -32,7 +32,7 @@ def test_its_url(config: RelayConfig, url: str) -> None:
 def test_its_registry() -> None:
     """Only one that guests have to name: the relay's own they find by themselves, and a file is not theirs."""
     chain = RelayConfig(substrate=("wss://a", "wss://b"), domains=("a",))
-    assert about_relay(chain, 1, b"k") == About("wss://a", "6b", ("wss://a", "wss://b"), "open", False)
+    assert about_relay(chain, 1, b"k") == RelayDescription("wss://a", "6b", ("wss://a", "wss://b"), "open", False)
     assert about_relay(RelayConfig(registry="https://r"), 1, b"").registry == ("https://r",)
     for registry in ("hosted", "none", "file:x.toml"):
         assert about_relay(RelayConfig(registry=registry), 1, b"").registry == ()

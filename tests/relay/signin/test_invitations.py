@@ -8,7 +8,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from relay.limits.settings import LimitSettings
 from relay.signin import invitations as module
-from relay.signin.invitations import Invitations, Ticket, TooMany
+from relay.signin.invitations import InvitationRecord, Invitations, TooMany
 from rmb_peer.transport.refused import TICKET_HEADER
 from tests.support.relay import Directory, TestBed, relay
 
@@ -27,11 +27,11 @@ async def test_a_guest_comes_stays_and_is_sent_away(tmp_path: Path, monkeypatch:
     async with relay(tmp_path, Directory(7, 8), limits=LimitSettings(admission="ticket")) as bed:
         invitations = Invitations(bed.store, time.time)
         assert "not known" in await refusal(bed, 7, "sesame")
-        await invitations.add("sesame", Ticket("ann", int(now_s), int(now_s) + 3600))
+        await invitations.add("sesame", InvitationRecord("ann", int(now_s), int(now_s) + 3600))
         headers = {TICKET_HEADER: "sesame"}
         async with bed.client(7, additional_headers=headers) as client:
             await (await client.ping())
-        await invitations.add("sesame", Ticket("ann", int(now_s), int(now_s) - 1))
+        await invitations.add("sesame", InvitationRecord("ann", int(now_s), int(now_s) - 1))
         assert "has expired" in await refusal(bed, 8, "sesame")
         async with bed.client(7, additional_headers=headers) as client:
             await (await client.ping())
@@ -52,13 +52,13 @@ async def test_others_stay(tmp_path: Path) -> None:
     async with relay(tmp_path, Directory(7), limits=LimitSettings(admission="ticket")) as bed:
         invitations = Invitations(bed.store, time.time)
         for name in ("ann", "bob", "ann"):
-            await invitations.add(f"{name}{time.monotonic_ns()}", Ticket(name, 1, None))
+            await invitations.add(f"{name}{time.monotonic_ns()}", InvitationRecord(name, 1, None))
         assert await invitations.revoke("ann") == 2
         assert await invitations.revoke("ann") == 0
         assert [one.name for one, _ in await invitations.listed()] == ["bob"]
         with pytest.MonkeyPatch.context() as patched, pytest.raises(TooMany, match="--revoke"):
             patched.setattr(module, "TICKETS_MAX", 1)
-            await invitations.add("x", Ticket("carl", 1, None))
+            await invitations.add("x", InvitationRecord("carl", 1, None))
 
 
 async def test_a_store_that_is_away(tmp_path: Path) -> None:
