@@ -12,6 +12,9 @@ from dataclasses import dataclass
 from relay.limits.token_bucket import Bucket, Rate
 from relay.limits.twin_state import TwinState
 from relay.routing_rules import Refusal
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 EXCESS = Rate(250, 25)
 """Combined rate at which rmb.1 envelopes are read from twins that are in debt.
@@ -38,7 +41,7 @@ class Rates:
     slow_s_max: float
 
 
-class Allowance:
+class TwinBuckets:
     """The message and byte token buckets of one twin."""
 
     __slots__ = ("_bytes", "_messages", "_owes", "_rates")
@@ -124,7 +127,7 @@ def too_fast(rate: Rate, what: str, wait_s: float) -> Refusal:
     return Refusal(f"rate_{what}", text, retry_after_ms=math.ceil(wait_s * 1000))
 
 
-class TwinRates(TwinState[Allowance]):
+class TwinRates(TwinState[TwinBuckets]):
     """The rate limit buckets of all twins."""
 
     def __init__(self, rates: Rates, absent_twins_max: int) -> None:
@@ -134,7 +137,7 @@ class TwinRates(TwinState[Allowance]):
             rates: the limits of each twin.
             absent_twins_max: number of disconnected twins whose buckets are kept.
         """
-        super().__init__(lambda: Allowance(self._rates), absent_twins_max)
+        super().__init__(lambda: TwinBuckets(self._rates), absent_twins_max)
         self._rates = rates
         self.slow_s_max = rates.slow_s_max
         self._excess = Bucket(EXCESS)

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any
 
-from relay.limits.twin_rates import Allowance
+from relay.limits.twin_rates import TwinBuckets
 from relay.routing.exchange import Exchange
 from relay.routing.fair_scheduler import SHORT_TURN
 from rmb_peer.registry.lookup_queue import LookupQueue
@@ -26,7 +26,7 @@ class Backpressure:
         turn_left: the number of envelopes until the sender needs a new turn; see `fair_scheduler`.
     """
 
-    def __init__(self, exchange: Exchange, lookups: LookupQueue[Any], allowance: Allowance | None) -> None:
+    def __init__(self, exchange: Exchange, lookups: LookupQueue[Any], allowance: TwinBuckets | None) -> None:
         """Create the flow control for a new connection.
 
         Args:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from relay.limits.senders import Via
-from relay.limits.twin_rates import Allowance
+from relay.limits.twin_rates import TwinBuckets
 from relay.routing.exchange import Exchange
 from relay.routing_rules import (
     OFFLINE,
@@ -48,7 +48,7 @@ class SenderPolicy(Protocol):
         via: the sending relay; `None` for a client.
     """
 
-    allowance: Allowance | None
+    allowance: TwinBuckets | None
     via: Via | None
 
     def refuse(self, envelope: Envelope, destination: Address, size_bytes: int, now_s: int) -> Refusal | None:

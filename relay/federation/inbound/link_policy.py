@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from relay.federation.inbound.post import refuse_foreign, refuse_unsigned
 from relay.limits.senders import Via
-from relay.limits.twin_rates import Allowance
+from relay.limits.twin_rates import TwinBuckets
 from relay.routing.exchange import Exchange
 from relay.routing.policy import Forward
 from relay.routing_rules import OFFLINE, RETRY_STORE_MS, Refusal, refuse_early
@@ -35,7 +35,7 @@ PING_ENDS_HERE = Refusal("ping", "a ping is between a client and its own relay")
 class RelayPolicy:
     """The `SenderPolicy` for one inbound link: rate limit, ordering, and checks of signature and destination."""
 
-    allowance: Allowance | None = None
+    allowance: TwinBuckets | None = None
     """No per-twin rate limit: `refuse_rate` limits the relay as a whole."""
 
     def __init__(

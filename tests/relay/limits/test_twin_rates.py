@@ -5,13 +5,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relay.limits.token_bucket import Rate
-from relay.limits.twin_rates import Allowance, Rates, TwinRates
+from relay.limits.twin_rates import Rates, TwinBuckets, TwinRates
 
 NOW_S = 1_700_000_000.0
 
 
-def allowance(messages: Rate | None = None, size: Rate | None = None, slow_s_max: float = 2.0) -> Allowance:
-    return Allowance(Rates(messages, size, slow_s_max))
+def allowance(messages: Rate | None = None, size: Rate | None = None, slow_s_max: float = 2.0) -> TwinBuckets:
+    return TwinBuckets(Rates(messages, size, slow_s_max))
 
 
 def test_the_edge_of_messages() -> None:
