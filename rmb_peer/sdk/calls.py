@@ -8,8 +8,11 @@ from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import check_command
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.json_fields import U32_MAX
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.sdk.errors import BadAnswer, CallError, NoAnswer, NotTaken, call_error
 from rmb_peer.sdk.payloads import Payload, decode_json, encode
+
+keep_former_names(__name__)
 
 TIMEOUT_S_DEFAULT = 60.0
 TIMEOUT_S_MAX = 1800.0
@@ -132,7 +135,7 @@ class Call:
         return [cls(twin, name, ready, tag=tag) for twin in twins for name in names]
 
 
-class Awaited:
+class ResponseTracker:
     """A tracker of the responses that are still outstanding for a call, one per destination twin."""
 
     def __init__(self, call: Call) -> None:

@@ -26,7 +26,7 @@ from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Call, Outcome
 from rmb_peer.sdk.errors import StoreUnavailable
 from rmb_peer.sdk.order import Order
-from rmb_peer.sdk.pending_calls import Asker, Caller, PendingCall
+from rmb_peer.sdk.pending_calls import BaseLoopClient, Caller, PendingCall
 from rmb_peer.sdk.topics import Topic
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -128,7 +128,7 @@ class Client(Caller):
         return client
 
 
-class _LoopClient(Asker):
+class _LoopClient(BaseLoopClient):
     """The part of a `Client` that belongs to one event loop, with its own connections and reply list.
 
     Its reader task cleans up when cancelled, either by `close` or by `asyncio.run` at loop shutdown.

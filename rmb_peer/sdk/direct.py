@@ -40,7 +40,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import Stopped, until_stopped
 from rmb_peer.sdk.errors import RelayUnavailable
 from rmb_peer.sdk.handling import Command, Commands, F, Request
-from rmb_peer.sdk.pending_calls import Asker, PendingCall
+from rmb_peer.sdk.pending_calls import BaseLoopClient, PendingCall
 from rmb_peer.store.url import normal_url
 from rmb_peer.transport.tickets import check_ticket
 
@@ -67,7 +67,7 @@ _DRAIN_POLL_S = 0.02
 _LOG = get_logger("direct")
 
 
-class DirectClient(Asker):
+class DirectClient(BaseLoopClient):
     """An RPC client and server that connects directly to relays as one twin. Use it as an async context manager.
 
     Attributes:

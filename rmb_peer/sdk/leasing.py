@@ -23,7 +23,7 @@ from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.sdk.reconnect import Patience
+from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.library import AWAY, open_redis
 
@@ -46,7 +46,7 @@ _LOG = get_logger("serve")
 
 
 @dataclass(frozen=True, slots=True)
-class LeaseEnding:
+class LeaseResult:
     """The response to push, and any dead letter to record, when a leased entry is acknowledged.
 
     Attributes:
@@ -68,8 +68,8 @@ class Slot:
         url: str,
         lease: LeaseList,
         heart: "LeaseHeartbeat",
-        handle: Callable[[bytes], Awaitable[LeaseEnding]],
-        stopped: Callable[[bytes], LeaseEnding],
+        handle: Callable[[bytes], Awaitable[LeaseResult]],
+        stopped: Callable[[bytes], LeaseResult],
     ) -> None:
         """Create the slot. `run` starts it.
 
@@ -96,7 +96,7 @@ class Slot:
         self._client_id: int | None = None  # Redis client id; 0 if CLIENT UNBLOCK is not permitted
         self._blocked_client_id: int | None = None
         self._unsure = False  # whether the lease list may hold an entry whose reply was lost
-        self._task: asyncio.Future[LeaseEnding] | None = None
+        self._task: asyncio.Future[LeaseResult] | None = None
         self._lost = False
 
     @property
@@ -144,7 +144,7 @@ class Slot:
 
     async def _dequeue(self) -> bytes | None:
         """Move the oldest queue entry to the lease list and return it. Return `None` on timeout or `stop`."""
-        backoff = Patience(self._url)
+        backoff = RedisRetryBackoff(self._url)
         while not self._stopping.is_set():
             try:
                 if self._unsure:
@@ -209,8 +209,8 @@ class Slot:
             self._task = None
         await self._finish(entry, ending)
 
-    async def _finish(self, entry: bytes, ending: LeaseEnding) -> None:
-        backoff = Patience(self._url)
+    async def _finish(self, entry: bytes, ending: LeaseResult) -> None:
+        backoff = RedisRetryBackoff(self._url)
         names = [self.lease.list_name, ending.reply_list or keys.LOCAL_REPLIES, keys.DEAD]
         values: list[bytes | str | int] = [
             entry,
@@ -268,7 +268,7 @@ class LeaseHeartbeat:
     async def begin(self, slots: Sequence[Slot], retries: dict[str, int], unless: asyncio.Event) -> None:
         """Register the worker and its retry limits in Redis. Retry until that succeeds or `unless` is set."""
         self._slots = slots
-        backoff = Patience(self._url)
+        backoff = RedisRetryBackoff(self._url)
         while not unless.is_set():
             try:
                 async with asyncio.timeout(ANSWER_S_MAX):

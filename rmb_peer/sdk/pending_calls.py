@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Self
 
-from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Awaited, Call, Outcome, check_timeout
+from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, ResponseTracker, check_timeout
 from rmb_peer.sdk.errors import CallError, StoreUnavailable
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.tracing import Span, begin_call
@@ -36,7 +36,7 @@ class PendingCall:
         span: the trace span, which ends with the last response or when the call is abandoned.
     """
 
-    awaited: Awaited
+    awaited: ResponseTracker
     arrived: "asyncio.Queue[Outcome | StoreUnavailable]"
     began_s: float
     timeout_s: float
@@ -51,7 +51,7 @@ class PendingCall:
         about: int | None = None,
         traceparent: str | None = None,
     ) -> None:
-        """Record a response and queue its outcome for the caller. The arguments are those of `Awaited.heard`."""
+        """Record a response and queue its outcome for the caller. The arguments are those of `ResponseTracker.heard`."""
         seconds = time.monotonic() - self.began_s
         outcome = self.awaited.heard(source, payload, schema, error, seconds, about, traceparent)
         if error is not None:
@@ -139,7 +139,7 @@ class Caller(ABC):
         """Close the client and release its resources. Safe to call more than once."""
 
 
-class Asker(Caller):
+class BaseLoopClient(Caller):
     """The base class of RPC clients that are bound to one event loop. It tracks pending calls and their timeouts."""
 
     def __init__(self) -> None:
@@ -156,7 +156,7 @@ class Asker(Caller):
         begin_s = time.monotonic()
         arrived: asyncio.Queue[Outcome | StoreUnavailable] = asyncio.Queue()
         requests = {
-            uuid.uuid4().hex: PendingCall(Awaited(call), arrived, begin_s, timeout_s, begin_call(call))
+            uuid.uuid4().hex: PendingCall(ResponseTracker(call), arrived, begin_s, timeout_s, begin_call(call))
             for call in calls
         }
         missing = sum(len(call.twins) for call in calls)

@@ -15,7 +15,7 @@ PAUSE_S_FIRST, PAUSE_S_MAX = 0.1, 5.0
 _LOG = get_logger("serve")
 
 
-class Patience:
+class RedisRetryBackoff:
     """The retry backoff of one Redis operation. It logs each failure and the recovery."""
 
     def __init__(self, url: str) -> None:

@@ -31,7 +31,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.signals import watch_signals
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
 from rmb_peer.sdk.handling import Command, Commands, F, Handler, Request
-from rmb_peer.sdk.leasing import LeaseEnding, LeaseHeartbeat, Slot
+from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot
 from rmb_peer.store.library import open_redis
 
 _LOG = get_logger("serve")
@@ -202,19 +202,19 @@ class Service:
         await asyncio.gather(*(slot.stop() for slot in self._slots))
 
     def _slot(self, lease: LeaseList, heart: LeaseHeartbeat, command: Command) -> Slot:
-        async def handle(entry: bytes) -> LeaseEnding:
+        async def handle(entry: bytes) -> LeaseResult:
             return await self._handle(entry, lease, command)
 
         return Slot(self._url, lease, heart, handle, self._stopped)
 
-    async def _handle(self, raw: bytes, lease: LeaseList, command: Command) -> LeaseEnding:
+    async def _handle(self, raw: bytes, lease: LeaseList, command: Command) -> LeaseResult:
         now_s = int(self._unix_time())
         try:
             entry = read_request(raw)
         except UnreadableRequest as error:
             event(_LOG, logging.WARNING, "rejected a malformed request", reason=str(error), bytes=len(raw))
             if error.return_to is None:
-                return LeaseEnding("", b"", f"malformed request: {error}")
+                return LeaseResult("", b"", f"malformed request: {error}")
             return _error(error.return_to, now_s, BAD_REQUEST, f"malformed request: {error}")
         if entry.expired(now_s):
             event(_LOG, logging.WARNING, "request expired before it was dequeued", uid=entry.return_to.reference)
@@ -222,7 +222,7 @@ class Service:
         try:
             Address.parse(entry.return_to.source)
         except ValueError as error:
-            return LeaseEnding("", b"", f"malformed request: invalid `src`: {error}")
+            return LeaseResult("", b"", f"malformed request: invalid `src`: {error}")
         report(LeaseEvent(LeaseStep.IN_SERVICE, entry.return_to.reference, command.name, lease.worker))
         outcome = await command.answer(_request(entry))
         now_s = int(self._unix_time())
@@ -232,14 +232,14 @@ class Service:
         answer = answer_json(
             entry.return_to, payload=payload.data, schema=payload.schema, now_s=now_s, traceparent=trace
         )
-        return LeaseEnding(entry.return_to.reply_list, answer)
+        return LeaseResult(entry.return_to.reply_list, answer)
 
-    def _stopped(self, raw: bytes) -> LeaseEnding:
+    def _stopped(self, raw: bytes) -> LeaseResult:
         try:
             return_to = read_request(raw).return_to
         except UnreadableRequest as error:
             if error.return_to is None:
-                return LeaseEnding("", b"", f"malformed request: {error}")
+                return LeaseResult("", b"", f"malformed request: {error}")
             return_to = error.return_to
         return _error(return_to, int(self._unix_time()), STOPPED, "the service was stopped")
 
@@ -259,6 +259,6 @@ def _request(entry: Entry) -> Request:
     )
 
 
-def _error(return_to: ReturnTo, now_s: int, code: int, text: str) -> LeaseEnding:
+def _error(return_to: ReturnTo, now_s: int, code: int, text: str) -> LeaseResult:
     answer = answer_json(return_to, payload=b"", schema=None, now_s=now_s, error=(code, text))
-    return LeaseEnding(return_to.reply_list, answer)
+    return LeaseResult(return_to.reply_list, answer)
