@@ -40,7 +40,7 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup_queue import LookupQueue, LookupResult
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.transport.inbox import Inbox, Received
+from rmb_peer.transport.inbox import Inbox, ReceivedFrame
 
 keep_former_names(__name__)
 
@@ -176,7 +176,7 @@ class Receiver:
             self._in_batch = False
             self._dispatch_batch()
 
-    def _arrived(self, frame: Received) -> None:
+    def _arrived(self, frame: ReceivedFrame) -> None:
         data, large = frame.data, None
         if len(data) > LARGE_BYTES and (large := cut(data, PAYLOAD_FIELDS)) is not None:
             data = large.rest

@@ -41,7 +41,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.registry.lookup_queue import LookupQueue, LookupResult
-from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.relay_pool import RelayPool
 
 EXPIRED_TEXT = "response has expired before sending!"
@@ -155,7 +155,7 @@ class Draft(NamedTuple):
     """
 
     envelope: Envelope
-    arrived: Callable[[Reached], None] = _ignore
+    arrived: Callable[[DeliveryState], None] = _ignore
     failed: Callable[[RmbError], None] = _ignore
     large: LargePayload | None = None
     hold: SendBarrier | None = None

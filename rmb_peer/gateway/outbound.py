@@ -34,7 +34,7 @@ from rmb_peer.queues.messages import (
     relay_error,
 )
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.transport.outgoing_envelope import Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState
 
 TAKE_COUNT = 256
 """Dequeue batch size: large enough to amortise the round trip, small enough to keep latency low."""
@@ -286,7 +286,9 @@ class Outbound:
         failed, postponed = partial(self._failed, plan, tracker, index), partial(self._postponed, plan)
         self._endpoint.send(Draft(envelope, arrived, failed, plan.large, hold, postponed, plan.shared, signed))
 
-    def _arrived(self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: Reached) -> None:
+    def _arrived(
+        self, plan: _Outgoing, tracker: OutboxEntryTracker, uid: str, twin: int, reached: DeliveryState
+    ) -> None:
         """Record the delivery stage that a message reached, and complete the message."""
         self._journal.note(uid, str(reached), twin=twin)
         self._ended(plan, tracker)

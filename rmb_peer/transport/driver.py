@@ -9,9 +9,9 @@ from typing import Any, Protocol
 from rmb_peer.protocol.heartbeat import Rhythm
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.transport.inbox import Inbox, Received
-from rmb_peer.transport.keepalive import Pulse
-from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
+from rmb_peer.transport.inbox import Inbox, ReceivedFrame
+from rmb_peer.transport.keepalive import KeepaliveDriver
+from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 
 _LOG = get_logger("link")
 
@@ -33,7 +33,7 @@ class DriverContext:
 
     url: str
     next_parcel: Callable[[], OutgoingEnvelope | None]
-    arrived: Callable[[OutgoingEnvelope, Reached], None]
+    arrived: Callable[[OutgoingEnvelope, DeliveryState], None]
     refused: Callable[[OutgoingEnvelope, LinkOutcome], None]
     inbox: Inbox
     clock: Callable[[], float]
@@ -47,7 +47,7 @@ class DriverContext:
             event(_LOG, logging.DEBUG, "sent", **about)
 
 
-class Speaker(Protocol):
+class ProtocolDriver(Protocol):
     """A protocol driver: sends and receives envelopes on one relay connection.
 
     Attributes:
@@ -57,7 +57,7 @@ class Speaker(Protocol):
     """
 
     name: str
-    pulse: Pulse[Any]
+    pulse: KeepaliveDriver[Any]
     understood: bool
     _around: DriverContext
 
@@ -86,7 +86,7 @@ class Speaker(Protocol):
         """Read and write until the connection fails, then raise the error."""
         ...
 
-    async def _put_in_inbox(self, frame: Received) -> None:
+    async def _put_in_inbox(self, frame: ReceivedFrame) -> None:
         """Add a received frame to the inbox, waiting for capacity.
 
         Reading is paused during the wait, so the keepalive does not count that time against the relay.

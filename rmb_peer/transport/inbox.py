@@ -5,6 +5,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
+
 INBOX_FRAMES_MAX = 2048
 """Default inbox capacity in frames: several batches. The Rust gateway buffers 200 frames per relay (spec rmb 5.7)."""
 
@@ -12,7 +16,7 @@ INBOX_BYTES_MAX = 64 * 1024 * 1024
 """Default inbox capacity in bytes: four maximum-size messages."""
 
 
-class Received(NamedTuple):
+class ReceivedFrame(NamedTuple):
     """A received frame and its acknowledgement callback.
 
     Attributes:
@@ -29,7 +33,7 @@ class Inbox:
 
     def __init__(self, frames_max: int = INBOX_FRAMES_MAX, bytes_max: int = INBOX_BYTES_MAX) -> None:
         """Set the limits. An empty inbox accepts a frame of any size."""
-        self._frames: deque[Received] = deque()
+        self._frames: deque[ReceivedFrame] = deque()
         self._bytes = 0
         self._frames_max = frames_max
         self._bytes_max = bytes_max
@@ -43,13 +47,13 @@ class Inbox:
         """Return whether `put` would complete without waiting."""
         return not self._frames or (len(self._frames) < self._frames_max and self._bytes < self._bytes_max)
 
-    async def put(self, frame: Received) -> None:
+    async def put(self, frame: ReceivedFrame) -> None:
         """Add a frame, waiting while the inbox is full."""
         while not self.offer(frame):
             self._room.clear()
             await self._room.wait()
 
-    def offer(self, frame: Received) -> bool:
+    def offer(self, frame: ReceivedFrame) -> bool:
         """Add a frame without waiting. Return `False` if the inbox is full."""
         if not self.has_room():
             return False
@@ -62,7 +66,7 @@ class Inbox:
         """Wait until the inbox holds at least one frame."""
         await self._filled.wait()
 
-    def take(self, count_max: int) -> list[Received]:
+    def take(self, count_max: int) -> list[ReceivedFrame]:
         """Remove and return up to `count_max` frames, oldest first, without waiting."""
         if len(self._frames) <= count_max:
             frames, self._bytes = list(self._frames), 0

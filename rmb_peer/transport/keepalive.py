@@ -11,7 +11,7 @@ from rmb_peer.transport.tcp import arriving_at, silent_s
 Entry = TypeVar("Entry")
 
 
-class Pulse(Generic[Entry]):
+class KeepaliveDriver(Generic[Entry]):
     """The keepalive of one connection: detects a dead peer, and uses pongs to confirm that written entries were read.
 
     Attributes:

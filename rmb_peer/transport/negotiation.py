@@ -29,7 +29,7 @@ _NOT_UNDERSTOOD = frozenset({1002, 1003, 1007})
 """Close codes of a server that cannot parse the first rmb.2 frame (RFC 6455, 7.4.1)."""
 
 
-class Offer:
+class SubprotocolNegotiator:
     """The subprotocol negotiation state for one relay: decides whether a connection attempt offers rmb.2."""
 
     def __init__(self, protocols: Sequence[str], clock: Callable[[], float]) -> None:

@@ -5,9 +5,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from rmb_peer.protocol.link.outcomes import LinkOutcome
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 
-class Reached(StrEnum):
+class DeliveryState(StrEnum):
     """The delivery state of a message, as far as the link has acknowledged it."""
 
     READ_BY_RELAY = "read-by-relay"
@@ -40,7 +43,7 @@ class OutgoingEnvelope:
 
     data: bytes
     expires_at_s: int
-    arrived: Callable[[Reached], None]
+    arrived: Callable[[DeliveryState], None]
     refused: Callable[[LinkOutcome], None]
     expired: Callable[[bool], None]
     uid: str

@@ -20,18 +20,18 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.http_response import Answer
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import read_response
 from rmb_peer.transport.close_reasons import SUPERSEDED, ReconnectPolicy
 from rmb_peer.transport.dialling import dial
-from rmb_peer.transport.driver import DriverContext, Speaker, until_one_fails
+from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_fails
+from rmb_peer.transport.handshake_errors import TICKET_HEADER, understand
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.negotiation import Offer
-from rmb_peer.transport.outgoing_envelope import LinkStatus, OutgoingEnvelope, Reached
-from rmb_peer.transport.refused import TICKET_HEADER, understand
+from rmb_peer.transport.negotiation import SubprotocolNegotiator
+from rmb_peer.transport.outgoing_envelope import DeliveryState, LinkStatus, OutgoingEnvelope
 from rmb_peer.transport.retries import Retries
 from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
-from rmb_peer.transport.sign_in import SignIn
 from rmb_peer.transport.tcp import limit_unsent
 
 RHYTHM = Rhythm(gap_s=0.05)
@@ -60,7 +60,7 @@ class LinkOwner(Protocol):
         """Dequeue the link's next envelope. Return `None` if there is none or the send window is full."""
         ...
 
-    def arrived(self, link: "RelayLink", parcel: OutgoingEnvelope, reached: Reached) -> None:
+    def arrived(self, link: "RelayLink", parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
         """Handle the acknowledgement of an envelope."""
         ...
 
@@ -141,8 +141,8 @@ class RelayLink:
             RHYTHM,
             message_bytes_max,
         )
-        self._offer = Offer(offers, clock)
-        self._driver: Speaker | None = None
+        self._offer = SubprotocolNegotiator(offers, clock)
+        self._driver: ProtocolDriver | None = None
         self._understood = False
         self._held_s = 0.0
         """How long the last connection stayed open after its handshake."""
@@ -291,7 +291,7 @@ class RelayLink:
                 await socket.close_broken(error)
                 raise
 
-    async def _run_driver(self, driver: Speaker) -> None:
+    async def _run_driver(self, driver: ProtocolDriver) -> None:
         self._driver = driver
         began_s = self._clock()
         self._set_connected(True)

@@ -20,12 +20,12 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkOutcome
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.transport.auth import SignIn, TokenFor, is_exposed
 from rmb_peer.transport.health import STUCK_S, State
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.outgoing_envelope import LinkStatus, OutgoingEnvelope, Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState, LinkStatus, OutgoingEnvelope
 from rmb_peer.transport.relay_link import RelayLink, no_ticket
 from rmb_peer.transport.relay_queue import RelayQueue
-from rmb_peer.transport.sign_in import SignIn, TokenFor, is_exposed
 
 SWEEP_S = 0.25
 """Interval between scans for expired envelopes."""
@@ -180,7 +180,7 @@ class RelayPool:
                 return None
         return None
 
-    def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: Reached) -> None:
+    def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
         """Handle an acknowledgement from a link: report the delivery state, unless the envelope is already finished."""
         self._ended_on(self._lane_of[link], parcel)
         if not parcel.ended:

@@ -15,10 +15,10 @@ from rmb_peer.protocol.errors import InvalidPayloadType
 from rmb_peer.protocol.held_pongs import HeldPongs
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import ClientSocket
-from rmb_peer.transport.driver import DriverContext, Speaker, until_one_fails
-from rmb_peer.transport.inbox import Received
-from rmb_peer.transport.keepalive import Pulse
-from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
+from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_fails
+from rmb_peer.transport.inbox import ReceivedFrame
+from rmb_peer.transport.keepalive import KeepaliveDriver
+from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 
 WINDOW_PARCELS = 1024
 """Maximum number of unconfirmed envelopes on one connection: about what a relay reads in 50 ms."""
@@ -29,7 +29,7 @@ WINDOW_BYTES = 32 * 1024 * 1024
 _LOG = get_logger("link")
 
 
-class Rmb1(Speaker):
+class Rmb1(ProtocolDriver):
     """The rmb.1 driver for one WebSocket connection: one envelope per message."""
 
     name = "rmb.1"
@@ -38,7 +38,9 @@ class Rmb1(Speaker):
     def __init__(self, socket: ClientSocket, around: DriverContext) -> None:
         self._socket = socket
         self._around = around
-        self.pulse: Pulse[OutgoingEnvelope] = Pulse(socket, around.rhythm, around.clock, self._confirmed)
+        self.pulse: KeepaliveDriver[OutgoingEnvelope] = KeepaliveDriver(
+            socket, around.rhythm, around.clock, self._confirmed
+        )
         self._unconfirmed_bytes = 0
         self._pongs = HeldPongs()
         self._wake = asyncio.Event()
@@ -80,7 +82,7 @@ class Rmb1(Speaker):
             elif len(frame) > around.message_bytes_max:
                 await self._socket.close(CloseCode.MESSAGE_TOO_BIG)
             else:
-                await self._put_in_inbox(Received(frame, done))
+                await self._put_in_inbox(ReceivedFrame(frame, done))
 
     async def _write(self) -> None:
         while True:
@@ -117,5 +119,5 @@ class Rmb1(Speaker):
     def _confirmed(self, parcels: list[OutgoingEnvelope]) -> None:
         for parcel in parcels:
             self._unconfirmed_bytes -= len(parcel.data)
-            self._around.arrived(parcel, Reached.READ_BY_RELAY)
+            self._around.arrived(parcel, DeliveryState.READ_BY_RELAY)
         self._wake.set()

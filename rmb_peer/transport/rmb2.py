@@ -15,10 +15,10 @@ from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX, FRA
 from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode, Window
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.transport.client_socket import ClientSocket
-from rmb_peer.transport.driver import DriverContext, Speaker, until_one_fails
-from rmb_peer.transport.inbox import Received
-from rmb_peer.transport.keepalive import Pulse
-from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
+from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_fails
+from rmb_peer.transport.inbox import ReceivedFrame
+from rmb_peer.transport.keepalive import KeepaliveDriver
+from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 
 WINDOW = Window(1024, 32 * 1024 * 1024)
 """The gateway's receive window: the messages it can store in a local Redis in 50 ms, or two maximum-size messages."""
@@ -32,7 +32,7 @@ It is well below the one-second failover target (`relay_pool`).
 LAST_WORDS_S_MAX = 0.5
 """Timeout for sending the final acknowledgements at shutdown."""
 
-_REACHED = {OutcomeCode.SAFE: Reached.STORED_AT_RELAY, OutcomeCode.AT_PEER: Reached.STORED_AT_PEER}
+_REACHED = {OutcomeCode.SAFE: DeliveryState.STORED_AT_RELAY, OutcomeCode.AT_PEER: DeliveryState.STORED_AT_PEER}
 
 _WRITTEN = None
 """Placeholder keepalive entry. In rmb.2 the keepalive only needs to know that something was written."""
@@ -43,7 +43,7 @@ def frame_bytes_max(message_bytes_max: int) -> int:
     return max(message_bytes_max, FRAME_BYTES_MAX) + FRAME_OVERHEAD_BYTES
 
 
-class Rmb2(Speaker):
+class Rmb2(ProtocolDriver):
     """The rmb.2 driver for one WebSocket connection: batched, acknowledged envelopes."""
 
     name = SUBPROTOCOL
@@ -52,7 +52,7 @@ class Rmb2(Speaker):
         self._socket = socket
         self._around = around
         rhythm = replace(around.rhythm, gap_s=PING_GAP_S)
-        self.pulse: Pulse[None] = Pulse(socket, rhythm, around.clock, lambda frames: None)
+        self.pulse: KeepaliveDriver[None] = KeepaliveDriver(socket, rhythm, around.clock, lambda frames: None)
         self._link: Link[OutgoingEnvelope] = Link(
             WINDOW,
             destination_twin,
@@ -116,7 +116,7 @@ class Rmb2(Speaker):
                 self._window_was_full = False
                 self._soon.set()
             for number, envelope in heard.envelopes:
-                frame = Received(envelope, partial(self._settle, number))
+                frame = ReceivedFrame(envelope, partial(self._settle, number))
                 if not self._around.inbox.offer(frame):
                     await self._put_in_inbox(frame)
             del heard  # release acknowledged payloads before waiting for the next frame

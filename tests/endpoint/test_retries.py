@@ -9,7 +9,7 @@ import pytest
 from rmb_peer.endpoint import retries as module
 from rmb_peer.endpoint.retries import Retries
 from rmb_peer.protocol.link.outcomes import LinkOutcome, OutcomeCode
-from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 
 
 @pytest.fixture(autouse=True)
@@ -44,8 +44,8 @@ async def test_it_goes_out_until_it_ends() -> None:
         again = await sent.queue.get()
         assert (again.data, again.tried, again.ended, sent.retries.count) == (b"data", False, False, 1)
         again.refused(later())
-    (await sent.queue.get()).arrived(Reached.STORED_AT_PEER)
-    assert (sent.endings, sent.retries.count) == ([Reached.STORED_AT_PEER], 0)
+    (await sent.queue.get()).arrived(DeliveryState.STORED_AT_PEER)
+    assert (sent.endings, sent.retries.count) == ([DeliveryState.STORED_AT_PEER], 0)
 
 
 @pytest.mark.parametrize("how", [later(0), later(2**32 - 1)])

@@ -18,7 +18,7 @@ from rmb_peer.queues.base import DamagedRecord, Delivery, OverdueRequest, Pendin
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import local_error
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.transport.outgoing_envelope import Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState
 from tests.support.gateways import Node, request_json, running_node, two_nodes
 from tests.support.memory_queues import MemoryQueues
 from tests.support.scripted_relay import scripted_relay
@@ -303,5 +303,5 @@ async def test_the_journal_follows_a_message() -> None:
 
 def steps(node: Node) -> list[str]:
     """What the journal counted; how far a message reached depends on the link."""
-    reached = {where.value for where in Reached}
+    reached = {where.value for where in DeliveryState}
     return sorted("reached" if code in reached else code for code in node.journal.counts)

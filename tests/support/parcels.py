@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
-from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.relay_link import RelayLink
 
 FAR_S = 2**40
@@ -16,7 +16,7 @@ FAR_S = 2**40
 class Endings:
     """How parcels ended: (uid, how)."""
 
-    all: list[tuple[str, Reached | LinkOutcome | str]] = field(default_factory=list)
+    all: list[tuple[str, DeliveryState | LinkOutcome | str]] = field(default_factory=list)
 
     def parcel(
         self, uid: str, *, size_bytes: int = 0, twin: int = 2, expires_at_s: int = FAR_S, relays: tuple[str, ...] = ()
@@ -51,7 +51,7 @@ class OneQueue:
     def next_parcel(self, link: RelayLink) -> OutgoingEnvelope | None:
         return self.pending.popleft() if self.pending and link.fits(len(self.pending[0].data)) else None
 
-    def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: Reached) -> None:
+    def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
         parcel.arrived(reached)
 
     def refused(self, link: RelayLink, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:

@@ -2,14 +2,14 @@
 
 import asyncio
 
-from rmb_peer.transport.inbox import Inbox, Received
+from rmb_peer.transport.inbox import Inbox, ReceivedFrame
 
 
-def frame(data: bytes) -> Received:
-    return Received(data, lambda: None)
+def frame(data: bytes) -> ReceivedFrame:
+    return ReceivedFrame(data, lambda: None)
 
 
-def contents(frames: list[Received]) -> list[bytes]:
+def contents(frames: list[ReceivedFrame]) -> list[bytes]:
     return [received.data for received in frames]
 
 

@@ -7,7 +7,7 @@ from websockets.frames import Close
 from websockets.http11 import Response
 
 from rmb_peer.protocol.link.outcomes import LinkBroken
-from rmb_peer.transport.negotiation import WITHOUT_S, Offer
+from rmb_peer.transport.negotiation import WITHOUT_S, SubprotocolNegotiator
 
 OURS = ("rmb.2",)
 
@@ -49,7 +49,7 @@ def closed(code: int) -> ConnectionClosedError:
 def test_after_harm_the_offer_is_left_out_for_a_while(error: Exception) -> None:
     """The next attempts go without; later it is tried again, because relays are replaced."""
     clock = Clock()
-    offer = Offer(OURS, clock)
+    offer = SubprotocolNegotiator(OURS, clock)
     assert offer.make() == OURS
     assert offer.failed(error, understood=False)
     assert offer.make() == ()
@@ -85,7 +85,7 @@ def test_after_harm_the_offer_is_left_out_for_a_while(error: Exception) -> None:
 )
 def test_other_troubles_do_not_cost_the_acknowledged_link(error: Exception) -> None:
     """A relay of ours that is away, or refuses for a reason of its own, is offered rmb.2 again."""
-    offer = Offer(OURS, Clock())
+    offer = SubprotocolNegotiator(OURS, Clock())
     offer.make()
     assert not offer.failed(error, understood=False)
     assert offer.make() == OURS
@@ -94,7 +94,7 @@ def test_other_troubles_do_not_cost_the_acknowledged_link(error: Exception) -> N
 @pytest.mark.parametrize("error", [LinkBroken("no frame"), closed(1002)], ids=repr)
 def test_who_has_spoken_it_keeps_the_offer(error: Exception) -> None:
     """A relay that has sent a frame speaks rmb.2, whatever happened afterwards."""
-    offer = Offer(OURS, Clock())
+    offer = SubprotocolNegotiator(OURS, Clock())
     offer.make()
     assert not offer.failed(error, understood=True)
     assert offer.make() == OURS
@@ -102,7 +102,7 @@ def test_who_has_spoken_it_keeps_the_offer(error: Exception) -> None:
 
 def test_if_it_fails_without_the_offer_as_well_it_was_not_the_offer() -> None:
     """The two ways take turns until one works; an outage in between changes nothing."""
-    offer = Offer(OURS, Clock())
+    offer = SubprotocolNegotiator(OURS, Clock())
     for _ in range(3):
         assert offer.make() == OURS
         assert offer.failed(refused(403), understood=False)
@@ -115,7 +115,7 @@ def test_if_it_fails_without_the_offer_as_well_it_was_not_the_offer() -> None:
 def test_when_to_offer_it_again() -> None:
     """There is a time for a connection that was made without it, and for no other."""
     clock = Clock()
-    offer = Offer(OURS, clock)
+    offer = SubprotocolNegotiator(OURS, clock)
     offer.make()
     assert offer.again_s() is None
     offer.failed(refused(400), understood=False)
@@ -127,7 +127,7 @@ def test_when_to_offer_it_again() -> None:
 
 def test_nothing_to_offer() -> None:
     """Without protocols nothing is offered, whatever happens."""
-    offer = Offer((), Clock())
+    offer = SubprotocolNegotiator((), Clock())
     assert offer.make() == ()
     assert offer.again_s() is None
     assert not offer.failed(refused(400), understood=False)
@@ -137,7 +137,7 @@ def test_nothing_to_offer() -> None:
 def test_a_refusal_of_the_relay_itself_is_not_about_the_offer() -> None:
     """A web server in front may dislike the offer; a relay of ours that refuses says so in a header."""
     for headers, gives_up in ((Headers(), True), (Headers({"RMB-Refusal": "not_admitted"}), False)):
-        offer = Offer(OURS, Clock())
+        offer = SubprotocolNegotiator(OURS, Clock())
         assert offer.make() == OURS
         assert offer.failed(InvalidStatus(Response(403, "", headers, b"")), understood=False) is gives_up
 
@@ -145,7 +145,7 @@ def test_a_refusal_of_the_relay_itself_is_not_about_the_offer() -> None:
 @pytest.mark.parametrize("status", [400, 403, 426, 500, 501])
 def test_a_relay_of_ours_is_offered_it_again_at_once(status: int) -> None:
     """Ever later while its web server really refuses the offer; anew once it has worked. Others are spared it."""
-    offer = Offer(OURS, Clock())
+    offer = SubprotocolNegotiator(OURS, Clock())
 
     def without_s(by_our_relay: bool) -> float | None:
         offer.due()

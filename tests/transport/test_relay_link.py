@@ -14,7 +14,7 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport import retries
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.relay_link import RelayLink
 from rmb_peer.transport.rmb1 import Rmb1
 from tests.support.scripted_relay import scripted_relay
@@ -35,7 +35,7 @@ class NoParcels:
     def next_parcel(self, link: RelayLink) -> OutgoingEnvelope | None:
         return None
 
-    def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: Reached) -> None:
+    def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
         raise AssertionError
 
     def refused(self, link: RelayLink, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from rmb_peer.protocol.link.outcomes import LinkOutcome, OutcomeCode
 from rmb_peer.transport.health import PROBATION_S_FIRST, SILENT_S_MIN, STUCK_S
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.outgoing_envelope import LinkStatus, OutgoingEnvelope, Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState, LinkStatus, OutgoingEnvelope
 from rmb_peer.transport.relay_link import RelayLink
 from rmb_peer.transport.relay_pool import LARGE_BYTES, SWEEP_WATCHFUL_S, RelayPool
 from tests.support.parcels import FAR_S, Endings
@@ -70,7 +70,7 @@ class Line:
             taken.append(parcel.uid)
         return taken
 
-    def end(self, *uids: str, how: Reached | LinkOutcome = Reached.STORED_AT_RELAY) -> None:
+    def end(self, *uids: str, how: DeliveryState | LinkOutcome = DeliveryState.STORED_AT_RELAY) -> None:
         """The relay ends these."""
         for uid in uids:
             parcel = next(parcel for parcel in self.carried if parcel.uid == uid)
@@ -237,7 +237,7 @@ def test_a_silent_relay_is_left_within_a_second(bed: Bed) -> None:
     assert bed.first.carry() == []
     assert bed.pool.copies == 2
     bed.second.end(*"abcd")
-    assert bed.endings.all == [(uid, Reached.STORED_AT_RELAY) for uid in "abcd"]
+    assert bed.endings.all == [(uid, DeliveryState.STORED_AT_RELAY) for uid in "abcd"]
     assert bed.pool.idle
 
 
@@ -250,10 +250,10 @@ def test_two_endings_of_one_parcel_count_once(bed: Bed) -> None:
     bed.pass_s(1.0)
     assert bed.second.carry() == ["a", "b"]
     bed.first.silent_since_s = None
-    bed.first.end("a", how=Reached.STORED_AT_PEER)
+    bed.first.end("a", how=DeliveryState.STORED_AT_PEER)
     bed.second.end("a", "b")
     bed.first.end("b", how=REFUSED)
-    assert bed.endings.all == [("a", Reached.STORED_AT_PEER), ("b", Reached.STORED_AT_RELAY)]
+    assert bed.endings.all == [("a", DeliveryState.STORED_AT_PEER), ("b", DeliveryState.STORED_AT_RELAY)]
     assert bed.pool.idle
 
 
@@ -270,7 +270,7 @@ def test_a_refusal_waits_for_the_other_relay(bed: Bed) -> None:
     assert bed.second.carry() == ["a", "b"]
     bed.second.end("a")
     bed.second.end("b", how=REFUSED)
-    assert bed.endings.all == [("a", Reached.STORED_AT_RELAY), ("b", REFUSED)]
+    assert bed.endings.all == [("a", DeliveryState.STORED_AT_RELAY), ("b", REFUSED)]
 
 
 def test_what_the_copy_holder_loses_goes_out_again(bed: Bed) -> None:
@@ -392,7 +392,7 @@ def test_a_copy_expires_without_a_word(bed: Bed) -> None:
     bed.pass_s(3.0)
     assert bed.endings.all == []
     bed.first.end("a")
-    assert bed.endings.all == [("a", Reached.STORED_AT_RELAY)]
+    assert bed.endings.all == [("a", DeliveryState.STORED_AT_RELAY)]
 
 
 def test_what_has_expired_is_not_sent(bed: Bed) -> None:

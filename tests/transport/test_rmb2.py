@@ -21,7 +21,7 @@ from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.transport import relay_link, retries, rmb2
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.outgoing_envelope import Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState
 from rmb_peer.transport.relay_link import RelayLink
 from tests.support.linked_relay import LinkedRelay, LinkedSession, linked_relay
 from tests.support.parcels import Endings, OneQueue
@@ -106,7 +106,7 @@ async def test_any_other_relay_notices_only_the_offer() -> None:
         await s.until(lambda: len(s.endings.all) == 2)
         assert s.link.status().protocol == "rmb.1"
         assert [envelope.uid for envelope in relay.received] == ["a", "b"]
-        assert s.endings.all == [("a", Reached.READ_BY_RELAY), ("b", Reached.READ_BY_RELAY)]
+        assert s.endings.all == [("a", DeliveryState.READ_BY_RELAY), ("b", DeliveryState.READ_BY_RELAY)]
         request = relay.connections[1].request
         assert request is not None
         assert request.headers["Sec-WebSocket-Protocol"] == "rmb.2"
@@ -222,9 +222,9 @@ async def test_endings_reach_their_parcels() -> None:
         relay.held[0].end(IS_SAFE)
         await s.until(lambda: len(s.endings.all) == 3)
         assert s.endings.all == [
-            ("b", Reached.STORED_AT_PEER),
+            ("b", DeliveryState.STORED_AT_PEER),
             ("c", refusal),
-            ("a", Reached.STORED_AT_RELAY),
+            ("a", DeliveryState.STORED_AT_RELAY),
         ]
         assert s.link.unconfirmed == 0
 

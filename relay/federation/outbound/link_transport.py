@@ -35,8 +35,8 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import ClientSocket, read_response
 from rmb_peer.transport.dialling import dial
 from rmb_peer.transport.driver import DriverContext
-from rmb_peer.transport.inbox import Inbox, Received
-from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
+from rmb_peer.transport.inbox import Inbox, ReceivedFrame
+from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
 
@@ -301,7 +301,7 @@ class _Connection:
             await socket.close()
 
 
-def _arrived(parcel: OutgoingEnvelope, reached: Reached) -> None:
+def _arrived(parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
     parcel.arrived(reached)
 
 
@@ -312,7 +312,7 @@ def _refused(parcel: OutgoingEnvelope, why: LinkOutcome) -> None:
 class _OneWay(Inbox):
     """An inbox that treats any incoming envelope as a protocol error, because links are one-way."""
 
-    def offer(self, frame: Received) -> bool:
+    def offer(self, frame: ReceivedFrame) -> bool:
         raise LinkBroken("an envelope on a link that only carries them the other way")
 
 

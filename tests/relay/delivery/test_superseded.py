@@ -9,7 +9,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.transport import close_reasons
 from rmb_peer.transport.inbox import Inbox
-from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope, Reached
+from rmb_peer.transport.outgoing_envelope import DeliveryState, OutgoingEnvelope
 from rmb_peer.transport.relay_link import RelayLink
 from tests.support.relay import TestBed, token, until
 
@@ -22,7 +22,7 @@ class NoParcels:
     def next_parcel(self, link: RelayLink) -> OutgoingEnvelope | None:
         return None
 
-    def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: Reached) -> None:
+    def arrived(self, link: RelayLink, parcel: OutgoingEnvelope, reached: DeliveryState) -> None:
         raise AssertionError("nothing was sent")
 
     def refused(self, link: RelayLink, parcel: OutgoingEnvelope, outcome: LinkOutcome) -> None:

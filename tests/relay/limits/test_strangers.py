@@ -18,7 +18,7 @@ from relay.signin.admission import hash_of
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 from rmb_peer.runtime.http_response import REFUSAL_HEADER
-from rmb_peer.transport.refused import TICKET_HEADER
+from rmb_peer.transport.handshake_errors import TICKET_HEADER
 from tests.support.certificates import authority_pem, issue
 from tests.support.link_client import link_client
 from tests.support.relay import (

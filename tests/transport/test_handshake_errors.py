@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.runtime.http_response import Answer
-from rmb_peer.transport.refused import NOT_ADMITTED_S, RETRY_AFTER_S_MAX, Refused, understand
+from rmb_peer.transport.handshake_errors import NOT_ADMITTED_S, RETRY_AFTER_S_MAX, HandshakeRejection, understand
 
 
 @pytest.mark.parametrize("status", [429, 503])
@@ -17,7 +17,7 @@ from rmb_peer.transport.refused import NOT_ADMITTED_S, RETRY_AFTER_S_MAX, Refuse
 def test_later(status: int, retry_after: str, wait_s: float) -> None:
     """It stays away for as long as it is told, within reason; without a time the ordinary pauses do."""
     refused = understand(Answer(status, {"retry-after": retry_after}, b"busy"))
-    assert refused == Refused("relay is temporarily unavailable", f"{status} busy", wait_s)
+    assert refused == HandshakeRejection("relay is temporarily unavailable", f"{status} busy", wait_s)
 
 
 def test_not_admitted() -> None:
@@ -25,13 +25,13 @@ def test_not_admitted() -> None:
     text = "twin 7 needs a ticket for this relay: ask its operator for one"
     for retry_after, wait_s in (("120", 120), ("", NOT_ADMITTED_S)):
         answer = Answer(403, {"rmb-refusal": "not_admitted", "retry-after": retry_after}, text.encode())
-        assert understand(answer) == Refused("relay does not admit this twin", f"403 {text}", wait_s)
+        assert understand(answer) == HandshakeRejection("relay does not admit this twin", f"403 {text}", wait_s)
 
 
 def test_another_refusal_of_a_relay() -> None:
     """The ordinary pauses; a time that nobody asked for is ignored."""
     refused = understand(Answer(401, {"retry-after": "500"}, b"twin not found 7"))
-    assert refused == Refused("relay rejected the connection", "401 twin not found 7")
+    assert refused == HandshakeRejection("relay rejected the connection", "401 twin not found 7")
 
 
 def test_a_relay_that_got_no_upgrade() -> None:
@@ -45,7 +45,7 @@ def test_a_web_server_in_place_of_the_relay() -> None:
     """One that says that the relay is away needs no advice; one without a relay may have a wrong URL."""
     for status in (502, 521, 530):
         refused = understand(Answer(status, {}, b"<html>"))
-        assert refused == Refused("a web server responded instead of the relay", str(status))
+        assert refused == HandshakeRejection("a web server responded instead of the relay", str(status))
     for status in (200, 301, 404):
         refused = understand(Answer(status, {}, b"404 page not found"))
         assert refused.event == "a web server responded instead of the relay"

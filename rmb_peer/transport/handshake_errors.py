@@ -24,7 +24,7 @@ _BACKEND_DOWN_STATUS_MIN = 500
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class HandshakeRejection:
     """The diagnosis of a rejected handshake.
 
     Attributes:
@@ -38,19 +38,21 @@ class Refused:
     wait_s: float = 0.0
 
 
-def understand(answer: Answer) -> Refused:
+def understand(answer: Answer) -> HandshakeRejection:
     """Diagnose a handshake response whose status is not 101."""
     wait_s = _seconds(answer.headers.get("retry-after"))
     if answer.headers.get(REFUSAL_HEADER.lower()) == _NOT_ADMITTED:
-        return Refused("relay does not admit this twin", answer.text, max(wait_s, NOT_ADMITTED_S))
+        return HandshakeRejection("relay does not admit this twin", answer.text, max(wait_s, NOT_ADMITTED_S))
     if answer.status in _LATER:
-        return Refused("relay is temporarily unavailable", answer.text, wait_s)
+        return HandshakeRejection("relay is temporarily unavailable", answer.text, wait_s)
     if answer.by_relay:
-        return Refused("relay rejected the connection", f"{answer.text}{_NO_UPGRADE if answer.status == 404 else ''}")
+        return HandshakeRejection(
+            "relay rejected the connection", f"{answer.text}{_NO_UPGRADE if answer.status == 404 else ''}"
+        )
     reason = answer.text
     if answer.status < _BACKEND_DOWN_STATUS_MIN:
         reason += "; if this lasts, check the URL, and that the web server passes WebSocket upgrades on"
-    return Refused("a web server responded instead of the relay", reason)
+    return HandshakeRejection("a web server responded instead of the relay", reason)
 
 
 def _seconds(text: str | None) -> float:

@@ -8,9 +8,9 @@ import pytest
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.token import parse_token
 from rmb_peer.runtime.http_response import RELAY_HEADER, Answer
+from rmb_peer.transport.auth import SignIn, is_exposed
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_pool import RelayPool
-from rmb_peer.transport.sign_in import SignIn, is_exposed
 from tests.support.relay import token
 from tests.support.scripted_relay import scripted_relay
 
