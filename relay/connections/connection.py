@@ -30,7 +30,7 @@ from relay.connections.websocket import ClientSocket, Heard
 from relay.mailboxes.base import EntryId
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
-from rmb_peer.protocol.heartbeat import Heartbeat, LinkDead, Rhythm
+from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.transport.tcp import arriving_at
@@ -65,7 +65,7 @@ class Connection:
         peer: Peer,
         speak: Callable[["Connection"], LinkProtocol],
         *,
-        rhythm: Rhythm,
+        rhythm: KeepaliveSettings,
         metrics: Metrics,
     ) -> None:
         """Wrap a WebSocket that was just accepted.

@@ -12,7 +12,7 @@ from relay.connections.ends import End, rules_broken
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
-from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, Heard, Link
+from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, FrameContents, Link
 from rmb_peer.protocol.link.outcomes import LinkBroken, LinkOutcome, OutcomeCode, Window
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
@@ -106,7 +106,7 @@ class Frames(Generic[Entry]):
         self._left += count
         self.wake.set()
 
-    def received(self, data: bytes) -> Heard[Entry] | End:
+    def received(self, data: bytes) -> FrameContents[Entry] | End:
         """Decode a received frame and return its contents, or an `End` if it violates the protocol."""
         self._metrics.link_frames_in += 1
         try:

@@ -20,7 +20,7 @@ from relay.routing.exchange import Exchange
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.runtime.logs import event, get_logger
 
 READ_RETRY_S_FIRST, READ_RETRY_S_MAX = 0.05, 2.0
@@ -49,7 +49,7 @@ class Common:
     exchange: Exchange
     sessions: Sessions
     mailboxes: Mailboxes
-    rhythm: Rhythm
+    rhythm: KeepaliveSettings
     message_bytes_max: int
     direct_s_max: float
     session_log: SessionLog

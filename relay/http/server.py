@@ -44,7 +44,7 @@ from relay.signin.revocations import Revocations
 from relay.signin.token import Proven, SignInRefused, sign_in, sign_in_by_header, ticket_of, token_of
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.cached import LOOKUPS_MAX
@@ -82,7 +82,7 @@ class Server:
         mailboxes: Mailboxes,
         gate: PostGate,
         *,
-        rhythm: Rhythm,
+        rhythm: KeepaliveSettings,
         message_bytes_max: int,
         direct_s_max: float,
         well_known: dict[str, Any],

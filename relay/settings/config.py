@@ -14,7 +14,7 @@ from relay.settings.operating import Operating
 from relay.store.settings import Timing
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.tfchain.following import CATCHUP_BLOCKS_MAX
 from rmb_peer.runtime.logs import LogFormat
@@ -101,7 +101,7 @@ class RelayConfig:
     presence: Timing = field(default_factory=Timing)
     processes: int = 1
     shared_port: bool = False
-    rhythm: Rhythm = field(default_factory=lambda: Rhythm(calm_s=CALM_S))
+    rhythm: KeepaliveSettings = field(default_factory=lambda: KeepaliveSettings(calm_s=CALM_S))
     retention: Retention = field(default_factory=Retention)
     operating: Operating = field(default_factory=Operating)
     log_format: LogFormat = "auto"

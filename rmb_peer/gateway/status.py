@@ -48,7 +48,7 @@ REFUSALS = {
     "unexpected plaintext": errors.UnexpectedPlaintext,
     "unsafe to sign": errors.UnsafeToSign,
     "queue full": errors.ServiceQueueFull,
-    "no room": errors.NoRoom,
+    "no room": errors.QueueQuotaExceeded,
 }
 """The error classes of rejections that depend on the operator's settings, by their name in the status."""
 

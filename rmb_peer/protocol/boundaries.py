@@ -7,7 +7,7 @@ rarely a valid value for the field, which these checks detect.
 
 import re
 
-from rmb_peer.protocol.errors import BadRequest, Displaced
+from rmb_peer.protocol.errors import BadRequest, ShiftedFields
 from rmb_peer.protocol.forgery import PLAINTEXT_TAG
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
@@ -40,11 +40,11 @@ def check_boundaries(envelope: Envelope, *, any_schema: bool = False, sealed: bo
     """
     is_request = envelope.WhichOneof("message") == "request"
     if envelope.schema and is_request and not any_schema and not _MEDIA_TYPE.fullmatch(envelope.schema):
-        raise Displaced("its content type (`shm`) is not a media type such as application/json")
+        raise ShiftedFields("its content type (`shm`) is not a media type such as application/json")
     if envelope.federation and not all(map(_is_relay, envelope.federation.split(_BETWEEN_RELAYS))):
-        raise Displaced("`federation` is not a valid relay name")
+        raise ShiftedFields("`federation` is not a valid relay name")
     if envelope.relays and not all(map(_is_relay, envelope.relays)):
-        raise Displaced("`relays` contains an invalid relay name")
+        raise ShiftedFields("`relays` contains an invalid relay name")
     if sealed:
         _check_ciphertext(envelope)
 
@@ -53,13 +53,13 @@ def _check_ciphertext(envelope: Envelope) -> None:
     """Reject an encrypted message that was made from a signed error or from a signed plaintext message."""
     schema = envelope.schema
     if len(envelope.cipher) == _EMPTY_CIPHER_BYTES and _ERROR_TEXT.search(schema) and not _MEDIA_TYPE.fullmatch(schema):
-        raise Displaced("its payload is empty and its content type (`shm`) looks like an error message")
+        raise ShiftedFields("its payload is empty and its content type (`shm`) looks like an error message")
     sessions = envelope.source.connection + envelope.destination.connection
     if (
         PLAINTEXT_TAG
         in envelope.uid + envelope.tags + sessions + envelope.request.command + schema + envelope.federation
     ):
-        raise Displaced("it is encrypted, but was signed as plaintext")
+        raise ShiftedFields("it is encrypted, but was signed as plaintext")
 
 
 def _is_relay(name: str) -> bool:

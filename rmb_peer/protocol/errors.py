@@ -213,7 +213,7 @@ class NotAllowed(CommandRefused):
         super().__init__(f"twin {twin} is not allowed to call '{command}'")
 
 
-class Displaced(PeerError):
+class ShiftedFields(PeerError):
     """A field with an invalid value, which suggests that bytes were shifted between signed fields (spec rmb 10.2)."""
 
     code = 400
@@ -274,7 +274,7 @@ class ServiceQueueFull(PeerError):
         super().__init__(f"queue of command '{command}' is full ({entries_max} requests wait): try again later")
 
 
-class NoRoom(PeerError):
+class QueueQuotaExceeded(PeerError):
     """The limit on queued requests is reached: either one twin's quota or the gateway's total."""
 
     code = 429
@@ -306,3 +306,11 @@ class PeerSideFailure(PeerError):
 
     def __init__(self, detail: str) -> None:
         super().__init__(f"other: {detail}")
+
+
+Displaced = ShiftedFields
+"""Deprecated alias."""
+
+
+NoRoom = QueueQuotaExceeded
+"""Deprecated alias."""

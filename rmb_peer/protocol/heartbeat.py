@@ -22,7 +22,7 @@ Entry = TypeVar("Entry")
 
 
 @dataclass(frozen=True, slots=True)
-class Rhythm:
+class KeepaliveSettings:
     """Keepalive settings: ping intervals and timeout.
 
     Attributes:
@@ -40,7 +40,7 @@ class Rhythm:
     few_entries: int = 1024
     few_bytes: int = 4 * 1024 * 1024
 
-    def within(self, entries: int, size_bytes: int) -> "Rhythm":
+    def within(self, entries: int, size_bytes: int) -> "KeepaliveSettings":
         """Return a copy with `few_entries` and `few_bytes` capped at the given values."""
         return replace(self, few_entries=min(self.few_entries, entries), few_bytes=min(self.few_bytes, size_bytes))
 
@@ -52,7 +52,7 @@ class LinkDead(Exception):
 class Heartbeat(Generic[Entry]):
     """The keepalive state of one connection: the outstanding ping, and written entries that await confirmation."""
 
-    def __init__(self, now: float, rhythm: Rhythm) -> None:
+    def __init__(self, now: float, rhythm: KeepaliveSettings) -> None:
         self._rhythm = rhythm
         self._unconfirmed: list[Entry] = []
         self._covered = 0
@@ -187,3 +187,7 @@ class Heartbeat(Generic[Entry]):
         gap_at, rhythm = self._pinged_at + self._rhythm.gap_s, self._rhythm
         many = len(self._unconfirmed) > rhythm.few_entries or self._uncovered_bytes > rhythm.few_bytes
         return gap_at if many or self._delay_until is None else max(gap_at, self._delay_until)
+
+
+Rhythm = KeepaliveSettings
+"""Deprecated alias."""

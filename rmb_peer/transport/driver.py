@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import LinkOutcome
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.inbox import Inbox, ReceivedFrame
@@ -37,7 +37,7 @@ class DriverContext:
     refused: Callable[[OutgoingEnvelope, LinkOutcome], None]
     inbox: Inbox
     clock: Callable[[], float]
-    rhythm: Rhythm
+    rhythm: KeepaliveSettings
     message_bytes_max: int
 
     def log_sent(self, parcel: OutgoingEnvelope) -> None:

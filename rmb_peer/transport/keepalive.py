@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from rmb_peer.protocol.heartbeat import Heartbeat, LinkDead, Rhythm
+from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.tcp import arriving_at, silent_s
 
@@ -22,7 +22,7 @@ class KeepaliveDriver(Generic[Entry]):
     def __init__(
         self,
         socket: ClientSocket,
-        rhythm: Rhythm,
+        rhythm: KeepaliveSettings,
         clock: Callable[[], float],
         confirmed: Callable[[list[Entry]], None],
     ) -> None:

@@ -15,7 +15,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketExce
 from websockets.frames import CloseCode
 
 from rmb_peer.protocol.errors import MessageTooLarge
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode
 from rmb_peer.runtime.failures import why_unreachable
 from rmb_peer.runtime.http_response import Answer
@@ -34,7 +34,7 @@ from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_unsent
 
-RHYTHM = Rhythm(gap_s=0.05)
+RHYTHM = KeepaliveSettings(gap_s=0.05)
 """Keepalive timing for relay links: one ping confirms all envelopes sent within 50 ms.
 
 A ping and its pong wake each program once, which costs as much as a single message. The window of about a thousand

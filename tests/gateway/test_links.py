@@ -10,7 +10,7 @@ from http import HTTPStatus
 import pytest
 
 from rmb_peer.gateway import outbound
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.registry.memory import MemoryRegistry
@@ -111,7 +111,7 @@ async def test_a_refusing_relay_is_tried_again() -> None:
 async def test_a_silent_connection_is_noticed() -> None:
     """A relay that stops reading is left for a fresh connection, and nothing is lost."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(relay_link, "RHYTHM", Rhythm(idle_s=0.1, dead_s=0.3, gap_s=0.0))
+        patch.setattr(relay_link, "RHYTHM", KeepaliveSettings(idle_s=0.1, dead_s=0.3, gap_s=0.0))
         async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
             before = relay.accepted
             relay.connections[a.twin.id].transport.pause_reading()
@@ -125,7 +125,7 @@ async def test_a_large_message_on_a_slow_line_is_no_dead_link() -> None:
     """Sending it takes several times as long as a link may be silent, and it arrives over the first connection."""
     registry = MemoryRegistry()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(relay_link, "RHYTHM", Rhythm(idle_s=0.1, dead_s=1.5, gap_s=0.0))
+        patch.setattr(relay_link, "RHYTHM", KeepaliveSettings(idle_s=0.1, dead_s=1.5, gap_s=0.0))
         async with (
             scripted_relay() as relay,
             slow_line(relay.port, 1_000_000) as slow_port,

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.protocol.heartbeat import CHECK_S, Heartbeat, LinkDead, Rhythm
+from rmb_peer.protocol.heartbeat import CHECK_S, Heartbeat, KeepaliveSettings, LinkDead
 
-R = Rhythm(idle_s=20.0, dead_s=40.0, gap_s=0.1)
-CALM = Rhythm(calm_s=10.0, few_entries=5, few_bytes=100)
+R = KeepaliveSettings(idle_s=20.0, dead_s=40.0, gap_s=0.1)
+CALM = KeepaliveSettings(calm_s=10.0, few_entries=5, few_bytes=100)
 E1, E2, E3 = (1, 0), (2, 0), (3, 0)
 
 
@@ -193,7 +193,7 @@ def test_how_long_a_ping_has_not_been_answered() -> None:
 @given(st.lists(st.tuples(st.sampled_from(["write", "tick", "pong", "hear"]), st.floats(0.0, 3.0))))
 def test_every_entry_is_confirmed_once_and_in_order(steps: list[tuple[str, float]]) -> None:
     """A pong never confirms an entry that was written after its ping, and none is confirmed twice."""
-    beat: Heartbeat[tuple[int, int]] = Heartbeat(0.0, Rhythm(dead_s=1e9))
+    beat: Heartbeat[tuple[int, int]] = Heartbeat(0.0, KeepaliveSettings(dead_s=1e9))
     now, number, outstanding = 0.0, 0, None
     before_ping = 0
     confirmed: list[int] = []

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.twin import Twin
 from tests.benchmarks.sessions import IdleClients
 from tests.support.hosted_registry import signer
@@ -25,7 +25,7 @@ async def test_two_hundred_idle_sessions(tmp_path: Path, protocol: str) -> None:
     for number in range(1, SESSIONS + 1):
         account = signer(str(number), "ed25519").account
         directory.twins[number] = Twin(number, account, frozenset({DOMAIN}), None)
-    async with relay(tmp_path, directory, rhythm=Rhythm(idle_s=0.5, dead_s=600.0)) as bed:
+    async with relay(tmp_path, directory, rhythm=KeepaliveSettings(idle_s=0.5, dead_s=600.0)) as bed:
         clients = await IdleClients.connect(bed.app.url, SESSIONS, protocol)
         await until(lambda: bed.app.metrics.sessions() == SESSIONS)
         await clients.leave()

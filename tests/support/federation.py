@@ -18,7 +18,7 @@ from relay.federation.outbound.transport import QueuedEnvelope
 from relay.federation.settings import FederationSettings
 from relay.settings.config import RelayConfig
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from tests.support.proxy import Proxy, proxy
 from tests.support.relay import Directory, metric, request, token
 from tests.support.services import valkey
@@ -60,7 +60,7 @@ class Node:
             listen_host="127.0.0.1",
             listen_port=self.port,
             federation=self.settings,
-            **{"rhythm": Rhythm(), **options},
+            **{"rhythm": KeepaliveSettings(), **options},
         )
         app = RelayApp(config, lookup=self.directory, now_s=self.now_s)
         await app.__aenter__()

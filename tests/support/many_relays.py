@@ -14,7 +14,7 @@ from relay.settings.config import RelayConfig
 from relay.store.settings import Timing
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import parse_envelope
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from tests.support.proxy import Proxy, proxy
 from tests.support.relay import DOMAIN, Directory, token
 from tests.support.services import valkey
@@ -54,7 +54,7 @@ class ManyRelays:
             "listen_port": 0,
             "presence": self._timing,
         }
-        options |= {"rhythm": Rhythm(), "redis_url": door.url, "direct_s_max": 600.0, **config}
+        options |= {"rhythm": KeepaliveSettings(), "redis_url": door.url, "direct_s_max": 600.0, **config}
         app = RelayApp(RelayConfig(**options), lookup=self.directory)
         await self._stack.enter_async_context(app)
         await app.presence.listens()

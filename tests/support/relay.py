@@ -17,7 +17,7 @@ from relay.settings.config import RelayConfig
 from relay.store.keys import JOINS, PROCESSES
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
@@ -154,7 +154,7 @@ async def relay(
             "listen_host": "127.0.0.1",
             "listen_port": 0,
             "federation": ALONE,
-            "rhythm": Rhythm(),
+            "rhythm": KeepaliveSettings(),
             **config,
         }
         app = RelayApp(RelayConfig(redis_url=url, **options), lookup=directory, now_s=now_s)

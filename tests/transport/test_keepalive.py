@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.transport.keepalive import KeepaliveDriver
 
 
@@ -34,7 +34,7 @@ async def test_a_round_trip_is_measured_with_our_own_clock() -> None:
     line: Any = Line()
     now_s = 100.0
     confirmed: list[list[int]] = []
-    pulse: KeepaliveDriver[int] = KeepaliveDriver(line, Rhythm(), lambda: now_s, confirmed.append)
+    pulse: KeepaliveDriver[int] = KeepaliveDriver(line, KeepaliveSettings(), lambda: now_s, confirmed.append)
     pulse.writes(10, 7)
     running = asyncio.create_task(pulse.run())
     try:

@@ -13,7 +13,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.link import FRAME_MESSAGES_MAX
 from rmb_peer.protocol.link.outcomes import IS_SAFE, LinkOutcome, OutcomeCode, Window
 from rmb_peer.protocol.pb import link_pb2 as pb
@@ -408,7 +408,7 @@ async def test_a_full_inbox_holds_up_reading_and_nothing_else() -> None:
 
 async def test_a_silent_relay_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pings find out that nobody is there, although nothing was written to be acknowledged."""
-    monkeypatch.setattr(relay_link, "RHYTHM", Rhythm(idle_s=0.05, dead_s=0.2))
+    monkeypatch.setattr(relay_link, "RHYTHM", KeepaliveSettings(idle_s=0.05, dead_s=0.2))
     async with linked_relay() as relay, connected(relay) as (s, _):
         relay.connections[1].transport.pause_reading()
         await relay.until(lambda: relay.accepted > 1)

@@ -26,7 +26,7 @@ from relay.limits.senders import Via
 from relay.routing.exchange import Exchange
 from relay.routing.rmb2_intake import Rmb2Intake
 from relay.routing_rules import Refusal
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -83,7 +83,7 @@ def relay_connection(
     exchange: Exchange,
     links: Occupancy[str],
     *,
-    rhythm: Rhythm,
+    rhythm: KeepaliveSettings,
     message_bytes_max: int,
     refuse_rate: Callable[[int], Refusal | None],
     block: str = "",

@@ -28,7 +28,7 @@ from relay.federation.outbound.posting import REJECTED, wait_s
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
 from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
 from rmb_peer.protocol.errors import MessageTooLarge
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome
 from rmb_peer.runtime.http_response import one_line
 from rmb_peer.runtime.logs import event, get_logger
@@ -49,7 +49,7 @@ IDLE_S = 300.0
 ENDING_S_MAX = 60.0
 """Timeout for acknowledgements from a relay that still responds to pings: three times the Redis timeout."""
 
-RHYTHM = Rhythm(idle_s=20.0, dead_s=10.0)
+RHYTHM = KeepaliveSettings(idle_s=20.0, dead_s=10.0)
 """Keepalive timing. Relays are well connected, so they time out sooner than a gateway (spec rmb 5.7: 40 s)."""
 
 _MESSAGE_BYTES_MAX = 0
@@ -108,7 +108,7 @@ class LinkSpeaker(Speaker):
         *,
         idle_s: float = IDLE_S,
         ending_s_max: float = ENDING_S_MAX,
-        rhythm: Rhythm = RHYTHM,
+        rhythm: KeepaliveSettings = RHYTHM,
     ) -> None:
         """Create the transport; it connects on the first delivery.
 
@@ -205,7 +205,7 @@ class _Connection:
     """
 
     def __init__(
-        self, name: str, find_way: FindWay, make_headers: Callable[[], Mapping[str, str]], rhythm: Rhythm
+        self, name: str, find_way: FindWay, make_headers: Callable[[], Mapping[str, str]], rhythm: KeepaliveSettings
     ) -> None:
         self.failure = TryAgain("cut", f"the link to relay {name} was closed")
         self.refused: LinkRefused | PlaceRefused | None = None

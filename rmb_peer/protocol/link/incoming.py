@@ -1,13 +1,13 @@
 """The receive side of an rmb.2 link: sequence checks, window enforcement and pending acknowledgements. No I/O."""
 
 from rmb_peer.protocol.link.outcomes import FIRST_WINDOW, LinkBroken, LinkOutcome, OutcomeCode, Run, Window
-from rmb_peer.protocol.link.pacing import Pacing
+from rmb_peer.protocol.link.pacing import AckTimer
 
 _SAFE = OutcomeCode.SAFE
 _REFUSED = OutcomeCode.REFUSED
 
 
-class Incoming:
+class LinkReceiver:
     """The receive state of one connection: envelopes being processed, and outcomes not yet reported."""
 
     def __init__(self, window: Window, *, answers: bool = True) -> None:
@@ -15,10 +15,10 @@ class Incoming:
 
         Args:
             window: the limit on received envelopes without an outcome.
-            answers: whether the link carries envelopes in both directions; see `Pacing`.
+            answers: whether the link carries envelopes in both directions; see `AckTimer`.
         """
         self._window = window
-        self._pacing = Pacing(window.messages, window.size_bytes, answers=answers)
+        self._pacing = AckTimer(window.messages, window.size_bytes, answers=answers)
         self._unreported_bytes = 0
         """Total size of the envelopes whose outcome has not been sent yet."""
         self._urgent = False
@@ -125,3 +125,7 @@ class Incoming:
             messages += 1
             held_bytes += size_bytes
         return True
+
+
+Incoming = LinkReceiver
+"""Deprecated alias."""

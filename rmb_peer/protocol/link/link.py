@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.link.bodies import KeptBody, SentBody
-from rmb_peer.protocol.link.incoming import Incoming
+from rmb_peer.protocol.link.incoming import LinkReceiver
 from rmb_peer.protocol.link.outcomes import (
     IS_AT_PEER,
     REASON_BYTES_MAX,
@@ -23,8 +23,8 @@ from rmb_peer.protocol.link.outcomes import (
     Run,
     Window,
 )
-from rmb_peer.protocol.link.outgoing import Outgoing, announced
-from rmb_peer.protocol.link.parts import Conversation, Joining
+from rmb_peer.protocol.link.outgoing import LinkSender, announced
+from rmb_peer.protocol.link.parts import Conversation, PartAssembler
 from rmb_peer.protocol.pb import link_pb2 as pb
 
 Entry = TypeVar("Entry")
@@ -51,7 +51,7 @@ _parse_frame = pb.Frame.FromString
 
 
 @dataclass(slots=True)
-class Heard(Generic[Entry]):
+class FrameContents(Generic[Entry]):
     """The contents of a received frame.
 
     Attributes:
@@ -90,9 +90,9 @@ class Link(Generic[Entry]):
             body_of: returns an entry's shared suffix (the same object for all that share it), or empty; see `bodies`.
             keeps_body: whether this side caches a shared suffix for the peer.
         """
-        self.outgoing: Outgoing[Entry] = Outgoing(conversation)
-        self._joining = Joining(envelope_bytes_max)
-        self._incoming = Incoming(window, answers=answers)
+        self.outgoing: LinkSender[Entry] = LinkSender(conversation)
+        self._joining = PartAssembler(envelope_bytes_max)
+        self._incoming = LinkReceiver(window, answers=answers)
         self._window: Window | None = window
         """The receive window to announce; `None` once it has been sent."""
         self._has_peer_window = False
@@ -204,7 +204,7 @@ class Link(Generic[Entry]):
     def _is_short(self, entry: Entry) -> bool:
         return bool(self._sent_body and self._body_of and self._sent_body.is_kept(self._body_of(entry)))
 
-    def received(self, data: bytes) -> Heard[Entry]:
+    def received(self, data: bytes) -> FrameContents[Entry]:
         """Process a received frame, and return its envelopes and outcomes.
 
         Raises:
@@ -225,7 +225,7 @@ class Link(Generic[Entry]):
             self._kept_body.restore(frame, envelopes, FRAME_BYTES_MAX)
         self._incoming.arrived(frame.first, [len(envelope) for envelope in envelopes])
         ended = self.outgoing.end(map(_run, frame.outcomes[:]), frame.safe)
-        return Heard(list(enumerate(envelopes, frame.first)), ended)
+        return FrameContents(list(enumerate(envelopes, frame.first)), ended)
 
     def _join(self, frame: pb.Frame, envelopes: list[bytes]) -> None:
         if frame.part:
@@ -263,3 +263,7 @@ def _write_run(run: Run, message: pb.Outcome) -> None:
         message.code = outcome.code
         message.reason = outcome.reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")
         message.retry_after_ms = min(outcome.retry_after_ms, 2**32 - 1)
+
+
+Heard = FrameContents
+"""Deprecated alias."""

@@ -9,7 +9,7 @@ from rmb_peer.protocol.link.parts import PART_BYTES, Conversation, PartQueue
 Entry = TypeVar("Entry")
 
 
-class Outgoing(Generic[Entry]):
+class LinkSender(Generic[Entry]):
     """The send state of one connection: queued and unacknowledged envelopes. Sequence numbers start at 1."""
 
     def __init__(self, conversation: Conversation | None = None) -> None:
@@ -184,3 +184,7 @@ def announced(messages: int, size_bytes: int) -> Window:
     if messages == 0 or size_bytes == 0:
         raise LinkBroken("the announced window is zero")
     return Window(messages, size_bytes)
+
+
+Outgoing = LinkSender
+"""Deprecated alias."""

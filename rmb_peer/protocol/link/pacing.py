@@ -19,7 +19,7 @@ EARLY_S = 0.001
 """Tolerance for early timers: event loops have millisecond resolution, so a shorter remaining delay counts as 0."""
 
 
-class Pacing:
+class AckTimer:
     """The delayed-acknowledgement timer for one end of a link."""
 
     def __init__(self, window_messages: int, window_bytes: int, *, answers: bool) -> None:
@@ -56,3 +56,7 @@ class Pacing:
     def said(self) -> None:
         """Reset the timer after all pending acknowledgements have been sent."""
         self._since_s = None
+
+
+Pacing = AckTimer
+"""Deprecated alias."""

@@ -119,7 +119,7 @@ class PartQueue(Generic[Entry]):
 Aside = PartQueue  # former name
 
 
-class Joining:
+class PartAssembler:
     """The reassembly buffer for an envelope that arrives in parts."""
 
     def __init__(self, envelope_bytes_max: int) -> None:
@@ -152,3 +152,7 @@ class Joining:
         self._parts = []
         self._bytes = 0
         return whole
+
+
+Joining = PartAssembler
+"""Deprecated alias."""

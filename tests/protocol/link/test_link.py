@@ -9,7 +9,7 @@ from rmb_peer.protocol.link.link import (
     FRAME_MESSAGES_MAX,
     FRAME_OVERHEAD_BYTES,
     RUNS_MAX,
-    Heard,
+    FrameContents,
     Link,
 )
 from rmb_peer.protocol.link.outcomes import (
@@ -27,9 +27,9 @@ from rmb_peer.protocol.pb import link_pb2 as pb
 WIDE = Window(1000, 1_000_000)
 
 
-def talk(source: Link[str], target: Link[str]) -> Heard[str]:
+def talk(source: Link[str], target: Link[str]) -> FrameContents[str]:
     """Move everything that one side has to say to the other."""
-    heard: Heard[str] = Heard([], [])
+    heard: FrameContents[str] = FrameContents([], [])
     while (frame := source.take_frame()) is not None:
         part = target.received(frame)
         heard.envelopes.extend(part.envelopes)

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.link import outgoing, parts
-from rmb_peer.protocol.link.link import Heard, Link
+from rmb_peer.protocol.link.link import FrameContents, Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, LinkBroken, Window
 from rmb_peer.protocol.pb import link_pb2 as pb
 
@@ -38,7 +38,7 @@ def pair(envelope_bytes_max: int = 10_000) -> tuple[Link[str], Link[str]]:
     return a, b
 
 
-def move(source: Link[str], target: Link[str]) -> Heard[str] | None:
+def move(source: Link[str], target: Link[str]) -> FrameContents[str] | None:
     """One frame."""
     frame = source.take_frame()
     return None if frame is None else target.received(frame)
@@ -58,7 +58,7 @@ def test_others_go_past_and_their_own_wait() -> None:
     large, own, other = b"L" + bytes(250), b"L-own", b"O-other"
     a.put("large", large)
     a.put("own", own)
-    assert move(a, b) == Heard([], [])  # a part
+    assert move(a, b) == FrameContents([], [])  # a part
     a.put("other", other)
     heard = move(a, b)
     assert heard is not None

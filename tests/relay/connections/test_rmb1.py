@@ -17,7 +17,7 @@ from relay.mailboxes.base import PAGE_ENTRIES_MAX
 from relay.settings.config import CALM_S
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import parse_envelope
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from tests.support.proxy import proxy
 from tests.support.relay import (
     PATIENCE_S,
@@ -37,7 +37,7 @@ from tests.support.relay import (
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-QUICK = Rhythm(idle_s=0.2, dead_s=1.5, gap_s=0.01)
+QUICK = KeepaliveSettings(idle_s=0.2, dead_s=1.5, gap_s=0.01)
 """Quick enough to test; a busy machine may stop for a second without being taken for dead."""
 
 
@@ -190,7 +190,7 @@ async def test_unconfirmed_entries_come_again_and_confirmed_ones_do_not(bed: Tes
 async def test_answers_confirm_without_pings(tmp_path: Path) -> None:
     """Some clients log an error for each ping: who answers what it gets sees none, and its mailbox is empty."""
     async with (
-        relay(tmp_path, Directory(7, 9), rhythm=Rhythm(calm_s=CALM_S)) as bed,
+        relay(tmp_path, Directory(7, 9), rhythm=KeepaliveSettings(calm_s=CALM_S)) as bed,
         bed.client(7) as sender,
         mute(bed, 9) as client,
     ):

@@ -11,7 +11,7 @@ from relay.connections.rmb2 import IN_FLIGHT
 from relay.limits.windows import RateLimit
 from relay.mailboxes.base import ENTRIES_MAX, PAGE_ENTRIES_MAX
 from rmb_peer.protocol.envelope import Envelope
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, OutcomeCode, Window
 from tests.support.link_client import link_client
 from tests.support.relay import (
@@ -347,7 +347,7 @@ async def test_nobody_gets_more_at_once_than_the_relay_wants_to_hold(bed: TestBe
 @pytest.mark.slow
 async def test_mute_clients_are_dropped_and_lose_nothing(tmp_path: Path) -> None:
     """WebSocket pings are for liveness: without a pong the connection ends, and what it had comes again."""
-    quick = Rhythm(idle_s=0.5, dead_s=4.0, gap_s=0.01)
+    quick = KeepaliveSettings(idle_s=0.5, dead_s=4.0, gap_s=0.01)
     async with relay(tmp_path, Directory(7, 9), rhythm=quick) as bed, link_client(bed, 7) as a:
         async with link_client(bed, 9, auto=False) as b:
             await a.send(request(7, 9))

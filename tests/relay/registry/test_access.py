@@ -16,7 +16,7 @@ from relay.signin.admission import hash_of
 from relay.signin.invitations import InvitationRecord, Invitations
 from rmb_peer.bridges import toml_settings
 from rmb_peer.cli import main
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
@@ -44,7 +44,7 @@ class Host:
             listen_host="127.0.0.1",
             listen_port=0,
             federation=ALONE,
-            rhythm=Rhythm(),
+            rhythm=KeepaliveSettings(),
             domains=domains,
             limits=LimitSettings(**limits),
         )

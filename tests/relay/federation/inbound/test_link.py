@@ -22,7 +22,7 @@ from relay.federation.signature import sign_post
 from relay.mailboxes.base import ENTRIES_MAX
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, relay_error
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, OutcomeCode
 from tests.relay.connections.test_link_noise import mutilated
 from tests.support.calling_relay import CallingRelay, calling_relay
@@ -399,7 +399,7 @@ async def test_stopping(tmp_path: Path, calling: CallingRelay) -> None:
             Directory(9),
             federation=AT_HOME,
             direct_s_max=600.0,
-            rhythm=Rhythm(),
+            rhythm=KeepaliveSettings(),
         ) as bed,
         calling.link(bed) as link,
         link_client(bed, 9, auto=False) as gateway,

@@ -12,7 +12,7 @@ import pytest
 from relay.federation.address_policy import PlaceRefused
 from relay.federation.outbound.link_transport import LinkRefused, LinkSpeaker, LinkTarget
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
-from rmb_peer.protocol.heartbeat import Rhythm
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, OutcomeCode, Window
 from rmb_peer.protocol.link.outcomes import LinkOutcome as Ended
 from rmb_peer.protocol.pb import link_pb2 as pb
@@ -320,7 +320,7 @@ async def test_a_relay_that_ends_nothing() -> None:
 
 async def test_a_dead_connection() -> None:
     """A relay that reads nothing any more does not answer pings."""
-    async with far_relay() as far, link(far, rhythm=Rhythm(idle_s=0.01, dead_s=0.2)) as speaker:
+    async with far_relay() as far, link(far, rhythm=KeepaliveSettings(idle_s=0.01, dead_s=0.2)) as speaker:
         far.ends = lambda uid: None
         delivering = asyncio.create_task(speaker.deliver(batch(1)))
         await until(lambda: far.sockets)
