@@ -11,7 +11,7 @@ from relay.commands.store import add_store_flags
 from relay.store.keys import PROCESSES
 from rmb_peer.embedded.backup_commands import restore_command
 from rmb_peer.runtime.settings import path_type
-from rmb_peer.store.backup import BackupFailed, Copied, restore
+from rmb_peer.store.backup import BackupFailed, CopyResult, restore
 from rmb_peer.store.data_format import RESTORING
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def main(argv: list[str]) -> int:
     """Run `rmb-relay restore` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
 
-    def work(redis: "Redis") -> tuple[Copied, list[str]]:
+    def work(redis: "Redis") -> tuple[CopyResult, list[str]]:
         before = None
         if arguments.replace:
             _check_stopped(redis)

@@ -18,7 +18,7 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.output_files import for_directory_owner, ownership_advice
 from rmb_peer.runtime.printable import printable
 from rmb_peer.runtime.settings import path_type
-from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, Copied, back_up, restore
+from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, CopyResult, back_up, restore
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_synchronous_redis
 
@@ -56,10 +56,10 @@ def back_up_command(prog: str, kept: BackupScope, arguments: argparse.Namespace,
         folder: the data directory of the embedded server.
     """
 
-    def copy(redis: "Redis", alone: bool) -> Copied:
+    def copy(redis: "Redis", alone: bool) -> CopyResult:
         return back_up(redis, kept, arguments.file, pause_s=None if alone else arguments.pause_s)
 
-    def summarise(done: Copied) -> str:
+    def summarise(done: CopyResult) -> str:
         paused = f", for which Redis paused {done.paused_s:.2f} s" if done.paused_s else ""
         return f"{arguments.file}: {done.keys} keys of a {kept.of}, written and verified{paused}"
 
@@ -84,13 +84,13 @@ def restore_command(
     `advice` is printed on success. `work` replaces the plain `restore`, and also returns lines to print.
     """
 
-    def copy(redis: "Redis", alone: bool) -> tuple[Copied, list[str]]:
+    def copy(redis: "Redis", alone: bool) -> tuple[CopyResult, list[str]]:
         if url is None:  # embedded server: have it fully validate each value
             with suppress(ResponseError):  # recent versions of Valkey always do, and have no such setting
                 redis.config_set("sanitize-dump-payload", "yes")
         return work(redis) if work else (restore(redis, kept, file), [])
 
-    def summarise(result: tuple[Copied, list[str]]) -> str:
+    def summarise(result: tuple[CopyResult, list[str]]) -> str:
         done, lines = result
         expired = f"; {done.expired} more had expired" if done.expired else ""
         summary = f"restored {done.keys} keys of a {kept.of} as of {done.header.made_at}{expired}"

@@ -81,7 +81,7 @@ class BackupScope:
 
 
 @dataclass(frozen=True, slots=True)
-class Copied:
+class CopyResult:
     """The result of a backup or restore.
 
     Attributes:
@@ -97,7 +97,7 @@ class Copied:
     expired: int = 0
 
 
-def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | None) -> Copied:
+def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | None) -> CopyResult:
     """Write all keys in scope to a backup file, and verify the file.
 
     Args:
@@ -131,10 +131,10 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
         paused_s = time.monotonic() - began_s
         if not archive.entries:
             raise BackupFailed(f"there is no data of a {kept.of} in this Redis database: check the URL")
-    return Copied(header, archive.entries, 0.0 if pause_s is None else paused_s)
+    return CopyResult(header, archive.entries, 0.0 if pause_s is None else paused_s)
 
 
-def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = False) -> Copied:
+def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = False) -> CopyResult:
     """Restore a backup into Redis.
 
     A failure changes nothing. If this program is killed, gateways and relays will not start on the partial data.
@@ -175,7 +175,7 @@ def restore(redis: "Redis", kept: BackupScope, path: Path, *, replace: bool = Fa
             if not replace:
                 redis.unlink(kept.format_key)
         raise
-    return Copied(header, len(target.written), expired=expired)
+    return CopyResult(header, len(target.written), expired=expired)
 
 
 def _swap(redis: "Redis", kept: BackupScope, staged: list[bytes], version: dict[Any, Any]) -> None:

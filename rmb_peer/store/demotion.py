@@ -7,8 +7,12 @@ import asyncio
 from typing import Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
+from rmb_peer.runtime.former_names import keep_former_names
 
-class Connected(Protocol):
+keep_former_names(__name__)
+
+
+class ReconnectableClient(Protocol):
     """A Redis client that can be told to reconnect."""
 
     def leave(self) -> None:
@@ -16,11 +20,11 @@ class Connected(Protocol):
         ...
 
 
-_CLIENTS: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, WeakSet[Connected]]] = WeakKeyDictionary()
+_CLIENTS: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, WeakSet[ReconnectableClient]]] = WeakKeyDictionary()
 """The registered clients, by event loop and by server address."""
 
 
-def connected(client: Connected, server: str) -> None:
+def connected(client: ReconnectableClient, server: str) -> None:
     """Register a client as connected to a server. Call this in the event loop that uses the client."""
     _CLIENTS.setdefault(asyncio.get_running_loop(), {}).setdefault(server, WeakSet()).add(client)
 
