@@ -24,7 +24,7 @@ _WITHOUT_VOTE = "{0} is a non-voting member; to make it a voter: px members CONF
 _log = get_logger("px")
 
 
-class Operating:
+class AdminHandler:
     """Handler of admin requests. It reads the core's state directly, but changes that state only through events."""
 
     def __init__(

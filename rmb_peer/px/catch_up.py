@@ -91,7 +91,7 @@ def _chosen_from(archive: Archive, first: int) -> Iterator[Entry]:
                     yield entry
 
 
-class CatchingUp:
+class CatchUpServer:
     """Server for catch-up requests. It reads chunks in a thread, round-robin, so that consensus is not starved."""
 
     def __init__(self, archive: Archive, links: Links, written_bytes: Callable[[], int]) -> None:

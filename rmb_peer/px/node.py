@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.pb import paxos_pb2 as pb
-from rmb_peer.px.admin import Operating
+from rmb_peer.px.admin import AdminHandler
 from rmb_peer.px.api.clients import Clients, Lines
 from rmb_peer.px.api.pipes import Pipes
 from rmb_peer.px.api.socket_server import serve_socket
 from rmb_peer.px.application import Application
-from rmb_peer.px.catch_up import CatchingUp
+from rmb_peer.px.catch_up import CatchUpServer
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import Configuration, Entry, member_id, name_of
 from rmb_peer.px.core.member import Member
@@ -29,7 +29,7 @@ from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History
 from rmb_peer.px.storage.sync import Disk
 from rmb_peer.px.storage.writer import Damaged, Journal, JournalError
-from rmb_peer.px.transport.coalescer import Gathering
+from rmb_peer.px.transport.coalescer import Coalescer
 from rmb_peer.px.transport.peers import Links
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
@@ -70,7 +70,7 @@ class Node:
         card = pb.Card(application=application.name if application is not None else "", reader=settings.reader)
         card.life = secrets.randbits(62)
         self._links = Links(settings, card, self._on_peer_event, self._join)
-        self._coalescer = Gathering(self._links.send)
+        self._coalescer = Coalescer(self._links.send)
         self._journal = Journal(settings.data, settings.name, card.application)
         try:
             self._restore()
@@ -83,8 +83,8 @@ class Node:
         piped = settings if application is None else _without_standard_streams(settings)
         self._pipes = Pipes(piped, self._clients, self._history)
         self._disk = Disk(self._journal, settings, application, self._on_disk_event, self._delivered_number)
-        self._catching_up = CatchingUp(self._journal.archive, self._links, lambda: self._journal.segment_bytes)
-        self._admin = Operating(settings, self._member.replica, self._links, self._handle, self._pipes.problems)
+        self._catching_up = CatchUpServer(self._journal.archive, self._links, lambda: self._journal.segment_bytes)
+        self._admin = AdminHandler(settings, self._member.replica, self._links, self._handle, self._pipes.problems)
         self._links.trusts = self._member.admission.trusts
         self._stop = asyncio.Event()
         self._failure = ""

@@ -11,7 +11,7 @@ from rmb_peer.px.certs import Credentials, names_of
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.reader import IDENTITY, Archive, JournalError
 from rmb_peer.px.transport.bind_check import address_problem
-from rmb_peer.px.transport.handshake import Hellos
+from rmb_peer.px.transport.handshake import Handshaker
 from rmb_peer.px.validity import certificate_warnings
 
 
@@ -19,7 +19,7 @@ def check_config(settings: Settings) -> tuple[list[str], list[str]]:
     """Return the errors, which keep the member from starting, and the warnings."""
     errors, warnings = [address_problem(settings), *_file_problems(settings)], list(settings.warnings)
     try:
-        credentials = Hellos(settings, pb.Card()).credentials
+        credentials = Handshaker(settings, pb.Card()).credentials
     except ValueError as error:
         errors.append(str(error))
     else:

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, closing, suppress
 from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.codec import encode_message
 from rmb_peer.px.core.messages import Beat
-from rmb_peer.px.transport.handshake import Hellos, frame, read_frame
+from rmb_peer.px.transport.handshake import Handshaker, frame, read_frame
 from rmb_peer.px.transport.tcp import make_carriers
 from tests.px.members import Words
 
@@ -28,7 +28,7 @@ async def authenticated(members, member, target):
     name = member.partition("#")[0]
     async with dialled(members, name, target) as stream:
         card = pb.Card(member=member, application=Words.name)
-        await Hellos(members.settings(name), card).introduce(target, stream)
+        await Handshaker(members.settings(name), card).introduce(target, stream)
         yield stream
 
 

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from rmb_peer.px.commands.dev import Trial, _wait
+from rmb_peer.px.commands.dev import DemoCluster, _wait
 
 
 @pytest.mark.slow
@@ -13,7 +13,7 @@ def test_a_package_in_the_working_directory_is_not_run(tmp_path, monkeypatch) ->
     (tmp_path / "rmb_peer").mkdir()
     (tmp_path / "rmb_peer/__init__.py").write_text("raise SystemExit('imported from the working directory')")
     monkeypatch.chdir(tmp_path)
-    trial = Trial(tmp_path)
+    trial = DemoCluster(tmp_path)
 
     def is_up() -> bool:
         assert trial.processes["alpha"].poll() is None, (trial.folder / "alpha.log").read_text()

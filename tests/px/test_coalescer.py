@@ -5,7 +5,7 @@ import pytest
 from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Batch, Submission
 from rmb_peer.px.core.messages import Accept, Accepted, AskMark, Decided, Submit, TakeOver
-from rmb_peer.px.transport.coalescer import ENTRIES_MAX, ENTRY_BYTES_MAX, SOON_S, Gathering
+from rmb_peer.px.transport.coalescer import ENTRIES_MAX, ENTRY_BYTES_MAX, SOON_S, Coalescer
 from tests.px.members import until
 
 BALLOT = Ballot(1, "leader")
@@ -20,7 +20,7 @@ class Leader:
 
     def __init__(self):
         self.now_s, self.got = 0.0, {"b": [], "c": []}
-        self.gathering = Gathering(lambda member, message: self.got[member].append(message), lambda: self.now_s)
+        self.gathering = Coalescer(lambda member, message: self.got[member].append(message), lambda: self.now_s)
         self.agree(1)
         assert self.take() == ([proposal(1), Decided(BALLOT, 1)],) * 2
 

@@ -16,7 +16,7 @@ from rmb_peer.px.core.ballot import Ballot
 from rmb_peer.px.core.entries import Batch, Configuration, Nothing, Submission
 from rmb_peer.px.core.legacy_wire import PAXOS
 from rmb_peer.px.node import NodeError
-from rmb_peer.px.transport.handshake import Hellos, _signed, frame, read_frame
+from rmb_peer.px.transport.handshake import Handshaker, _signed, frame, read_frame
 from tests.px.impostor import authenticated, dialled, replica_of, send, voters_and_outsider
 from tests.px.members import Members, Words
 from tests.support import hostile
@@ -80,7 +80,7 @@ async def bombard(members, sender, messages) -> None:
 
 
 async def hostile_hello(rng, members) -> None:
-    hellos = Hellos(members.settings("r"), pb.Card(member="r#1", application=Words.name))
+    hellos = Handshaker(members.settings("r"), pb.Card(member="r#1", application=Words.name))
     async with dialled(members, "r", "a") as stream:
         certificate = bytearray(hellos._chain[0])
         if rng.random() < 0.4:

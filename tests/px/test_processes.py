@@ -8,13 +8,13 @@ import sys
 
 import pytest
 
-from rmb_peer.px.commands.dev import NAMES, Trial, _wait
+from rmb_peer.px.commands.dev import NAMES, DemoCluster, _wait
 
 
 @pytest.fixture
 def trial(tmp_path_factory):
     """Three members; a short path, because a socket's may not be long."""
-    trial = Trial(tmp_path_factory.mktemp("px"))
+    trial = DemoCluster(tmp_path_factory.mktemp("px"))
     for name in NAMES:
         trial.start(name)
     _wait(trial.leader, "nobody leads")
@@ -27,7 +27,7 @@ def px(*arguments: object, text: str = "") -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, input=text, capture_output=True, text=True, timeout=60)
 
 
-def same_everywhere(trial: Trial, count: int) -> list[str]:
+def same_everywhere(trial: DemoCluster, count: int) -> list[str]:
     """The output of all, when it has so many lines."""
     _wait(lambda: all(len(trial.output(name)) >= count for name in NAMES), "outputs stay short")
     [output] = {tuple(trial.output(name)) for name in NAMES}
@@ -35,7 +35,7 @@ def same_everywhere(trial: Trial, count: int) -> list[str]:
     return list(output)
 
 
-def test_lines_come_out_once_whoever_is_killed(trial: Trial) -> None:
+def test_lines_come_out_once_whoever_is_killed(trial: DemoCluster) -> None:
     """The leader is killed in the middle of a program's messages, which it hands in again at another member."""
     first = px("send", trial.config("alpha"), "one", "two")
     assert (first.returncode, first.stdout, first.stderr) == (0, "1\n2\n", "")
@@ -50,7 +50,7 @@ def test_lines_come_out_once_whoever_is_killed(trial: Trial) -> None:
 
 
 @pytest.mark.slow
-def test_a_member_with_an_empty_folder_gets_everything_again(trial: Trial) -> None:
+def test_a_member_with_an_empty_folder_gets_everything_again(trial: DemoCluster) -> None:
     """Without a command; and then the cluster survives the loss of another one."""
     px("send", trial.config("alpha"), "kept")
     same_everywhere(trial, 1)
@@ -62,7 +62,7 @@ def test_a_member_with_an_empty_folder_gets_everything_again(trial: Trial) -> No
 
 
 @pytest.mark.slow
-def test_a_read_sees_what_was_confirmed_elsewhere(trial: Trial) -> None:
+def test_a_read_sees_what_was_confirmed_elsewhere(trial: DemoCluster) -> None:
     """At every member, at once, although two of them heard of the message later."""
     with socket.socket(socket.AF_UNIX) as line:
         line.connect(str(trial.folder / "gamma.data" / "px.sock"))
@@ -74,7 +74,7 @@ def test_a_read_sees_what_was_confirmed_elsewhere(trial: Trial) -> None:
 
 
 @pytest.mark.slow
-def test_voters_change_by_command(trial: Trial) -> None:
+def test_voters_change_by_command(trial: DemoCluster) -> None:
     """At any member. Who is removed ends; started again, it follows and can be let in."""
     assert px("members", trial.config("beta"), "remove", "gamma").stdout == "alpha, beta vote\n"
     assert trial.processes["gamma"].wait(60) == 0
@@ -91,7 +91,7 @@ def test_voters_change_by_command(trial: Trial) -> None:
 
 
 @pytest.mark.slow
-def test_a_fifo_outlives_its_writers(trial: Trial) -> None:
+def test_a_fifo_outlives_its_writers(trial: DemoCluster) -> None:
     """Each writer comes and goes; output goes to a file, and the journal is whole afterwards."""
     trial.kill("alpha")
     config = json.loads(trial.config("alpha").read_text())

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from rmb_peer.px.cli import main
-from rmb_peer.px.commands.dev import NAMES, Trial, _wait
+from rmb_peer.px.commands.dev import NAMES, DemoCluster, _wait
 from tests.px.members import until
 from tests.px.test_processes import px
 from tests.px.test_writer import compacted, flip
@@ -71,7 +71,7 @@ async def test_a_backup_that_is_not_whole_is_refused(members, capsys, harm: str)
 @pytest.mark.slow
 def test_two_of_three_folders_are_deleted(tmp_path) -> None:
     """No answer is given, the status says what to do, and every confirmed message comes back; then from a backup."""
-    trial = Trial(tmp_path, format="json")
+    trial = DemoCluster(tmp_path, format="json")
     lines, data = [f"line {number}" for number in range(3000)], trial.folder / "alpha.data"
 
     def lose(*names: str) -> None:
@@ -120,7 +120,7 @@ def test_two_of_three_folders_are_deleted(tmp_path) -> None:
 @pytest.mark.timeout(900)
 def test_kills_and_backups_while_history_is_dropped(tmp_path) -> None:
     """Every output has each number's own line or names a gap; the disks stay small."""
-    trial, r, rounds, size = Trial(tmp_path, format="json", keep_bytes=1 << 20), random.Random(1), 20, 10_000
+    trial, r, rounds, size = DemoCluster(tmp_path, format="json", keep_bytes=1 << 20), random.Random(1), 20, 10_000
     try:
         for name in NAMES:
             trial.start(name)

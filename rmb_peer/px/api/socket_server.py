@@ -30,7 +30,7 @@ _USAGE = (
 )
 
 
-class Operated(Protocol):
+class MemberOperations(Protocol):
     """The member operations that the socket server needs: linearizable reads and admin requests."""
 
     def read(self) -> Awaitable[int]:
@@ -42,7 +42,7 @@ class Operated(Protocol):
         ...
 
 
-async def serve_socket(settings: Settings, clients: Clients, history: History, member: Operated) -> None:
+async def serve_socket(settings: Settings, clients: Clients, history: History, member: MemberOperations) -> None:
     """Serve local clients on the member's Unix socket until cancelled.
 
     Raises:
@@ -70,7 +70,7 @@ class _ClientConnection:
     """One client connection. Consecutive messages that arrive together are submitted as one batch."""
 
     def __init__(
-        self, writer: asyncio.StreamWriter, clients: Clients, history: History, member: Operated, bytes_max: int
+        self, writer: asyncio.StreamWriter, clients: Clients, history: History, member: MemberOperations, bytes_max: int
     ) -> None:
         self._writer = writer
         self._clients = clients

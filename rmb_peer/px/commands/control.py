@@ -28,7 +28,7 @@ class NoAnswer(Exception):
     """The member is not running, has stopped, or does not respond."""
 
 
-class Talk:
+class ControlConnection:
     """A blocking connection to a member's Unix socket."""
 
     def __init__(self, settings: Settings, timeout_s: float | None = TIMEOUT_S) -> None:
@@ -51,7 +51,7 @@ class Talk:
         self.socket.settimeout(timeout_s)
         self.answers = self.socket.makefile("rb")
 
-    def __enter__(self) -> "Talk":
+    def __enter__(self) -> "ControlConnection":
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -93,7 +93,7 @@ def typed_lines(bytes_max: int) -> Iterator[list[bytes]]:
 def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
     """Submit lines and print their message numbers in order. Return the exit code."""
     client, seq, count = token_hex(16), 1, 0
-    with Talk(settings, None) as talk:
+    with ControlConnection(settings, None) as talk:
         if not talk.ask(status=True)["majority"]:
             print("px: waiting for a majority; `px status` lists the missing members", file=sys.stderr)
         for lines in portions:
@@ -113,7 +113,7 @@ def send(settings: Settings, portions: Iterable[list[bytes]]) -> int:
     return int(seq <= count)
 
 
-def _numbers(talk: Talk, messages: list[dict[str, Any]]) -> list[int]:
+def _numbers(talk: ControlConnection, messages: list[dict[str, Any]]) -> list[int]:
     """Submit messages until all are committed, and return their numbers. The cluster deduplicates the retries."""
     while True:
         try:
@@ -135,7 +135,7 @@ def tail(settings: Settings, first: int) -> int:
     Raises:
         NoAnswer: the member has stopped.
     """
-    with Talk(settings, None) as talk, suppress(ConnectionResetError):
+    with ControlConnection(settings, None) as talk, suppress(ConnectionResetError):
         talk.socket.sendall(json_line({"follow": first}))
         while data := talk.socket.recv(READ_BYTES):
             sys.stdout.buffer.write(data)
@@ -145,7 +145,7 @@ def tail(settings: Settings, first: int) -> int:
 
 def status(settings: Settings, *, as_json: bool) -> int:
     """Print the member's status. Return the exit code: 1 if the member has no quorum, otherwise 0."""
-    with Talk(settings) as talk:
+    with ControlConnection(settings) as talk:
         answer = talk.ask(status=True)
     print(orjson.dumps(answer).decode() if as_json else "\n".join(describe(answer)))
     return 0 if answer["majority"] else 1
@@ -153,7 +153,7 @@ def status(settings: Settings, *, as_json: bool) -> int:
 
 def confirmed_number(settings: Settings) -> int | None:
     """Return the cluster's last committed message number; None if the member is not running or has no quorum."""
-    with suppress(NoAnswer), Talk(settings) as talk:
+    with suppress(NoAnswer), ControlConnection(settings) as talk:
         if talk.ask(status=True)["majority"]:
             return int(talk.ask(read=True)["number"])
     return None
@@ -161,14 +161,14 @@ def confirmed_number(settings: Settings) -> int | None:
 
 def found(settings: Settings, without: list[str]) -> int:
     """Bootstrap the cluster without waiting for the members in `without`. Return the exit code."""
-    with Talk(settings) as talk:
+    with ControlConnection(settings) as talk:
         talk.ask(found_without=without)
         return _wait_for_voters(talk, bool, "`px status` lists the other missing members")
 
 
 def members(settings: Settings, removed: list[str] | None, added: list[str]) -> int:
     """Change the voters, wait for the change, and return the exit code. If `removed` is None, `added` replaces all."""
-    with Talk(settings) as talk:
+    with ControlConnection(settings) as talk:
         state = talk.ask(status=True)
         if not state["voters"]:
             raise ValueError("the cluster is not bootstrapped yet: `px status` lists the missing members")
@@ -190,7 +190,7 @@ def members(settings: Settings, removed: list[str] | None, added: list[str]) -> 
         return _wait_for_voters(talk, is_done, hint)
 
 
-def _wait_for_voters(talk: Talk, is_done: Callable[[list[str]], bool], hint: str) -> int:
+def _wait_for_voters(talk: ControlConnection, is_done: Callable[[list[str]], bool], hint: str) -> int:
     for _ in range(int(TIMEOUT_S / ASK_S)):
         if is_done(voters := talk.ask(status=True)["voters"]):
             print(f"{', '.join(voters)} vote")

@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.px.commands.bootstrap import make_cluster
-from rmb_peer.px.commands.control import NoAnswer, Talk
+from rmb_peer.px.commands.control import ControlConnection, NoAnswer
 from rmb_peer.px.settings import read_settings
 
 NAMES = ("alpha", "beta", "gamma")
 TIMEOUT_S = 30.0
 
 
-class Trial:
+class DemoCluster:
     """A local demo cluster of three member processes, with their files in a temporary directory."""
 
     def __init__(self, folder: Path, **log: object) -> None:
@@ -54,7 +54,7 @@ class Trial:
 
     def status(self, name: str) -> dict[str, Any]:
         """Return a member's status, or an empty dict if the member does not respond."""
-        with suppress(NoAnswer), Talk(read_settings(self.config(name))) as talk:
+        with suppress(NoAnswer), ControlConnection(read_settings(self.config(name))) as talk:
             return talk.ask(status=True)
         return {}
 
@@ -84,7 +84,7 @@ class Trial:
 def show() -> int:
     """Run the failover demo and print each step. Return the exit code."""
     with tempfile.TemporaryDirectory(prefix="px-") as folder:
-        trial = Trial(Path(folder))
+        trial = DemoCluster(Path(folder))
         try:
             return _play(trial)
         except TimeoutError as error:
@@ -94,7 +94,7 @@ def show() -> int:
             trial.end()
 
 
-def _play(trial: Trial) -> int:
+def _play(trial: DemoCluster) -> int:
     print(f"Starting three members on this machine: {', '.join(NAMES)}. Each gets its own input lines.")
     for name in NAMES:
         trial.start(name)

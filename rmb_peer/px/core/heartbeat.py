@@ -9,7 +9,7 @@ REST_BEATS = 5
 """Heartbeat interval of an idle member, in normal intervals. With the four of an election, failover takes under ten."""
 
 
-class Rhythm:
+class HeartbeatTimer:
     """Heartbeat timer that slows down when idle. Any activity restores the normal rate; safety never depends on it."""
 
     def __init__(self, beat_s: float) -> None:

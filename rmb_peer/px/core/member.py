@@ -14,7 +14,7 @@ from rmb_peer.px.core.admission import Admission
 from rmb_peer.px.core.clocks import Clocks
 from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.follower import Follower
-from rmb_peer.px.core.heartbeat import Rhythm
+from rmb_peer.px.core.heartbeat import HeartbeatTimer
 from rmb_peer.px.core.leader import Leader
 from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.rejoin import Rejoin
@@ -60,7 +60,7 @@ class Member:
         self._leader = Leader(self.replica, self._out, self._timestamp_ms)
         self._service = Service(self.replica, self._leader, self._out, life)
         self._stopping = False
-        self._rhythm = Rhythm(beat_s)
+        self._rhythm = HeartbeatTimer(beat_s)
         self._mark_at_beat = 0
         leader, service = self._leader, self._service
         follower = Follower(self.replica, leader, service, self._out)

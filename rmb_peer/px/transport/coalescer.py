@@ -27,7 +27,7 @@ AWAITS_S = 1.0
 """How long coalescing is disabled for a member after it has sent a submission or a read request."""
 
 
-class Gathering:
+class Coalescer:
     """Coalescer of messages from the core to the peer connections.
 
     It preserves the order of messages to each member.

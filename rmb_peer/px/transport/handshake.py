@@ -41,7 +41,7 @@ async def read_frame(reader: asyncio.StreamReader, bytes_max: int) -> bytes:
     return await reader.readexactly(length)
 
 
-class Hellos:
+class Handshaker:
     """Client and server sides of the handshake. Each returns the peer's identity card or raises `NotProven`."""
 
     def __init__(self, settings: Settings, card: pb.Card) -> None:

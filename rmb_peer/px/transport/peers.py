@@ -31,7 +31,7 @@ from rmb_peer.px.core.validation import is_name
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.bind_check import address_problem
 from rmb_peer.px.transport.connection import CONSUMED_BYTES, Connection
-from rmb_peer.px.transport.handshake import Hellos, frame
+from rmb_peer.px.transport.handshake import Handshaker, frame
 from rmb_peer.px.transport.legacy_nodes import Guests
 from rmb_peer.px.transport.streams import UNPROVEN_MAX, Stream, a_task_each
 from rmb_peer.px.transport.tcp import Carrier, make_carriers
@@ -74,7 +74,7 @@ class Links:
         """Load the credentials. `tell` passes events to the core; `join` must store the first cluster id in `card`."""
         self.card = card
         self._settings = settings
-        self.hellos = Hellos(settings, card)
+        self.hellos = Handshaker(settings, card)
         self.certificates: dict[str, bytes] = {}
         self._peers = {peer.name: peer for peer in settings.peers}
         self.guests = Guests(settings.name, self._peers, lambda: settings.guests and bool(self.why_not()))
@@ -145,7 +145,7 @@ class Links:
         Raises:
             ValueError, OSError: a file is unreadable or invalid.
         """
-        hellos = Hellos(settings, self.card)
+        hellos = Handshaker(settings, self.card)
         for carrier in self._carriers:
             carrier.load(settings)
         same, self.hellos = hellos.credentials.same_as(self.hellos.credentials), hellos

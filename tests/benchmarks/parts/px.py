@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import median
 
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.px.commands.dev import NAMES, Trial, _free_ports, _wait
+from rmb_peer.px.commands.dev import NAMES, DemoCluster, _free_ports, _wait
 from tests.benchmarks.machine import cpu_s, resident_bytes
 from tests.benchmarks.parts.part import Part
 from tests.benchmarks.px_load import PAYLOAD, load, to_jetstream, to_px
@@ -34,7 +34,7 @@ RESTS_AFTER_S = 2.0
 HISTORY_BYTES = 1 << 30
 
 
-class Cluster(Trial):
+class Cluster(DemoCluster):
     """Each member prints every message, into nothing."""
 
     def __init__(self, stack: AsyncExitStack, folder: Path, **log: object) -> None:
