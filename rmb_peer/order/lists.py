@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.monitoring.prometheus import Sample, family
-from rmb_peer.order.handing_over import HandOver
+from rmb_peer.order.delivery import ListDelivery
 from rmb_peer.order.member import MemberWatch
 from rmb_peer.order.store import OrderStore
-from rmb_peer.order.submitting import Submitter
+from rmb_peer.order.submitter import Submitter
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.ordered_messages import DEFAULT_GROUP
 from rmb_peer.store.address import StoreAddress
@@ -45,7 +45,7 @@ class OrderedLists:
         self._waiting, self._lengths = 0, [0] * len(groups)
         if socket is not None:
             self._member = MemberWatch(socket)
-            self._hand_over = HandOver(socket, self._store, groups, self._counts)
+            self._hand_over = ListDelivery(socket, self._store, groups, self._counts)
 
     async def run(self) -> None:
         """Submit and deliver ordered messages until cancelled. Cancellation is safe at any point."""

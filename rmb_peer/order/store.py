@@ -11,10 +11,13 @@ import orjson
 from rmb_peer.queues import keys
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.scripts import script_source
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES, pack
 from rmb_peer.store.script import Script
+
+keep_former_names(__name__)
 
 TAKE_COUNT = 512
 """Maximum messages per batch. With payload parts, a batch stays below the 1,024 numbers that px keeps per client."""
@@ -75,7 +78,7 @@ class Landmark(NamedTuple):
     checksum: int
 
 
-class HandedOver(NamedTuple):
+class PushResult(NamedTuple):
     """The result of pushing entries to a group's list.
 
     Attributes:
@@ -146,7 +149,7 @@ class OrderStore:
         after: Position,
         values: Sequence[tuple[int, bytes]],
         checksums: Mapping[int, int] | None = None,
-    ) -> HandedOver:
+    ) -> PushResult:
         """Atomically push entries to a group's list and advance its position, if that still equals `before`.
 
         Args:
@@ -163,7 +166,7 @@ class OrderStore:
             arguments += (Position(after.cluster, number).stored(), str(checksums.get(number, "")), value)
         large = any(len(value) >= LARGE_BYTES for _, value in values)
         position, pushed, obstacle = await self._store.run(self._hand_over, tuple(arguments), large)
-        return HandedOver(Position.read(position), pushed, obstacle.decode())
+        return PushResult(Position.read(position), pushed, obstacle.decode())
 
     async def lengths(self, groups: Sequence[str]) -> tuple[int, list[int]]:
         """Return the number of messages waiting to be ordered, and the length of each group's list."""

@@ -12,7 +12,7 @@ import pytest
 
 from rmb_peer.commands.order import main
 from rmb_peer.gateway.config import config_of
-from rmb_peer.order import handing_over, lists, store, submitting
+from rmb_peer.order import delivery, lists, store, submitter
 from rmb_peer.order.lists import OrderedLists
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.px.cli import main as px
@@ -87,7 +87,7 @@ class Place:
 
 @pytest.fixture
 async def place(store_of_worker, monkeypatch):
-    for module, name in [(handing_over, "QUIET_S"), (handing_over, "RETRY_S"), (submitting, "RETRY_S")]:
+    for module, name in [(delivery, "QUIET_S"), (delivery, "RETRY_S"), (submitter, "RETRY_S")]:
         monkeypatch.setattr(module, name, 0.03)
     monkeypatch.setattr(lists, "LOOK_S", 0.03)
     with cluster_files(message_bytes_max=1000) as [config]:
@@ -385,9 +385,9 @@ async def test_a_stop_is_not_lost_when_the_member_fails_at_the_same_time(turns: 
         reading.set()
         for _ in range(turns):
             await asyncio.sleep(0)
-        raise handing_over.MemberUnavailable
+        raise delivery.MemberUnavailable
 
-    hand_over = handing_over.HandOver(tmp_path, Store(), ["g"], Counter())
+    hand_over = delivery.ListDelivery(tmp_path, Store(), ["g"], Counter())
     hand_over._read = read
     running = asyncio.create_task(hand_over.run())
     await reading.wait()

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from rmb_peer.order.core import entries
 from rmb_peer.order.member import RETRY_S, founded
-from rmb_peer.order.resuming import checksum, in_cluster, last_shared
+from rmb_peer.order.resume_position import checksum, in_cluster, last_shared
 from rmb_peer.order.store import OrderStore, Position
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.px.api.socket_client import Agreed, Gap, MemberSocket, MemberUnavailable, connected
@@ -66,7 +66,7 @@ class _PositionMismatch(Exception):
     """Redis holds an unexpected log position, because a reply was lost or Redis was rolled back."""
 
 
-class HandOver:
+class ListDelivery:
     """Delivery worker: follows the px log and pushes each message to its group's Redis list."""
 
     def __init__(self, socket: Path, store: OrderStore, names: Sequence[str], counts: Counter[str]) -> None:
