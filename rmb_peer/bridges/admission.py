@@ -6,10 +6,10 @@ from contextlib import contextmanager
 
 from rmb_peer.bridges.errors import RequestTooLarge, TooManyRequests
 from rmb_peer.bridges.settings import BridgeSettings
-from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.direct.core.quota import Quota
+from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.protocol.errors import NotAllowed, PeerError
 
 OPEN_MAX, OPEN_BYTES_MAX, SHARES = 16 * 1024, 64 * 1024 * 1024, 16

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Mapping, Sequence
 
 from rmb_peer.bridges.transport_common import PREFIX
-from rmb_peer.direct.answering import Handler
 from rmb_peer.direct.core.peers import key_of_peer, peer_of_key
+from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.nodes import Nodes
 from rmb_peer.direct.quic import Socket

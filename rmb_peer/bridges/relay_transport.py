@@ -11,7 +11,7 @@ from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.nats.budget import UNSENT_BYTES
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.transport_common import PREFIX, UnknownAccount
-from rmb_peer.direct.answering import Handler
+from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.quic import Socket

@@ -15,7 +15,7 @@ from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.bridges.transport_common import PREFIX as PREFIX
 from rmb_peer.bridges.transport_common import UnknownAccount as UnknownAccount
-from rmb_peer.direct.answering import Handler
+from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.direct.errors import CannotListen
 from rmb_peer.direct.links import Links
 from rmb_peer.protocol.identity import Identity

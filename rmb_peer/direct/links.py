@@ -20,12 +20,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from rmb_peer.direct.answering import Answering, Handler
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX, BadFrame, Question, Reply
 from rmb_peer.direct.core.peers import peer_name, peer_of_key
+from rmb_peer.direct.dispatcher import Handler, RequestDispatcher
 from rmb_peer.direct.errors import NoAnswerInTime, NoDirectLink
-from rmb_peer.direct.greeting import DIAL_S, Greeted, Greeter, Peers
+from rmb_peer.direct.handshake import DIAL_S, Greeter, PeerConnection, Peers
 from rmb_peer.direct.quic import FrameWriter, Incoming, Socket, Stream
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
@@ -75,7 +75,7 @@ class _Link:
         writer: the outgoing stream for `tell`.
     """
 
-    of: Greeted
+    of: PeerConnection
     used_s: float
     in_flight: int = 0
     writer: FrameWriter | None = None
@@ -130,7 +130,7 @@ class Links:
         self._attempts: dict[int, _Attempt] = {}
         self._greetings = 0
         self.told: Callable[[int, bytes], None] | None = None
-        self._answering = Answering()
+        self._answering = RequestDispatcher()
         self.counts: Counter[str] = self._answering.counts
 
     def on_request(self, prefix: str, handler: Handler) -> None:
@@ -280,7 +280,7 @@ class Links:
         finally:
             self._greetings -= 1
 
-    def _register(self, greeted: Greeted) -> None:
+    def _register(self, greeted: PeerConnection) -> None:
         """Register a new connection, and make it the peer's current link unless the existing one is preferred.
 
         When two peers dial each other simultaneously, both keep the connection dialled by the smaller key.

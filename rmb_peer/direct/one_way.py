@@ -6,6 +6,9 @@ from typing import Any
 
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.quic import BaseIncoming, BaseSocket, FrameReader, FrameWriter, open_endpoint, told
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 STREAMS_MAX = 256
 """Maximum number of concurrent streams that one peer may open."""
@@ -46,7 +49,7 @@ class Connection:
         self._connection.close(0, b"")
 
 
-class Knock(BaseIncoming[Connection]):
+class IncomingConnection(BaseIncoming[Connection]):
     """An incoming attempt to open a connection with unidirectional streams."""
 
     _connection_class = Connection
@@ -67,10 +70,10 @@ class Socket(BaseSocket[Connection]):
         with suppress(NoDirectLink), told():
             await self._endpoint.close()
 
-    async def knocks(self) -> AsyncIterator[Knock]:
+    async def knocks(self) -> AsyncIterator[IncomingConnection]:
         """Yield incoming connection attempts until the socket is closed."""
         while (incoming := await self._endpoint.accept_next()) is not None:
-            yield Knock(incoming)
+            yield IncomingConnection(incoming)
 
 
 @asynccontextmanager

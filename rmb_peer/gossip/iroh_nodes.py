@@ -11,8 +11,8 @@ from itertools import groupby
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.peers import KEY_BYTES, peer_of_key
 from rmb_peer.direct.errors import NoDirectLink
-from rmb_peer.direct.greeting import DIAL_S
-from rmb_peer.direct.one_way import Connection, Knock, Socket
+from rmb_peer.direct.handshake import DIAL_S
+from rmb_peer.direct.one_way import Connection, IncomingConnection, Socket
 from rmb_peer.direct.quic import FrameReader, FrameWriter
 from rmb_peer.gossip.core import postcard
 from rmb_peer.gossip.core.messages import TOPIC_BYTES, Message, PeerId, TopicId
@@ -170,7 +170,7 @@ class IrohNodes:
             del self._links[peer]
             self.lost(peer)
 
-    async def _accept(self, knock: Knock) -> None:
+    async def _accept(self, knock: IncomingConnection) -> None:
         try:
             with suppress(NoDirectLink):
                 connection = await knock.accept()

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
-from rmb_peer.direct import greeting, quic
+from rmb_peer.direct import handshake, quic
 from rmb_peer.direct import links as module
 from rmb_peer.direct.core.frames import ANSWER_BYTES_MAX
 from rmb_peer.direct.errors import CannotListen, NoDirectLink
@@ -161,7 +161,7 @@ async def test_who_may_not_know_us_gets_no_address():
 
 async def test_the_side_that_cannot_be_dialled_dials(monkeypatch):
     """As behind a router: what it says of itself leads nowhere."""
-    monkeypatch.setattr(greeting, "DIAL_S", 1.0)
+    monkeypatch.setattr(handshake, "DIAL_S", 1.0)
     async with sides() as (one, two):
         real = two.socket.address()
         two.twins._own = lambda: type(real)(real.key, ("127.0.0.1:9",))

@@ -28,7 +28,7 @@ Handler = Callable[[int, str, bytes], Awaitable[bytes]]
 _LOG = get_logger("direct")
 
 
-class Answering:
+class RequestDispatcher:
     """Request dispatcher, with quotas on the responses that wait to be sent.
 
     Attributes:

@@ -45,7 +45,7 @@ class Peers(Protocol):
         ...
 
 
-class Greeted(NamedTuple):
+class PeerConnection(NamedTuple):
     """A connection that has completed the hello exchange.
 
     Attributes:
@@ -72,7 +72,7 @@ class Greeter:
     def _hello(self) -> bytes:
         return Hello(self._peers.twin, self._instance).to_bytes()
 
-    async def dial(self, peer: int, address: Address) -> Greeted:
+    async def dial(self, peer: int, address: Address) -> PeerConnection:
         """Connect to a peer and exchange hellos.
 
         Raises:
@@ -90,9 +90,9 @@ class Greeter:
             raise NoDirectLink(f"{peer_name(peer)} does not respond at {where}") from None
         if reply.code:
             raise NoDirectLink(f"{peer_name(peer)} rejected the direct link: {reply.text}")
-        return Greeted(peer, connection, True, Hello.from_bytes(reply.payload).instance)
+        return PeerConnection(peer, connection, True, Hello.from_bytes(reply.payload).instance)
 
-    async def welcome(self, incoming: Incoming) -> Greeted | None:
+    async def welcome(self, incoming: Incoming) -> PeerConnection | None:
         """Accept an incoming connection and exchange hellos. Close it and return None if the peer is unknown.
 
         Raises:
@@ -109,7 +109,7 @@ class Greeter:
                     peer = self._peers.owner(connection.key, hello.twin)
                     if question.command == HELLO and peer is not None:
                         await stream.answer(Reply(self._hello()))
-                        return Greeted(peer, connection, False, hello.instance)
+                        return PeerConnection(peer, connection, False, hello.instance)
         except TimeoutError:
             raise NoDirectLink("an incoming connection sent no hello in time") from None
         connection.close("this key belongs to no known peer")
