@@ -14,10 +14,13 @@ from rmb_peer.bao.core.geometry import CHUNK_LOG_MAX, HEADER_BYTES, group_bytes,
 from rmb_peer.bao.files.reading import FileBytes
 from rmb_peer.commands.bao_common import source_name
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class OpenedContent:
     """A file opened together with its outboard.
 
     Attributes:
@@ -37,7 +40,7 @@ def open_stored(
     engine: Engine,
     copy: FileBytes | None = None,
     slice_size: Callable[[], int | None] = lambda: None,
-) -> Stored:
+) -> OpenedContent:
     """Open a file with its outboard, and determine the size of the content.
 
     Args:
@@ -67,26 +70,26 @@ def open_stored(
         size = content.size
         fits = pairs_bytes(size, log) == has
         if fits and damage(size, last=True) is None:
-            return Stored(store(size))
+            return OpenedContent(store(size))
         other = slice_size() if copy is None else copy.size
         if (
             other is not None
             and pairs_bytes(other, log) == has
             and (not fits or copy is None or damage(other, last=True, of=copy) is None)
         ):
-            return Stored(store(other))
+            return OpenedContent(store(other))
         if not fits and has and has % PAIR_BYTES == 0:
             most = (has // PAIR_BYTES + 1) * group_bytes(log)
             if damage(most, last=True) is None:
-                return Stored(store(most))
+                return OpenedContent(store(most))
             if _is_possible(damage(most, last=False), lambda: not _fitting_logs(size, has)):
-                return Stored(store(most), _wrong_size_text(arguments, size, most - group_bytes(log), most))
+                return OpenedContent(store(most), _wrong_size_text(arguments, size, most - group_bytes(log), most))
     if pairs_bytes(size, log) + front != has and (logs := _fitting_logs(size, has - front)):
         raise WrongArgument(
             f"{printable(str(arguments.outboard))} has {has} bytes, and for chunk log {log} it should have "
             f"{pairs_bytes(size, log) + front}: use --chunk-log {logs[0]}"
         )
-    return Stored(store(size))
+    return OpenedContent(store(size))
 
 
 def _declared_size(arguments: argparse.Namespace, outboard: FileBytes) -> int | None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.bridge_buckets import print_rows
 from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status
-from rmb_peer.commands.bridge_sync import LOOK_EVERY_S, Waiting, bars, run_once
+from rmb_peer.commands.bridge_sync import LOOK_EVERY_S, SyncProgress, bars, run_once
 from rmb_peer.commands.shared.command_line import EXIT_OK
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ async def _compare(settings: "BridgeSettings", bucket: str | None, *, repair: bo
 
 def _wait_for_bridge(settings: "BridgeSettings", bucket: str | None) -> None:
     """Wait until the running bridge has fetched what it can."""
-    began_s, waiting = time.time(), Waiting()
+    began_s, waiting = time.time(), SyncProgress()
     with bars() as show:
         while (text := running_status(settings)) is not None:
             status = json.loads(text)

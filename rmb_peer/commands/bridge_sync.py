@@ -15,6 +15,9 @@ from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status
 from rmb_peer.commands.shared.amounts import bytes_text
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,7 +36,7 @@ _STEPS = ("objects", "on_its_way", "left_out", "hashed_bytes", "source_hashing")
 _COUNTED_STEPS = ("sidecars", "removed", "lost", "planned")
 
 
-class Waiting:
+class SyncProgress:
     """A tracker that ends the wait for bucket subscriptions when they have finished or stalled."""
 
     def __init__(self) -> None:
@@ -78,7 +81,7 @@ class _Sync:
             watching.cancel()
 
     async def _watch(self) -> None:
-        waiting = Waiting()
+        waiting = SyncProgress()
         try:
             with bars(is_wanted=self._has_bars) as show:
                 while not waiting.is_over(self.subscribed):

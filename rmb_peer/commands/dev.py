@@ -16,7 +16,7 @@ from rmb_peer.commands.shared.payload_text import one_line, printable
 from rmb_peer.protocol.signatures import KEY_TYPES
 
 if TYPE_CHECKING:
-    from rmb_peer.commands.demo.bridging import Crossing
+    from rmb_peer.commands.demo.bridges import BridgeDemoResult
     from rmb_peer.commands.demo.log_lines import LogLine
     from rmb_peer.commands.demo.network import Network, PartInfo
     from rmb_peer.commands.demo.round_trip import RoundTrip
@@ -89,7 +89,7 @@ class _Dev:
         self._signals = 0
         self._stop = asyncio.Event()
         self._network: Network = Network(self._on_log_line)
-        self._crossing: Crossing | None = None
+        self._crossing: BridgeDemoResult | None = None
 
     async def run(self) -> int:
         from rmb_peer.commands.demo.part import PartFailed
@@ -155,7 +155,7 @@ class _Dev:
         return EXIT_OK
 
     async def _bridge(self, stack: AsyncExitStack, folder: Path) -> None:
-        from rmb_peer.commands.demo.bridging import bridge_sides
+        from rmb_peer.commands.demo.bridges import bridge_sides
         from rmb_peer.commands.demo.part import PartFailed
 
         network = self._network
@@ -272,7 +272,7 @@ def _print_examples(examples: dict[str, str], twin: int) -> None:
     print(flush=True)
 
 
-def _print_crossing(crossing: "Crossing") -> None:
+def _print_crossing(crossing: "BridgeDemoResult") -> None:
     print("A message from NATS to NATS, step by step:")
     print_table(("ms", "what happens"), [(f"{ms:.1f}", printable(what)) for ms, what in crossing.steps], numbers=(0,))
     print(f"The next one, while the bridge waits for it: {crossing.again_ms:.1f} ms.")

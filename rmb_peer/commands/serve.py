@@ -145,7 +145,7 @@ def main(argv: list[str]) -> int:
 
 
 def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
-    from rmb_peer.commands.serving.answering import ProgramHandler
+    from rmb_peer.commands.serving.handler import ProgramHandler
     from rmb_peer.queues.keys import command_list
     from rmb_peer.runtime.logs import event, get_logger
     from rmb_peer.sdk.service import Service

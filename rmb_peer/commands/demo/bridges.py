@@ -22,7 +22,7 @@ CROSSING_S_MAX = 30.0
 
 
 @dataclass
-class Crossing:
+class BridgeDemoResult:
     """Addresses and timings from the bridge demo.
 
     Attributes:
@@ -42,7 +42,7 @@ class Crossing:
 
 async def bridge_sides(
     stack: AsyncExitStack, network: Network, folder: Path, relay_url: str, key_type: str
-) -> Crossing:
+) -> BridgeDemoResult:
     """Start both servers and a bridge on each side, and send two messages and an object from A to B.
 
     Raises:
@@ -89,10 +89,10 @@ async def bridge_sides(
         await part.until("bridge runs", READY_S_MAX)
         twin = network.twins[number]
         network.parts.append(PartInfo(f"bridge-{side}", part.pid, relay_url, twin, f"bridge of side {side.upper()}"))
-    crossing = Crossing(urls)
+    crossing = BridgeDemoResult(urls)
     await _cross(crossing, connections[0], connections[1], 1)
     began = time.monotonic()
-    await _cross(Crossing([]), connections[0], connections[1], 2)
+    await _cross(BridgeDemoResult([]), connections[0], connections[1], 2)
     crossing.again_ms = (time.monotonic() - began) * 1000
     crossing.s3_urls = [str(store.login.endpoint) for store in stores]
     crossing.object_ms = await _cross_object(*stores)
@@ -131,7 +131,7 @@ async def _cross_object(a: "S3Store", b: "S3Store") -> float:
                 await asyncio.sleep(0.02)
 
 
-async def _cross(crossing: Crossing, a: "NatsConnection", b: "NatsConnection", count: int) -> None:
+async def _cross(crossing: BridgeDemoResult, a: "NatsConnection", b: "NatsConnection", count: int) -> None:
     """Publish a message on side A, wait for it in B's stream, and record the steps in `crossing`."""
     from rmb_peer.bridges.nats.cursor import Cursor
 

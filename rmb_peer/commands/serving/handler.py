@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from rmb_peer.commands.serving.answers import environment_for, error_of
+from rmb_peer.commands.serving.conversions import environment_for, error_of
 from rmb_peer.commands.serving.program import run_program
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.errors import ServiceError
