@@ -62,7 +62,7 @@ from relay.registry.provisional import ProvisionalSignIn
 from relay.routing.exchange import Exchange
 from relay.settings.about import about_relay
 from relay.settings.config import RelayConfig, default_domains
-from relay.settings.listening import address_of, local_address_of, raise_open_files
+from relay.settings.sockets import address_of, local_address_of, raise_open_files
 from relay.settings.watched_files import WatchedFiles
 from relay.signin.admission import Admission, AdmissionFileBad, AdmissionRule
 from relay.signin.invitations import Invitations

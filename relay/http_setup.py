@@ -10,7 +10,7 @@ from relay.federation.identity import RelayIdentity
 from relay.limits.windows import WINDOW_S
 from relay.registry.opening import offered_registry
 from relay.settings.config import RelayConfig
-from relay.settings.listening import listen
+from relay.settings.sockets import listen
 from relay.start_failed import StartFailed
 from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL

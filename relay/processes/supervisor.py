@@ -23,7 +23,7 @@ from relay.app import STORE_TIMEOUT_S, StartFailed
 from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, WorkerInfo, read_line, write_line
 from relay.processes.metrics_sum import MetricsSum
 from relay.settings.config import RelayConfig
-from relay.settings.listening import reserve
+from relay.settings.sockets import reserve
 from relay.store.client import STORE_ERRORS, server_of
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.protocol.backoff import Backoff

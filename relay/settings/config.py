@@ -10,7 +10,7 @@ from relay.limits.settings import LimitSettings
 from relay.limits.windows import RateLimit
 from relay.mailboxes.base import APPEND_S_MAX
 from relay.mailboxes.retention import Retention
-from relay.settings.operating import Operating
+from relay.settings.operations import OperationSettings
 from relay.store.settings import Timing
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.errors import BadRequest
@@ -103,7 +103,7 @@ class RelayConfig:
     shared_port: bool = False
     rhythm: KeepaliveSettings = field(default_factory=lambda: KeepaliveSettings(calm_s=CALM_S))
     retention: Retention = field(default_factory=Retention)
-    operating: Operating = field(default_factory=Operating)
+    operating: OperationSettings = field(default_factory=OperationSettings)
     log_format: LogFormat = "auto"
     debug: int = 0
 

@@ -19,7 +19,7 @@ from relay.settings.config import (
     WORKERS,
     RelayConfig,
 )
-from relay.settings.operating import add_operating_flags, operating_of
+from relay.settings.operations import add_operating_flags, operating_of
 from relay.settings.parser import SettingsParser, add_config_flag, read_settings
 from relay.store.settings import add_process_flags
 from rmb_peer import __version__

@@ -12,7 +12,7 @@ from websockets.protocol import State
 
 from relay.federation.inbound.settings import InboundSettings
 from relay.http.draining import stop_one_by_one
-from relay.settings.operating import Operating
+from relay.settings.operations import OperationSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER
 from tests.support.federation import nodes
 from tests.support.link_client import link_client
@@ -40,7 +40,7 @@ async def get(address: str, path: str) -> int:
 
 async def test_the_port_for_operators(tmp_path: Path) -> None:
     """What it offers is nowhere else; what gateways need is not there."""
-    operating = Operating(admin_host="127.0.0.1")
+    operating = OperationSettings(admin_host="127.0.0.1")
     async with relay(tmp_path, Directory(), operating=operating) as bed:
         for path in ("/metrics", "/healthz", "/readyz"):
             assert await get(bed.app.address, path) == 404
@@ -51,7 +51,7 @@ async def test_the_port_for_operators(tmp_path: Path) -> None:
 
 async def test_notice_is_given_first(tmp_path: Path) -> None:
     """Not ready, while messages still flow and new sessions are taken; then clients hear when to come back."""
-    operating = Operating(drain_notice_s=600.0, admin_host="127.0.0.1")
+    operating = OperationSettings(drain_notice_s=600.0, admin_host="127.0.0.1")
     async with relay(tmp_path, Directory(7, 9), operating=operating) as bed:
         app = bed.app
         assert await get(app.admin_address, "/readyz") == 200
@@ -84,7 +84,7 @@ async def test_notice_is_given_first(tmp_path: Path) -> None:
 
 async def test_those_who_are_not_told_yet_are_served(tmp_path: Path, gate: asyncio.Event) -> None:
     """Between the first and the last that is told to go, messages flow, and nobody new comes in."""
-    async with relay(tmp_path, Directory(7, 8, 9), operating=Operating(drain_s=3600.0)) as bed:
+    async with relay(tmp_path, Directory(7, 8, 9), operating=OperationSettings(drain_s=3600.0)) as bed:
         clients = {}
         async with AsyncExitStack() as stack:
             for twin in (7, 8, 9):
@@ -106,7 +106,7 @@ async def test_what_would_only_wait_here_stays_its_senders(tmp_path: Path, gate:
     """An envelope for a session that has gone already is neither stored nor confirmed, so that its sender takes it to
     another relay; those for sessions that are still here arrive."""
     async with (
-        relay(tmp_path, Directory(7, 8, 9), operating=Operating(drain_s=3600.0)) as bed,
+        relay(tmp_path, Directory(7, 8, 9), operating=OperationSettings(drain_s=3600.0)) as bed,
         link_client(bed, 9) as gone,
         link_client(bed, 7) as sender,
         link_client(bed, 8) as there,
@@ -131,7 +131,7 @@ async def test_what_a_session_has_not_confirmed_stays_its_senders(
     confirmed to its sender."""
     monkeypatch.setattr("relay.connections.frames.FLUSH_S_MAX", 0.05)
     async with (
-        relay(tmp_path, Directory(7, 9), operating=Operating(drain_s=3600.0), direct_s_max=600.0) as bed,
+        relay(tmp_path, Directory(7, 9), operating=OperationSettings(drain_s=3600.0), direct_s_max=600.0) as bed,
         link_client(bed, 9) as gone,
         link_client(bed, 7) as sender,
     ):
@@ -153,7 +153,7 @@ async def test_what_a_session_has_not_confirmed_stays_its_senders(
 async def test_fail_fast_to_a_session_that_was_told_to_go_is_not_refused(tmp_path: Path, gate: asyncio.Event) -> None:
     """It is connecting elsewhere, so it is not offline; a twin that was not here is."""
     async with (
-        relay(tmp_path, Directory(7, 8, 9), operating=Operating(drain_s=3600.0)) as bed,
+        relay(tmp_path, Directory(7, 8, 9), operating=OperationSettings(drain_s=3600.0)) as bed,
         link_client(bed, 9) as gone,
         link_client(bed, 7) as sender,
     ):
@@ -187,7 +187,7 @@ async def test_what_is_for_another_relay_stays_its_senders(tmp_path: Path, gate:
 
 async def test_other_relays_are_told_to_try_again(tmp_path: Path, gate: asyncio.Event) -> None:
     """What they post for a session that is not connected is not taken; what can be delivered is."""
-    config = {"operating": Operating(drain_s=3600.0), "inbound": InboundSettings(open_to_all=True)}
+    config = {"operating": OperationSettings(drain_s=3600.0), "inbound": InboundSettings(open_to_all=True)}
     async with relay(tmp_path, Directory(7, 8, 9), **config) as bed, aiohttp.ClientSession() as http:
 
         async def post(twin: int, uid: str = "q", **options: str) -> tuple[int, str, str | None]:

@@ -13,7 +13,7 @@ import sys
 import time
 from urllib.parse import urlsplit
 
-from relay.settings.listening import raise_open_files
+from relay.settings.sockets import raise_open_files
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Window

@@ -7,7 +7,7 @@ import orjson
 import pytest
 from aiohttp import ClientSession
 
-from relay.settings.operating import Operating
+from relay.settings.operations import OperationSettings
 from tests.monitoring.status_page.sample import relay_that_waits
 from tests.monitoring.test_http import check_metrics_clients
 from tests.support.relay import Directory, relay, until
@@ -41,7 +41,7 @@ async def test_where_strangers_come_in(tmp_path: Path) -> None:
             async with http.get(path) as answer:
                 assert (answer.status, await answer.text()) == (404, "page not found")
     (tmp_path / "token").write_text(TOKEN)
-    operating = Operating(status_token_file=tmp_path / "token")
+    operating = OperationSettings(status_token_file=tmp_path / "token")
     async with relay(tmp_path / "b", Directory(7), operating=operating) as bed:
         async with ClientSession(bed.http) as http, http.get("/") as answer:
             assert answer.status == 401
@@ -52,7 +52,7 @@ async def test_where_strangers_come_in(tmp_path: Path) -> None:
 @pytest.mark.parametrize("forwarded", [False, True])
 async def test_on_a_port_of_its_own(tmp_path: Path, forwarded: bool) -> None:
     """It opens at the machine, and says to others how to come there."""
-    operating = Operating(admin_host="127.0.0.1")
+    operating = OperationSettings(admin_host="127.0.0.1")
     async with relay(tmp_path, Directory(7), operating=operating) as bed:
         headers = {"X-Forwarded-For": "192.0.2.1"} if forwarded else {}
         async with ClientSession(f"http://{bed.app.admin_address}", headers=headers) as http, http.get("/") as answer:
@@ -83,7 +83,7 @@ async def test_retry_now(tmp_path: Path) -> None:
 async def test_the_admin_port_with_a_token(tmp_path):
     """Local clients need it for the page. Scrapers and `rmb-relay status` need none."""
     (tmp_path / "token").write_text(TOKEN)
-    operating = Operating(admin_host="127.0.0.1", status_token_file=tmp_path / "token")
+    operating = OperationSettings(admin_host="127.0.0.1", status_token_file=tmp_path / "token")
     async with relay(tmp_path, Directory(7), operating=operating) as bed:
         async with ClientSession(f"http://{bed.app.admin_address}", headers={"RMB-Page": "1"}) as http:
             for method, path, status in [("GET", "/", 401), ("POST", "/page/retry", 401), ("GET", "/readyz", 200)]:

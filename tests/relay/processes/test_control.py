@@ -10,7 +10,7 @@ import pytest
 
 from relay.processes.control import SEED_BYTES, VARIABLE, Control, WorkerInfo, read_line, write_line
 from relay.settings.config import RelayConfig
-from relay.settings.operating import Operating
+from relay.settings.operations import OperationSettings
 
 
 class Line:
@@ -55,7 +55,7 @@ def test_a_place_is_found_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_place_decides_on_ports() -> None:
     """Whatever the configuration says, also when it is read again, they are those that all processes share."""
-    config = RelayConfig(listen_port=0, operating=Operating(admin_host="127.0.0.1", admin_port=0))
+    config = RelayConfig(listen_port=0, operating=OperationSettings(admin_host="127.0.0.1", admin_port=0))
     put = WorkerInfo(3, 8080, 7, 8081).configure(config)
     assert (put.listen_port, put.operating.admin_port, put.shared_port) == (8080, 8081, True)
     assert WorkerInfo(3, 8080, 7).configure(config).operating == config.operating

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from relay.settings.listening import address_of, listen, local_address_of, raise_open_files
+from relay.settings.sockets import address_of, listen, local_address_of, raise_open_files
 
 
 @pytest.mark.parametrize("host", ["::", ""])

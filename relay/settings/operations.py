@@ -22,7 +22,7 @@ _SECONDS = flag_type(partial(read_seconds, most_s=DRAIN_S_MAX))
 
 
 @dataclass(frozen=True, slots=True)
-class Operating:
+class OperationSettings:
     """Settings for graceful shutdown and the admin port.
 
     Attributes:
@@ -73,7 +73,7 @@ def add_operating_flags(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def operating_of(flags: argparse.Namespace) -> Operating:
+def operating_of(flags: argparse.Namespace) -> OperationSettings:
     """Build the shutdown and monitoring settings from parsed flags."""
     host, port = flags.admin_listen or (None, 0)
-    return Operating(flags.drain_s, flags.drain_notice_s, host, port, flags.status_token_file)
+    return OperationSettings(flags.drain_s, flags.drain_notice_s, host, port, flags.status_token_file)
