@@ -10,7 +10,7 @@ import orjson
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.session import Session, open_session
 from rmb_peer.runtime.failures import why_unreachable
-from rmb_peer.runtime.http_response import Answer
+from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.proxies import ProxyFailed
 
@@ -39,7 +39,7 @@ class Reply:
 
     status: int
     body: Any
-    heard: Answer = field(default=Answer(0, {}), repr=False)
+    heard: HttpResponse = field(default=HttpResponse(0, {}), repr=False)
 
     @property
     def provisional(self) -> bool:
@@ -116,7 +116,7 @@ class JsonClient:
         except session.failures as error:
             raise RegistryUnavailable(f"{self.base} did not answer: {why_unreachable(error)}") from error
         event(_LOG, logging.DEBUG, "registry answered", method=method, path=path, status=response.status)
-        heard = Answer.read(response.status, response.headers.items(), answer)
+        heard = HttpResponse.read(response.status, response.headers.items(), answer)
         reply = Reply(response.status, _json(bytes(answer)), heard)
         if reply.body is None and answer and not heard.by_relay:
             raise RegistryUnavailable(f"a web server answered in place of {self.base}: {heard.text}")

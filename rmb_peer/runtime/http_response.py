@@ -36,7 +36,7 @@ Traefik's "404 page not found" does not match.
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class HttpResponse:
     """An HTTP response.
 
     Attributes:

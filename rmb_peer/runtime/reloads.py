@@ -12,7 +12,10 @@ from dataclasses import dataclass, field, fields, is_dataclass, replace
 from typing import Any, Generic, TypeVar
 
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 Config = TypeVar("Config")
 Apply = Callable[[Any], None]
@@ -23,7 +26,7 @@ class NeedsRestart(Exception):
 
 
 @dataclass(slots=True)
-class Reloaded:
+class ReloadResult:
     """The result of a configuration reload.
 
     Attributes:
@@ -75,7 +78,7 @@ class Reloads(Generic[Config]):
         """Register `again` to run at every reload. It may raise as in `on_change`; `name` identifies it in the log."""
         self._always[name] = again
 
-    def reload(self, read: Callable[[], Config]) -> Reloaded | None:
+    def reload(self, read: Callable[[], Config]) -> ReloadResult | None:
         """Reread the configuration and apply every change that has a handler.
 
         Args:
@@ -89,7 +92,7 @@ class Reloads(Generic[Config]):
         except LocalError as error:
             event(self._log, logging.ERROR, "configuration not reloaded, the old one stays", reason=str(error))
             return None
-        done = Reloaded()
+        done = ReloadResult()
         known = self._appliers.keys() | {name for names, _ in self._groups for name in names}
         changes = dict(_changes(self.config, new, known))
         for names, together in self._groups:
@@ -110,11 +113,11 @@ class Reloads(Generic[Config]):
         return done
 
     def _try_together(
-        self, changes: dict[str, Any], apply: Callable[[Config], None], new: Config, done: Reloaded
+        self, changes: dict[str, Any], apply: Callable[[Config], None], new: Config, done: ReloadResult
     ) -> None:
         if not changes:
             return
-        tried = Reloaded()
+        tried = ReloadResult()
         self._try("", lambda: apply(new), tried)
         names = sorted(changes)
         if tried.applied:
@@ -127,7 +130,7 @@ class Reloads(Generic[Config]):
             done.refused[", ".join(names)] = tried.refused[""]
 
     @staticmethod
-    def _try(name: str, apply: Callable[[], None], done: Reloaded) -> bool:
+    def _try(name: str, apply: Callable[[], None], done: ReloadResult) -> bool:
         try:
             apply()
         except NeedsRestart:

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay, relay_of_url
-from rmb_peer.runtime.http_response import Answer
+from rmb_peer.runtime.http_response import HttpResponse
 
 TokenFor = Callable[[str], str]
 """A function that returns a new token, valid only at the named relay."""
@@ -69,13 +69,13 @@ class SignIn:
             return self._url, {"Authorization": f"Bearer {token}"}
         return f"{self._url}?{token}", {}
 
-    def accepted(self, answer: Answer) -> None:
+    def accepted(self, answer: HttpResponse) -> None:
         """Record successful authentication. Use the header from now on if the relay supports it."""
         self._renamed = False
         if answer.by_our_relay and not self._loses_header:
             self._takes_header = True  # in case rmb-relay has replaced another implementation
 
-    def other_way(self, answer: Answer) -> bool:
+    def other_way(self, answer: HttpResponse) -> bool:
         """Switch to the query string or another audience after a rejection. Return whether to retry immediately."""
         missed = not answer.by_our_relay or answer.body.startswith(_MISSING)
         if self._in_header and missed and answer.status in _MAY_MISS_THE_QUERY:

@@ -19,7 +19,7 @@ from websockets.protocol import State
 from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.http_response import Answer
+from rmb_peer.runtime.http_response import HttpResponse
 
 keep_former_names(__name__)
 
@@ -42,9 +42,9 @@ _PONG = bytes([0x80 | Opcode.PONG])
 """First byte of a pong (RFC 6455, 5.2)."""
 
 
-def read_response(response: Response) -> Answer:
-    """Convert the HTTP response to a WebSocket handshake into an `Answer`."""
-    return Answer.read(response.status_code, response.headers.raw_items(), response.body)
+def read_response(response: Response) -> HttpResponse:
+    """Convert the HTTP response to a WebSocket handshake into an `HttpResponse`."""
+    return HttpResponse.read(response.status_code, response.headers.raw_items(), response.body)
 
 
 class ClientSocket(asyncio.Protocol):
@@ -59,7 +59,7 @@ class ClientSocket(asyncio.Protocol):
     """
 
     transport: asyncio.Transport
-    answer: Answer
+    answer: HttpResponse
 
     def __init__(self, protocol: ClientProtocol) -> None:
         self.on_ping: Callable[[int, bytes], None] = lambda messages_before, payload: None

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from rmb_peer.runtime.http_response import REFUSAL_HEADER, Answer
+from rmb_peer.runtime.http_response import REFUSAL_HEADER, HttpResponse
 from rmb_peer.runtime.http_response import TICKET_HEADER as TICKET_HEADER
 
 RETRY_AFTER_S_MAX = 600.0
@@ -38,7 +38,7 @@ class HandshakeRejection:
     wait_s: float = 0.0
 
 
-def understand(answer: Answer) -> HandshakeRejection:
+def understand(answer: HttpResponse) -> HandshakeRejection:
     """Diagnose a handshake response whose status is not 101."""
     wait_s = _seconds(answer.headers.get("retry-after"))
     if answer.headers.get(REFUSAL_HEADER.lower()) == _NOT_ADMITTED:

@@ -18,7 +18,7 @@ from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, LinkBroken, LinkOutcome, OutcomeCode
 from rmb_peer.runtime.failures import why_unreachable
-from rmb_peer.runtime.http_response import Answer
+from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import read_response
@@ -148,7 +148,7 @@ class RelayLink:
         """How long the last connection stayed open after its handshake."""
         self._round_trip_s: float | None = None
         self._last_error: tuple[float, str] | None = None
-        self._last_response: tuple[float, Answer] | None = None
+        self._last_response: tuple[float, HttpResponse] | None = None
         """The monotonic time and content of the relay's last handshake response, used to detect clock skew."""
 
     @property
@@ -254,7 +254,7 @@ class RelayLink:
             self._report(text, f"stop one of the two; this one tries again in {pause_s:.0f} s")
         return pause_s
 
-    def _refused(self, error: InvalidStatus, answer: Answer) -> bool:
+    def _refused(self, error: InvalidStatus, answer: HttpResponse) -> bool:
         """Log a rejected handshake and set the retry delay. Return whether the relay, not a proxy, rejected it."""
         refused = understand(answer)
         self._retry_after_s = refused.wait_s
@@ -263,7 +263,7 @@ class RelayLink:
             self._compare_clocks(answer)
         return answer.by_relay
 
-    def _compare_clocks(self, answer: Answer) -> None:
+    def _compare_clocks(self, answer: HttpResponse) -> None:
         self._last_response = self._clock(), answer
         if (advice := self._wrong_clock()) is not None:
             self._report("wrong clock", advice)

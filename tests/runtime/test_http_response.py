@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, Answer, one_line
+from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse, one_line
 
 NOW_S = 1_700_000_000.0  # Tue, 14 Nov 2023 22:13:20 GMT
 
@@ -25,25 +25,28 @@ NOW_S = 1_700_000_000.0  # Tue, 14 Nov 2023 22:13:20 GMT
 )
 def test_whose(headers: dict[str, str], body: bytes, ours: bool, relay: bool) -> None:
     """A relay of ours shows itself by headers, also behind a web server; others by their known texts."""
-    answer = Answer(400, headers, body)
+    answer = HttpResponse(400, headers, body)
     assert (answer.by_our_relay, answer.by_relay) == (ours, relay)
 
 
 def test_repeated_headers() -> None:
     """Some web servers send one twice; the last one counts."""
     headers = [("Server", "a"), ("server", "b"), ("Retry-After", "1")]
-    assert Answer.read(404, headers, None) == Answer(404, {"server": "b", "retry-after": "1"}, b"")
+    assert HttpResponse.read(404, headers, None) == HttpResponse(404, {"server": "b", "retry-after": "1"}, b"")
 
 
 def test_a_status_is_told_once() -> None:
     """Many pages begin with it."""
-    assert Answer(404, {}, b"404 page not found\n").text == "404 page not found"
-    assert Answer(521, {}, b"").text == "521"
+    assert HttpResponse(404, {}, b"404 page not found\n").text == "404 page not found"
+    assert HttpResponse(521, {}, b"").text == "521"
 
 
 def test_a_redirect() -> None:
     """Where it leads is told, without a token that it repeats."""
-    assert Answer(301, {"location": "https://relay.test/?e30.e30.c2ln"}, b"moved").text == "301 to https://relay.test/"
+    assert (
+        HttpResponse(301, {"location": "https://relay.test/?e30.e30.c2ln"}, b"moved").text
+        == "301 to https://relay.test/"
+    )
 
 
 @pytest.mark.parametrize(
@@ -59,14 +62,14 @@ def test_a_redirect() -> None:
 )
 def test_a_wrong_clock(date: str | None, expected: str | None) -> None:
     """It is told with the way out; a clock is not blamed for a date that makes no sense."""
-    told = Answer(401, {} if date is None else {"date": date}).wrong_clock(NOW_S)
+    told = HttpResponse(401, {} if date is None else {"date": date}).wrong_clock(NOW_S)
     assert told == (expected and f"this machine is {expected}: set the clock that is wrong, best by NTP")
 
 
 @given(st.binary(max_size=2000), st.text(max_size=60))
 def test_any_answer(body: bytes, date: str) -> None:
     """Words of strangers are short, and on one line."""
-    answer = Answer(500, {"date": date}, body)
+    answer = HttpResponse(500, {"date": date}, body)
     answer.wrong_clock(NOW_S)
     assert answer.text.isprintable()
     assert len(answer.text) <= TEXT_CHARS_MAX + 4

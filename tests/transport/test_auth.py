@@ -7,7 +7,7 @@ import pytest
 
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.token import parse_token
-from rmb_peer.runtime.http_response import RELAY_HEADER, Answer
+from rmb_peer.runtime.http_response import RELAY_HEADER, HttpResponse
 from rmb_peer.transport.auth import SignIn, is_exposed
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_pool import RelayPool
@@ -24,11 +24,11 @@ def signing_in(*others: str, url: str = URL) -> SignIn:
     return SignIn(url, lambda name: f"for {name}", others)
 
 
-def answer(status: int, body: str = "", ours: bool = True) -> Answer:
-    return Answer.read(status, [(RELAY_HEADER, "rmb.2")] if ours else [], body.encode())
+def answer(status: int, body: str = "", ours: bool = True) -> HttpResponse:
+    return HttpResponse.read(status, [(RELAY_HEADER, "rmb.2")] if ours else [], body.encode())
 
 
-def elsewhere(names: str) -> Answer:
+def elsewhere(names: str) -> HttpResponse:
     return answer(401, f"invalid jwt: jwt is made out to another relay; this one is known as {names}")
 
 

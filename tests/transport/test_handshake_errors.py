@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.runtime.http_response import Answer
+from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.transport.handshake_errors import NOT_ADMITTED_S, RETRY_AFTER_S_MAX, HandshakeRejection, understand
 
 
@@ -16,7 +16,7 @@ from rmb_peer.transport.handshake_errors import NOT_ADMITTED_S, RETRY_AFTER_S_MA
 )  # fmt: skip
 def test_later(status: int, retry_after: str, wait_s: float) -> None:
     """It stays away for as long as it is told, within reason; without a time the ordinary pauses do."""
-    refused = understand(Answer(status, {"retry-after": retry_after}, b"busy"))
+    refused = understand(HttpResponse(status, {"retry-after": retry_after}, b"busy"))
     assert refused == HandshakeRejection("relay is temporarily unavailable", f"{status} busy", wait_s)
 
 
@@ -24,19 +24,19 @@ def test_not_admitted() -> None:
     """The relay says what to do, once; asking again at once would change nothing."""
     text = "twin 7 needs a ticket for this relay: ask its operator for one"
     for retry_after, wait_s in (("120", 120), ("", NOT_ADMITTED_S)):
-        answer = Answer(403, {"rmb-refusal": "not_admitted", "retry-after": retry_after}, text.encode())
+        answer = HttpResponse(403, {"rmb-refusal": "not_admitted", "retry-after": retry_after}, text.encode())
         assert understand(answer) == HandshakeRejection("relay does not admit this twin", f"403 {text}", wait_s)
 
 
 def test_another_refusal_of_a_relay() -> None:
     """The ordinary pauses; a time that nobody asked for is ignored."""
-    refused = understand(Answer(401, {"retry-after": "500"}, b"twin not found 7"))
+    refused = understand(HttpResponse(401, {"retry-after": "500"}, b"twin not found 7"))
     assert refused == HandshakeRejection("relay rejected the connection", "401 twin not found 7")
 
 
 def test_a_relay_that_got_no_upgrade() -> None:
     """It takes them on any path, so the web server in front of it did not pass this one on."""
-    refused = understand(Answer(404, {}, b"page not found"))
+    refused = understand(HttpResponse(404, {}, b"page not found"))
     assert refused.event == "relay rejected the connection"
     assert "the WebSocket upgrade did not arrive" in refused.reason
 
@@ -44,10 +44,10 @@ def test_a_relay_that_got_no_upgrade() -> None:
 def test_a_web_server_in_place_of_the_relay() -> None:
     """One that says that the relay is away needs no advice; one without a relay may have a wrong URL."""
     for status in (502, 521, 530):
-        refused = understand(Answer(status, {}, b"<html>"))
+        refused = understand(HttpResponse(status, {}, b"<html>"))
         assert refused == HandshakeRejection("a web server responded instead of the relay", str(status))
     for status in (200, 301, 404):
-        refused = understand(Answer(status, {}, b"404 page not found"))
+        refused = understand(HttpResponse(status, {}, b"404 page not found"))
         assert refused.event == "a web server responded instead of the relay"
         assert "check the URL" in refused.reason and "upgrades" in refused.reason
 
@@ -55,5 +55,5 @@ def test_a_web_server_in_place_of_the_relay() -> None:
 @given(st.integers(100, 999), st.text(), st.text())
 def test_any_answer(status: int, reason: str, retry_after: str) -> None:
     """Nothing that a server says keeps the gateway away for longer than the limit."""
-    answer = Answer(status, {"rmb-refusal": reason, "retry-after": retry_after})
+    answer = HttpResponse(status, {"rmb-refusal": reason, "retry-after": retry_after})
     assert 0 <= understand(answer).wait_s <= RETRY_AFTER_S_MAX

@@ -19,7 +19,7 @@ from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Reje
 from relay.federation.resolver import CheckedResolver
 from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
-from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, Answer
+from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse
 
 BYTES_PER_S = 256 * 1024
 """Assumed minimum upload rate, from which a large envelope's extra timeout is computed."""
@@ -182,7 +182,7 @@ def twin_of(data: bytes) -> int:
         return 0
 
 
-async def read_answer(response: aiohttp.ClientResponse, bytes_max: int) -> Answer:
+async def read_answer(response: aiohttp.ClientResponse, bytes_max: int) -> HttpResponse:
     """Read an HTTP response with at most `bytes_max` bytes of its body; close the connection if the body is longer."""
     body = bytearray()
     async for chunk in response.content.iter_any():
@@ -190,4 +190,4 @@ async def read_answer(response: aiohttp.ClientResponse, bytes_max: int) -> Answe
         if len(body) > bytes_max:
             response.close()
             break
-    return Answer.read(response.status, response.headers.items(), body[:bytes_max])
+    return HttpResponse.read(response.status, response.headers.items(), body[:bytes_max])

@@ -9,7 +9,7 @@ Only response bodies from relays are passed on, because an untrusted twin record
 
 from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain
 from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
-from rmb_peer.runtime.http_response import Answer, one_line, read_date
+from rmb_peer.runtime.http_response import HttpResponse, one_line, read_date
 
 REJECTED = "remote relay rejected permanently: "
 """The prefix of the error message for a permanent rejection by a remote relay (spec rmb 6.8)."""
@@ -23,7 +23,7 @@ _NOT_FOUND = 404
 _UNAVAILABLE = 503
 
 
-def outcome_of(name: str, answer: Answer, now_s: float) -> PostResult:
+def outcome_of(name: str, answer: HttpResponse, now_s: float) -> PostResult:
     """Classify the response of relay `name` to a post as `Accepted`, `Rejected` or `TryAgain`.
 
     `now_s` (Unix seconds) is used to interpret a date in `Retry-After`.

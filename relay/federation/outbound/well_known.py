@@ -14,7 +14,7 @@ import orjson
 from relay.federation.address_policy import PlaceRefused, Places
 from relay.federation.outbound.post_transport import read_answer
 from relay.federation.peers import FAILED_S, KeyUnknown
-from rmb_peer.runtime.http_response import Answer
+from rmb_peer.runtime.http_response import HttpResponse
 
 PATH = ".well-known/rmb"
 FIELD = "relay_key"
@@ -72,7 +72,7 @@ class WellKnown:
             raise _temporary_error(f"{name} cannot be asked for its key: {_describe(error)}") from None
         return _read(name, answer)
 
-    async def _get(self, url: str) -> Answer:
+    async def _get(self, url: str) -> HttpResponse:
         async with (
             asyncio.timeout(self._answer_s_max),
             self._session.get(url, headers={"Accept-Encoding": "identity"}, allow_redirects=False) as answer,
@@ -80,7 +80,7 @@ class WellKnown:
             return await read_answer(answer, ANSWER_BYTES_MAX + 1)  # one extra byte detects an oversized body
 
 
-def _read(name: str, answer: Answer) -> Mapping[str, Any]:
+def _read(name: str, answer: HttpResponse) -> Mapping[str, Any]:
     status, body = answer.status, answer.body
     if status == _NOT_FOUND and answer.by_relay:  # a proxy's 404 is temporary: its relay may be restarting
         raise KeyUnknown(f"{name} publishes no /{PATH}", final=True)

@@ -6,12 +6,12 @@ from hypothesis import strategies as st
 
 from relay.federation.outbound.posting import REJECTED, outcome_of, wait_s
 from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain
-from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, Answer
+from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse
 
 
 def outcome(status: int, body: bytes = b"", **headers: str) -> PostResult:
     named = {name.replace("_", "-"): value for name, value in headers.items()}
-    return outcome_of("b.test", Answer(status, named, body), 1_700_000_000.0)
+    return outcome_of("b.test", HttpResponse(status, named, body), 1_700_000_000.0)
 
 
 def test_accepted() -> None:
