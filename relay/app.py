@@ -28,14 +28,14 @@ from relay.delivery.sessions import Sessions
 from relay.entrance.certificates import CertificateBad, Certificates
 from relay.entrance.listener import Listener
 from relay.entrance.request_middleware import RequestMiddleware
-from relay.federation.address_policy import Places, is_at_home
-from relay.federation.expected_responses import AwaitedAnswers
+from relay.federation.address_policy import AddressPolicy, is_at_home
+from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
-from relay.federation.inbound.opening import open_gate, open_identity
+from relay.federation.inbound.factory import open_gate, open_identity
+from relay.federation.outbound.factory import open_federation
 from relay.federation.outbound.federation import Federation
-from relay.federation.outbound.mailbox_migration import MailHere
+from relay.federation.outbound.mailbox_migration import LocalMailboxes
 from relay.federation.outbound.metrics import federation_families
-from relay.federation.outbound.opening import open_federation
 from relay.federation.outbound.outbox import Outboxes, OutboxShare
 from relay.http.admin import add_admin_routes
 from relay.http.server import Server, prepare
@@ -220,8 +220,8 @@ class RelayApp:
         stack.push_async_callback(end_tasks, [tasks.create_task(EvictionWatch(client, self.metrics.evicting).run())])
         self.identity = identity = await open_identity(config.inbound.key_file, client)
         own_name = normalize_relay(config.domains[0]) if config.domains else f"localhost:{port}"
-        awaited = AwaitedAnswers(client, self._now_s)
-        here = MailHere(mailboxes, Upkeep(client), delivery, partial(Lease, client))
+        awaited = ExpectedResponses(client, self._now_s)
+        here = LocalMailboxes(mailboxes, Upkeep(client), delivery, partial(Lease, client))
         places = _address_policy(config, domains)
         self.federation = await self._open_federation(
             stack, tasks, store_url, here, lookup, places, domains, own_name, awaited, payers
@@ -454,12 +454,12 @@ class RelayApp:
         stack: AsyncExitStack,
         tasks: asyncio.TaskGroup,
         store_url: str,
-        here: MailHere,
+        here: LocalMailboxes,
         lookup: RefreshingLookup,
-        places: Places,
+        places: AddressPolicy,
         domains: frozenset[str],
         own_name: str,
-        awaited: AwaitedAnswers,
+        awaited: ExpectedResponses,
         payers: Callable[[bytes], str],
     ) -> Federation | None:
         settings = self._config.federation
@@ -546,7 +546,7 @@ class RelayApp:
         stack.push_async_callback(entrance.close)
 
 
-def _address_policy(config: RelayConfig, domains: frozenset[str]) -> Places:
+def _address_policy(config: RelayConfig, domains: frozenset[str]) -> AddressPolicy:
     """Build the address policy that determines where and whether to connect to other relays.
 
     Args:
@@ -554,7 +554,7 @@ def _address_policy(config: RelayConfig, domains: frozenset[str]) -> Places:
         domains: the normalised names of this relay.
     """
     rules = config.federation
-    return Places(
+    return AddressPolicy(
         domains,
         places=dict(rules.places),
         allow=rules.allow,

@@ -14,11 +14,11 @@ from rmb_peer.protocol.errors import LocalError
 LOOPBACK_NAMES = ("localhost", "localhost.localdomain")
 
 
-class PlaceRefused(LocalError):
+class AddressForbidden(LocalError):
     """The address policy forbids connecting to a relay. The message is safe to send to a remote requester."""
 
 
-class Places:
+class AddressPolicy:
     """The address policy: maps relay names to URLs, and rejects denied names and non-public addresses."""
 
     def __init__(
@@ -57,19 +57,19 @@ class Places:
             PlaceRefused: the policy forbids connecting to the relay.
         """
         if name in self._own:
-            raise PlaceRefused(f"{name} is this relay")
+            raise AddressForbidden(f"{name} is this relay")
         if _matches(name, self._deny):
-            raise PlaceRefused(f"this relay does not speak to {name}")
+            raise AddressForbidden(f"this relay does not speak to {name}")
         if name in self._places:
             return self._places[name]
         if self._allow and not _matches(name, self._allow):
-            raise PlaceRefused(f"this relay does not speak to {name}")
+            raise AddressForbidden(f"this relay does not speak to {name}")
         host = host_of(name)
         address = _address(host)
         if address is not None:
             self.check_address(name, address)
         elif _is_loopback(name) and not (self._at_home or self._allow):
-            raise PlaceRefused(f"{name} is no public relay")
+            raise AddressForbidden(f"{name} is no public relay")
         return f"http://{name}/" if _is_loopback(name) else f"https://{name}/"
 
     def check_address(self, name: str, address: IPv4Address | IPv6Address) -> None:
@@ -89,7 +89,7 @@ class Places:
         mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
         effective = _unwrap_ipv4(mapped or address)
         if not effective.is_global or effective.is_multicast:
-            raise PlaceRefused(f"{name} is at an address that is not public")
+            raise AddressForbidden(f"{name} is at an address that is not public")
 
 
 def is_at_home(listen_host: str, named: Iterable[str]) -> bool:

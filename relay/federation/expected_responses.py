@@ -29,7 +29,7 @@ _DIGEST_BYTES = 16
 _LOG = get_logger("relay.federation")
 
 
-class AwaitedAnswers:
+class ExpectedResponses:
     """The set, in Redis, of posted requests whose responses may arrive without a relay signature."""
 
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:

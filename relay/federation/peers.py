@@ -14,8 +14,11 @@ from typing import Protocol
 
 from relay.limits.address_rates import AddressRates
 from rmb_peer.protocol.errors import PeerError
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.tasks import end_tasks
+
+keep_former_names(__name__)
 
 FRESH_S = 600.0
 """Age after which a cached key is refreshed in the background. A failed signature triggers an earlier refresh."""
@@ -76,7 +79,7 @@ class _Failed:
     at: float
 
 
-class KeptKeys(Protocol):
+class RelayKeyStore(Protocol):
     """The interface of a persistent cache for other relays' public keys."""
 
     async def read(self, name: str) -> bytes | None:
@@ -96,7 +99,7 @@ class RelayKeys:
         fetch: Callable[[str], Awaitable[bytes]],
         clock: Callable[[], float],
         *,
-        kept: KeptKeys | None = None,
+        kept: RelayKeyStore | None = None,
         keys_max: int = KEYS_MAX,
         failures_max: int = FAILURES_MAX,
         asking_max: int = ASKING_MAX,

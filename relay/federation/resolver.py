@@ -12,7 +12,7 @@ from ipaddress import ip_address
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from relay.federation.address_policy import PlaceRefused, Places
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
 
 THREADS = 32
 """Maximum number of concurrent DNS lookups. Each remote relay has at most one, and backs off after a failure."""
@@ -21,7 +21,7 @@ THREADS = 32
 class CheckedResolver(AbstractResolver):
     """An aiohttp resolver that returns only the addresses that the address policy allows."""
 
-    def __init__(self, places: Places) -> None:
+    def __init__(self, places: AddressPolicy) -> None:
         self._places = places
         self._threads = ThreadPoolExecutor(THREADS, "relay-names")
 
@@ -37,11 +37,11 @@ class CheckedResolver(AbstractResolver):
         ask = partial(socket.getaddrinfo, host, port, family=family, type=socket.SOCK_STREAM)
         found = await asyncio.get_running_loop().run_in_executor(self._threads, ask)
         permitted: list[ResolveResult] = []
-        refused: PlaceRefused | None = None
+        refused: AddressForbidden | None = None
         for kind, _, protocol, _, address in found:
             try:
                 self._places.check_address(f"{host}:{port}", ip_address(address[0]))
-            except PlaceRefused as error:
+            except AddressForbidden as error:
                 refused = error
                 continue
             permitted.append(

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import uvloop
 
-from relay.federation.address_policy import Places
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.inbound.settings import InboundSettings
-from relay.federation.outbound.link_transport import LinkSpeaker, LinkTarget
+from relay.federation.outbound.link_transport import LinkTarget, RelayLinkTransport
 from relay.federation.outbound.outbox import PAGE_ENTRIES_MAX
-from relay.federation.outbound.post_transport import PostSpeaker, open_session
-from relay.federation.outbound.transport import Accepted, QueuedEnvelope, Speaker
+from relay.federation.outbound.post_transport import PostTransport, open_session
+from relay.federation.outbound.transport import Accepted, QueuedEnvelope, RelayTransport
 from relay.federation.settings import FederationSettings
 from relay.federation.signature import sign_post
 from tests.support.calling_relay import calling_relay
@@ -39,7 +39,7 @@ def batch(first: int, count: int) -> Sequence[QueuedEnvelope]:
     ]
 
 
-async def measure(name: str, speaker: Speaker, count: int, offset: int, page_entries: int) -> None:
+async def measure(name: str, speaker: RelayTransport, count: int, offset: int, page_entries: int) -> None:
     """One table row."""
     pages = [batch(offset + first, page_entries) for first in range(0, count, page_entries)]
     size = len(pages[0][0].data)
@@ -71,9 +71,9 @@ async def main(count: int) -> None:
             async def way() -> LinkTarget:
                 return LinkTarget(f"ws://{name}/", ["127.0.0.1"])
 
-            places = Places(frozenset({calling.name}))
+            places = AddressPolicy(frozenset({calling.name}))
             session = open_session(places, 2.0)
-            posts = PostSpeaker(
+            posts = PostTransport(
                 name,
                 session,
                 places,
@@ -81,7 +81,7 @@ async def main(count: int) -> None:
                 answer_s_max=10.0,
                 sign=lambda to, body: sign_post(calling.identity, calling.name, to, body, time.time()),
             )
-            link = LinkSpeaker(name, way, lambda: calling.proof(to=name))
+            link = RelayLinkTransport(name, way, lambda: calling.proof(to=name))
             print("| | envelopes/s | µs of processor time each, both ends | bytes each |")
             print("|---|---:|---:|---:|")
             await measure("link, pages of 512", link, count, 0, 512)

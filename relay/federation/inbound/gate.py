@@ -8,7 +8,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from relay.federation.expected_responses import AwaitedAnswers
+from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.inbound.admission import (
     ACCEPTED,
     Caller,
@@ -23,8 +23,8 @@ from relay.federation.inbound.admission import (
     unsigned,
     wrong_signature,
 )
-from relay.federation.inbound.listed import ListedRelays
-from relay.federation.inbound.repeats import MarksFailed, Repeats, Seen, post_of
+from relay.federation.inbound.allowlist import ListedRelays
+from relay.federation.inbound.dedup import DeduplicationFailed, PostDeduplicator, Seen, post_of
 from relay.federation.inbound.settings import InboundSettings
 from relay.federation.link_signature import parse_nonce
 from relay.federation.peers import KeyUnknown, RelayKeys
@@ -84,8 +84,8 @@ class PostGate:
         domains: frozenset[str],
         keys: RelayKeys,
         listed: ListedRelays,
-        repeats: Repeats,
-        awaited: AwaitedAnswers,
+        repeats: PostDeduplicator,
+        awaited: ExpectedResponses,
         metrics: Metrics,
         now_s: Callable[[], float],
         clock: Callable[[], float],
@@ -165,7 +165,7 @@ class PostGate:
         post = post_of(caller.budget, body, entrant.claim.signature if entrant.claim else b"")
         try:
             seen = await self._repeats.begin(post)
-        except MarksFailed as error:
+        except DeduplicationFailed as error:
             return PostAnswer(_FAILED, f"switch error: {error}")
         if seen is not Seen.NEW:
             return self._duplicate_response(seen)
@@ -201,7 +201,7 @@ class PostGate:
         proof = post_of(entrant.caller.budget, LINK + signed, entrant.claim.signature)
         try:
             seen = await self._repeats.begin(proof)
-        except MarksFailed as error:
+        except DeduplicationFailed as error:
             return PostAnswer(_FAILED, f"switch error: {error}")
         if seen is not Seen.NEW:
             self._metrics.repeats += 1

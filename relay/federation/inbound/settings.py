@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from relay.federation.inbound.listed import Listed, parse_listed
+from relay.federation.inbound.allowlist import Listed, parse_listed
 from rmb_peer.runtime.setting_values import several
 from rmb_peer.runtime.settings import Several, flag_type, path_type
 

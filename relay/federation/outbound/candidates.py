@@ -6,7 +6,7 @@ The choice is sticky while that relay is healthy, so that a destination's envelo
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from relay.federation.address_policy import PlaceRefused, Places
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.outbound.ranker import RELAYS_MAX, Ranker
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
@@ -51,7 +51,7 @@ class Candidates:
 
     def __init__(
         self,
-        places: Places,
+        places: AddressPolicy,
         ranker: Ranker,
         works: Callable[[str], bool],
         doubted_since: Callable[[str], float | None],
@@ -85,12 +85,12 @@ class Candidates:
                 self._places.url(name)
             except BadRequest:
                 why = why or f"{relay[:80]!r} is not a valid relay name"
-            except PlaceRefused as error:
+            except AddressForbidden as error:
                 why = why or str(error)
             else:
                 names.append(name)
         if not names:
-            raise PlaceRefused(f"destination twin {twin.id} cannot be reached through its relays: {why}")
+            raise AddressForbidden(f"destination twin {twin.id} cannot be reached through its relays: {why}")
         return list(dict.fromkeys(names))[:CANDIDATES_MAX]
 
     def choose(self, twin: Twin, now_s: float) -> str:
@@ -143,7 +143,7 @@ class Candidates:
     def _others(self, twin: Twin, spent: Iterable[str]) -> list[str]:
         try:
             return [other for other in self.permitted(twin) if other not in spent]
-        except PlaceRefused:
+        except AddressForbidden:
             return []
 
     def _move(self, names: list[str], now_s: float) -> str | None:

@@ -9,7 +9,7 @@ SENDERS_MAX = 10_000
 """Maximum number of senders tracked, with LRU eviction."""
 
 
-class NamesOfSenders:
+class DestinationQuota:
     """A limit on the number of distinct relay names that each sender may use at a time."""
 
     def __init__(self, names_max: int, keep_s: float) -> None:

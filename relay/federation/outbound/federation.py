@@ -6,11 +6,11 @@ from functools import partial
 from typing import NamedTuple
 
 from relay.delivery.delivery import PACE_S_MAX
-from relay.federation.address_policy import PlaceRefused
+from relay.federation.address_policy import AddressForbidden
 from relay.federation.outbound.candidates import Candidates, Tried
-from relay.federation.outbound.destination_quota import NamesOfSenders
+from relay.federation.outbound.destination_quota import DestinationQuota
 from relay.federation.outbound.known_relays import KnownRelays
-from relay.federation.outbound.mailbox_migration import MovedMail
+from relay.federation.outbound.mailbox_migration import MailboxMigrator
 from relay.federation.outbound.outbox import HELD_BYTES_MAX, LIFETIME_S_MAX, Outboxes, OutboxFailed, OutboxFull
 from relay.federation.settings import FederationSettings
 from relay.routing_rules import RETRY_STORE_MS, Refusal
@@ -51,7 +51,7 @@ class Federation:
         candidates: Candidates,
         relays: KnownRelays,
         settings: FederationSettings,
-        moved_mail: MovedMail,
+        moved_mail: MailboxMigrator,
         *,
         domains: frozenset[str],
         wake: Callable[[str], None],
@@ -72,7 +72,7 @@ class Federation:
             payers: returns the quota accounts to charge for an envelope, see `Mailboxes.append`.
         """
         self._payers = payers
-        self._names = NamesOfSenders(max(1, settings.remotes_max * SHARE // 100), UNANSWERED_S_MAX)
+        self._names = DestinationQuota(max(1, settings.remotes_max * SHARE // 100), UNANSWERED_S_MAX)
         self._outboxes = outboxes
         self._candidates = candidates
         self.relays = relays
@@ -95,7 +95,7 @@ class Federation:
             absent_here: the twin also uses this relay but is not connected here, so only its other relays are tried.
 
         Returns:
-            a future that resolves to the outbox's length once the envelope is stored. It fails with `PlaceRefused`,
+            a future that resolves to the outbox's length once the envelope is stored. It fails with `AddressForbidden`,
             `OutboxFull` or `OutboxFailed`.
         """
         if not absent_here and (twin.id in self._behind or not self.moved_mail.settled(twin)):
@@ -123,7 +123,7 @@ class Federation:
             failure = None
         except OutboxFailed as error:
             failure = error
-        except PlaceRefused:
+        except AddressForbidden:
             failure = None  # `_put_now` rejects each envelope with that reason
         finally:  # no await below, so that no newer envelope overtakes
             for waiting in self._behind.pop(twin.id):
@@ -145,7 +145,7 @@ class Federation:
             name = self._candidates.choose(twin, self._now_s())
             payers = "" if self.relays.takes(name) and not self._is_crowded() else self._payers(data)
             self._check_capacity(name, len(data), payers)
-        except (PlaceRefused, OutboxFull) as error:
+        except (AddressForbidden, OutboxFull) as error:
             return _refused(error)
         tried = Tried(refused=self._domains).text() if absent_here else ""
         life_s = LIFETIME_S_MAX if self.relays.has_answered(name) else UNANSWERED_S_MAX
@@ -192,7 +192,7 @@ class Federation:
         """Return whether `twin` also uses a remote relay that the address policy allows (spec rmb 10.8)."""
         try:
             return bool(self._candidates.permitted(twin))
-        except PlaceRefused:
+        except AddressForbidden:
             return False
 
     @property
@@ -266,7 +266,7 @@ def _copy_result(waiting: "asyncio.Future[int]", put: "asyncio.Future[int]") -> 
 
 def refusal_of(error: BaseException | None) -> Refusal:
     """Convert an error from `Federation.put` into the rejection that is sent to the requester."""
-    if isinstance(error, PlaceRefused):
+    if isinstance(error, AddressForbidden):
         return Refusal("foreign", str(error))
     if isinstance(error, OutboxFull):
         return Refusal("outbox_full", f"{error}; try again in {RETRY_FULL_MS // 1000} s", retry_after_ms=RETRY_FULL_MS)

@@ -17,7 +17,10 @@ from typing import Any
 
 import orjson
 
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.http_response import CLOCK_S_MAX
+
+keep_former_names(__name__)
 
 RETRY_AFTER_S_MAX = 300.0
 """Maximum `Retry-After` that is honoured, since many envelopes expire within an hour."""
@@ -63,7 +66,13 @@ class RelayHealth:
         return BreakerState.OPEN if now_s < self.retry_at_s else BreakerState.HALF_OPEN
 
     def failed(
-        self, now_s: float, reason: str, error: str, pause: "Pause", random: Callable[[], float], after_s: float = 0.0
+        self,
+        now_s: float,
+        reason: str,
+        error: str,
+        pause: "BackoffRange",
+        random: Callable[[], float],
+        after_s: float = 0.0,
     ) -> "RelayHealth":
         """Return the health after one more failure, with the next jittered backoff.
 
@@ -101,7 +110,7 @@ class RelayHealth:
 
 
 @dataclass(frozen=True, slots=True)
-class Pause:
+class BackoffRange:
     """The range of an exponential backoff, which doubles from `first_s` up to `most_s`."""
 
     first_s: float

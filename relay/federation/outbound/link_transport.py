@@ -22,10 +22,10 @@ from typing import TypeGuard
 from websockets.exceptions import ConnectionClosed, InvalidStatus, NegotiationError, WebSocketException
 from websockets.frames import CloseCode
 
-from relay.federation.address_policy import PlaceRefused
+from relay.federation.address_policy import AddressForbidden
+from relay.federation.outbound.post_responses import REJECTED, wait_s
 from relay.federation.outbound.post_transport import twin_of
-from relay.federation.outbound.posting import REJECTED, wait_s
-from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
 from relay.routing_rules import OFFLINE, UNKNOWN_TWIN
 from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
@@ -94,10 +94,10 @@ class LinkTarget:
 
 
 FindWay = Callable[[], Awaitable[LinkTarget]]
-"""A function that resolves a relay's `LinkTarget`; it raises `PlaceRefused` or `OSError`."""
+"""A function that resolves a relay's `LinkTarget`; it raises `AddressForbidden` or `OSError`."""
 
 
-class LinkSpeaker(Speaker):
+class RelayLinkTransport(RelayTransport):
     """A transport that sends envelopes to one relay over a WebSocket link, connecting on demand."""
 
     def __init__(
@@ -135,7 +135,7 @@ class LinkSpeaker(Speaker):
         return self._connection is not None and self._connection.open
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
-        """Send a batch over the link and return one result per envelope; see `Speaker.deliver`.
+        """Send a batch over the link and return one result per envelope; see `RelayTransport.deliver`.
 
         Raises:
             LinkRefused: the relay rejected the link, and has accepted no envelope of this batch.
@@ -150,7 +150,7 @@ class LinkSpeaker(Speaker):
         run = _BatchState(batch, self._name)
         try:
             failure = await self._send_batch(run, connection)
-        except PlaceRefused as error:
+        except AddressForbidden as error:
             return [Rejected("forbidden", REJECTED + str(error))] * len(batch)
         except BaseException:
             connection.end()  # the caller is gone: drop the batch in flight
@@ -208,7 +208,7 @@ class _Connection:
         self, name: str, find_way: FindWay, make_headers: Callable[[], Mapping[str, str]], rhythm: KeepaliveSettings
     ) -> None:
         self.failure = TryAgain("cut", f"the link to relay {name} was closed")
-        self.refused: LinkRefused | PlaceRefused | None = None
+        self.refused: LinkRefused | AddressForbidden | None = None
         self._name = name
         self._resolve_target = find_way
         self._make_headers = make_headers
@@ -268,7 +268,7 @@ class _Connection:
                 self.refused = LinkRefused(_text(error), for_now=_is_for_now(error))
             self.failure = _failure(self._name, error)
             event(_LOG, logging.INFO, "link to another relay ended", relay=self._name, reason=self.failure.text)
-        except PlaceRefused as error:
+        except AddressForbidden as error:
             self.refused = error
 
     async def _connect_and_run(self) -> None:

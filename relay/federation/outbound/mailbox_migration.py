@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from relay.delivery.delivery import Delivery
-from relay.federation.address_policy import PlaceRefused
+from relay.federation.address_policy import AddressForbidden
 from relay.federation.outbound.candidates import Candidates
 from relay.federation.outbound.outbox import LIFETIME_S_MAX, MovedEnvelope, Outboxes, OutboxFailed, OutboxFull
 from relay.mailboxes.base import START, Mailboxes, MailboxFailed, StoredEnvelope
@@ -61,7 +61,7 @@ _LOG = get_logger("federation")
 
 
 @dataclass(frozen=True, slots=True)
-class MailHere:
+class LocalMailboxes:
     """The local mailbox components that a migration needs.
 
     Attributes:
@@ -77,7 +77,7 @@ class MailHere:
     lease: Callable[[str], Lease]
 
 
-class MovedMail:
+class MailboxMigrator:
     """A worker that migrates the mailboxes of twins that moved to other relays.
 
     Start `run` as a task; `close` it last.
@@ -85,7 +85,7 @@ class MovedMail:
 
     def __init__(
         self,
-        here: MailHere,
+        here: LocalMailboxes,
         outboxes: Outboxes,
         candidates: Candidates,
         lookup: TwinLookup,
@@ -178,7 +178,7 @@ class MovedMail:
             if twin is not None and is_foreign(twin, self._domains):
                 self._settled.drop(twin_id)
                 await self.leave(twin)
-        except PlaceRefused as error:
+        except AddressForbidden as error:
             event(_LOG, logging.INFO, "cannot migrate the mailbox of a twin", twin=twin_id, reason=str(error))
         except (RegistryUnavailable, OutboxFailed) as error:
             event(_LOG, logging.DEBUG, "mailbox migration postponed", twin=twin_id, reason=str(error))

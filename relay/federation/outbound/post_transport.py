@@ -12,10 +12,10 @@ from typing import Any
 import aiohttp
 from aiohttp import hdrs
 
-from relay.federation.address_policy import PlaceRefused, Places
-from relay.federation.expected_responses import AwaitedAnswers
-from relay.federation.outbound.posting import REJECTED, outcome_of
-from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.federation.expected_responses import ExpectedResponses
+from relay.federation.outbound.post_responses import REJECTED, outcome_of
+from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
 from relay.federation.resolver import CheckedResolver
 from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
@@ -37,7 +37,7 @@ Sign = Callable[[str, bytes], Mapping[str, str]]
 """A function that returns the authentication headers of a post, given the remote relay's name and the body."""
 
 
-def open_session(places: Places, connect_s_max: float) -> aiohttp.ClientSession:
+def open_session(places: AddressPolicy, connect_s_max: float) -> aiohttp.ClientSession:
     """Create the pooled HTTP client for requests to other relays. Its resolver enforces the address policy."""
     connector = aiohttp.TCPConnector(
         resolver=CheckedResolver(places),
@@ -55,19 +55,19 @@ def open_session(places: Places, connect_s_max: float) -> aiohttp.ClientSession:
     )
 
 
-class PostSpeaker(Speaker):
+class PostTransport(RelayTransport):
     """A transport that sends each envelope to one remote relay as an HTTP POST."""
 
     def __init__(
         self,
         name: str,
         session: aiohttp.ClientSession,
-        places: Places,
+        places: AddressPolicy,
         *,
         parallel: int,
         answer_s_max: float,
         sign: Sign | None = None,
-        requests: AwaitedAnswers | None = None,
+        requests: ExpectedResponses | None = None,
         now_s: Callable[[], float] = time.time,
     ) -> None:
         """Create the transport.
@@ -96,7 +96,7 @@ class PostSpeaker(Speaker):
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:
         try:
             url = self._places.url(self._name)
-        except PlaceRefused as error:
+        except AddressForbidden as error:
             return [Rejected("forbidden", REJECTED + str(error))] * len(batch)
         self._failures, self._relay_failure = 0, None
         outcomes: dict[str, PostResult] = {}
@@ -142,7 +142,7 @@ class PostSpeaker(Speaker):
                 self._session.post(url, data=data, headers=headers, allow_redirects=False) as answer,
             ):
                 return outcome_of(self._name, await read_answer(answer, BODY_BYTES_MAX), self._now_s())
-        except PlaceRefused as error:  # raised by the resolver
+        except AddressForbidden as error:  # raised by the resolver
             return Rejected("forbidden", REJECTED + str(error))
         except (aiohttp.ClientError, OSError, ValueError) as error:  # TimeoutError is an OSError
             return self._failed(error)

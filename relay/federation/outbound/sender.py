@@ -12,11 +12,11 @@ import math
 from collections.abc import Callable, Sequence
 
 from relay.federation.outbound.fallbacks import Fallbacks
-from relay.federation.outbound.health import RETRY_AFTER_S_MAX, BreakerState, Pause, RelayHealth
+from relay.federation.outbound.health import RETRY_AFTER_S_MAX, BackoffRange, BreakerState, RelayHealth
 from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.outbox import START, OperatorFlags, Outboxes, OutboxFailed
 from relay.federation.outbound.post_transport import twin_of
-from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
 from relay.federation.settings import FederationSettings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
@@ -51,7 +51,7 @@ class RelaySender:
         self,
         name: str,
         outboxes: Outboxes,
-        speaker: Speaker,
+        speaker: RelayTransport,
         fallbacks: Fallbacks,
         relays: KnownRelays,
         settings: FederationSettings,
@@ -81,7 +81,7 @@ class RelaySender:
         self._speaker = speaker
         self._fallbacks = fallbacks
         self._relays = relays
-        self._pause = Pause(settings.retry_s_first, settings.retry_s_max)
+        self._pause = BackoffRange(settings.retry_s_first, settings.retry_s_max)
         self._open_after = settings.open_after
         self._leased = leased
         self._random = random

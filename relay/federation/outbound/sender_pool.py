@@ -8,7 +8,7 @@ from relay.federation.outbound.fallbacks import Fallbacks
 from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.outbox import Outboxes, OutboxFailed, OutboxView
 from relay.federation.outbound.sender import RelaySender
-from relay.federation.outbound.transport import Speaker
+from relay.federation.outbound.transport import RelayTransport
 from relay.federation.settings import FederationSettings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
@@ -33,7 +33,7 @@ class SenderPool:
         outboxes: Outboxes,
         relays: KnownRelays,
         fallbacks: Fallbacks,
-        speaker_for: Callable[[str], Speaker],
+        speaker_for: Callable[[str], RelayTransport],
         settings: FederationSettings,
         *,
         random: Callable[[], float],

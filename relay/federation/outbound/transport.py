@@ -1,7 +1,7 @@
-"""The transport interface (`Speaker`): sends envelopes to one remote relay and reports a result for each.
+"""The transport interface (`RelayTransport`): sends envelopes to one remote relay and reports a result for each.
 
 `PostSpeaker` uses HTTP posts, which every relay supports (spec rmb 6.8); `LinkSpeaker` uses the acknowledged link
-between rmb-peer relays. `choosing.py` selects one of them.
+between rmb-peer relays. `transport_selection.py` selects one of them.
 """
 
 from collections.abc import Sequence
@@ -64,7 +64,7 @@ class TryAgain:
 PostResult = Accepted | Rejected | TryAgain
 
 
-class Speaker(Protocol):
+class RelayTransport(Protocol):
     """The interface of a transport to one remote relay, used by one sender at a time."""
 
     async def deliver(self, batch: Sequence[QueuedEnvelope]) -> Sequence[PostResult]:

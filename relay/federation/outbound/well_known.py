@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import orjson
 
-from relay.federation.address_policy import PlaceRefused, Places
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.outbound.post_transport import read_answer
 from relay.federation.peers import FAILED_S, KeyUnknown
 from rmb_peer.runtime.http_response import HttpResponse
@@ -32,7 +32,9 @@ _NOT_FOUND = 404
 class WellKnown:
     """A client that fetches the `/.well-known/rmb` documents and public keys of other relays."""
 
-    def __init__(self, session: aiohttp.ClientSession, places: Places, answer_s_max: float = ANSWER_S_MAX) -> None:
+    def __init__(
+        self, session: aiohttp.ClientSession, places: AddressPolicy, answer_s_max: float = ANSWER_S_MAX
+    ) -> None:
         """Create the client.
 
         Args:
@@ -64,7 +66,7 @@ class WellKnown:
         try:
             url = f"{self._places.url(name).rstrip('/')}/{PATH}"
             answer = await self._get(url)
-        except PlaceRefused as error:
+        except AddressForbidden as error:
             raise KeyUnknown(str(error), final=True) from None
         except TimeoutError:
             raise _temporary_error(f"{name} did not answer within {self._answer_s_max:g} s") from None

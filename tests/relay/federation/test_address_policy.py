@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.federation.address_policy import PlaceRefused, Places, is_at_home
+from relay.federation.address_policy import AddressForbidden, AddressPolicy, is_at_home
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
 
-PUBLIC = Places(frozenset({"relay.example.org"}))
-HOME = Places(frozenset({"localhost:8080", "box:8080"}), at_home=True)
+PUBLIC = AddressPolicy(frozenset({"relay.example.org"}))
+HOME = AddressPolicy(frozenset({"localhost:8080", "box:8080"}), at_home=True)
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,7 @@ def test_a_public_relay(name: str, url: str) -> None:
 def test_this_machine(name: str) -> None:
     """Plain http, but only for a relay that is itself on this machine."""
     assert HOME.url(name) == f"http://{name}/"
-    with pytest.raises(PlaceRefused):
+    with pytest.raises(AddressForbidden):
         PUBLIC.url(name)
 
 
@@ -80,9 +80,9 @@ def test_who_is_at_home(listen_host: str, named: list[str], expected: bool) -> N
 )
 def test_addresses_that_a_public_name_must_not_have(address: str) -> None:
     """Whatever only this relay could reach, in any disguise, by address and by name."""
-    with pytest.raises(PlaceRefused, match="not public"):
+    with pytest.raises(AddressForbidden, match="not public"):
         PUBLIC.check_address("b.example.org:443", ip_address(address))
-    with pytest.raises(PlaceRefused):
+    with pytest.raises(AddressForbidden):
         HOME.check_address("b.example.org:443", ip_address(address))
 
 
@@ -90,7 +90,7 @@ def test_addresses_that_a_public_name_must_not_have(address: str) -> None:
 def test_private_addresses_as_names(name: str) -> None:
     """A record may hold an address, too."""
     for places in (PUBLIC, HOME):
-        with pytest.raises(PlaceRefused, match="not public"):
+        with pytest.raises(AddressForbidden, match="not public"):
             places.url(name)
 
 
@@ -102,38 +102,38 @@ def test_public_addresses_pass(address: str) -> None:
 
 def test_never_to_itself() -> None:
     """The names of this relay are no place to post to, mapped or not."""
-    places = Places(frozenset({"a.test"}), places={"a.test": "http://10.0.0.1/"}, allow=("*",))
-    with pytest.raises(PlaceRefused, match=r"a\.test is this relay"):
+    places = AddressPolicy(frozenset({"a.test"}), places={"a.test": "http://10.0.0.1/"}, allow=("*",))
+    with pytest.raises(AddressForbidden, match=r"a\.test is this relay"):
         places.url("a.test")
 
 
 def test_mapped() -> None:
     """The operator knows where it is, so its address is not questioned."""
-    places = Places(frozenset({"a.test"}), places={"b.test": "http://10.0.0.1:81/x"})
+    places = AddressPolicy(frozenset({"a.test"}), places={"b.test": "http://10.0.0.1:81/x"})
     assert places.url("b.test") == "http://10.0.0.1:81/x"
-    inside = Places(frozenset({"a.test"}), places={"b.test": "http://inside:81/"})
+    inside = AddressPolicy(frozenset({"a.test"}), places={"b.test": "http://inside:81/"})
     inside.check_address("inside:81", ip_address("10.0.0.1"))
-    with pytest.raises(PlaceRefused):
+    with pytest.raises(AddressForbidden):
         inside.check_address("outside:81", ip_address("10.0.0.1"))
 
 
 def test_allow_and_deny() -> None:
     """Only what matches, wherever it is; and never what is denied."""
-    places = Places(frozenset({"a.test"}), allow=("*.good.test", "10.0.0.*"), deny=("bad.good.test",))
+    places = AddressPolicy(frozenset({"a.test"}), allow=("*.good.test", "10.0.0.*"), deny=("bad.good.test",))
     assert places.url("x.good.test:81") == "https://x.good.test:81/"
     assert places.url("10.0.0.7") == "https://10.0.0.7/"
     places.check_address("x.good.test:81", ip_address("192.168.1.1"))
     for name in ("good.test", "bad.good.test", "bad.good.test:1", "10.0.1.7", "other.test"):
-        with pytest.raises(PlaceRefused, match=r"does not speak to"):
+        with pytest.raises(AddressForbidden, match=r"does not speak to"):
             places.url(name)
 
 
 @given(st.text(max_size=40), st.sampled_from([PUBLIC, HOME]))
-def test_any_name(text: str, places: Places) -> None:
+def test_any_name(text: str, places: AddressPolicy) -> None:
     """A name gives a URL of that host, or is refused."""
     try:
         name = normalize_relay(text)
         url = places.url(name)
-    except (BadRequest, PlaceRefused):
+    except (BadRequest, AddressForbidden):
         return
     assert url in (f"https://{name}/", f"http://{name}/")

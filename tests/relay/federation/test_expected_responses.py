@@ -6,7 +6,7 @@ from typing import Any
 
 import aiohttp
 
-from relay.federation.expected_responses import AwaitedAnswers
+from relay.federation.expected_responses import ExpectedResponses
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, relay_error
 from tests.support.federation import Node, nodes
@@ -57,7 +57,7 @@ async def _ask(ours: Node, other: RmbRsRelay, *uids: str) -> None:
 async def test_as_long_as_the_request_lives(redis: Any) -> None:
     """At its last second, and one later."""
     now = [1_900_000_000.0]
-    awaited = AwaitedAnswers(redis, lambda: now[0])
+    awaited = ExpectedResponses(redis, lambda: now[0])
     assert not await awaited.any()
     await awaited.note(request(7, 9, "q").SerializeToString(), 1_900_000_030)
     assert await awaited.any()
@@ -70,7 +70,7 @@ async def test_as_long_as_the_request_lives(redis: Any) -> None:
 
 async def test_requests_alone_are_noted(redis: Any) -> None:
     """Nobody answers an answer, or noise."""
-    awaited = AwaitedAnswers(redis, time.time)
+    awaited = ExpectedResponses(redis, time.time)
     until_s = int(time.time()) + 60
     await awaited.note(response(9, 7, "r").SerializeToString(), until_s)
     await awaited.note(b"\xff", until_s)

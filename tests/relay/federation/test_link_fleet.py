@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 from redis.asyncio import Redis
 
-from relay.federation.outbound.link_transport import LinkSpeaker, LinkTarget
+from relay.federation.outbound.link_transport import LinkTarget, RelayLinkTransport
 from relay.federation.outbound.transport import Accepted, QueuedEnvelope, TryAgain
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.envelope import parse_envelope
@@ -31,13 +31,13 @@ def batch(size: int, twin: int = 9) -> list[QueuedEnvelope]:
     ]
 
 
-def speaker(calling: CallingRelay, node: Node) -> LinkSpeaker:
+def speaker(calling: CallingRelay, node: Node) -> RelayLinkTransport:
     """One that speaks to a real relay."""
 
     async def way() -> LinkTarget:
         return LinkTarget(f"ws://{node.name}/", ["127.0.0.1"])
 
-    return LinkSpeaker(node.name, way, lambda: calling.proof(to=node.name))
+    return RelayLinkTransport(node.name, way, lambda: calling.proof(to=node.name))
 
 
 async def test_a_conversation(tmp_path: Path) -> None:
@@ -132,13 +132,13 @@ async def test_the_far_relay_is_killed_in_the_middle(tmp_path: Path) -> None:
 
 
 @asynccontextmanager
-async def speaking_to(far: RelayProcess, calling: CallingRelay) -> AsyncIterator[LinkSpeaker]:
+async def speaking_to(far: RelayProcess, calling: CallingRelay) -> AsyncIterator[RelayLinkTransport]:
     name = far.address.replace("127.0.0.1", "localhost")
 
     async def way() -> LinkTarget:
         return LinkTarget(f"{far.url}/", ["127.0.0.1"])
 
-    link = LinkSpeaker(name, way, lambda: calling.proof(to=name))
+    link = RelayLinkTransport(name, way, lambda: calling.proof(to=name))
     try:
         yield link
     finally:

@@ -10,7 +10,7 @@ import pytest_asyncio
 from websockets.asyncio.client import connect
 
 from relay.app import RelayApp
-from relay.federation.inbound.repeats import Repeats, Seen, post_of
+from relay.federation.inbound.dedup import PostDeduplicator, Seen, post_of
 from relay.federation.outbound.outbox import Outboxes, OutboxFull
 from relay.mailboxes.base import START, MailboxFull, StorageUsage
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
@@ -279,7 +279,7 @@ async def test_one_identity_and_marks(beds: Beds) -> None:
     assert beds.apps[0].identity.public_key == beds.apps[1].identity.public_key
     client = connect_store(beds.urls, cluster=True, timeout_s=None)
     try:
-        one, two = Repeats(client), Repeats(client)
+        one, two = PostDeduplicator(client), PostDeduplicator(client)
         post = post_of("relay.test", b"body", b"signature")
         assert await one.begin(post) is Seen.NEW
         await one.stored(post)

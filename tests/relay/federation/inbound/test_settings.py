@@ -7,7 +7,7 @@ import pytest
 
 from relay.cli import main
 from relay.commands.run import parse_arguments
-from relay.federation.inbound.listed import Listed
+from relay.federation.inbound.allowlist import Listed
 from relay.federation.inbound.settings import InboundSettings
 
 

@@ -15,7 +15,7 @@ import pytest_asyncio
 
 from relay.app import RelayApp
 from relay.federation.identity import RelayIdentity
-from relay.federation.inbound.listed import Listed
+from relay.federation.inbound.allowlist import Listed
 from relay.federation.inbound.settings import InboundSettings
 from relay.federation.settings import FederationSettings
 from relay.federation.signature import sign_post

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.federation.address_policy import PlaceRefused, Places
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.outbound.candidates import CANDIDATES_MAX, Candidates, Tried
 from relay.federation.outbound.ranker import Ranker
 from rmb_peer.protocol.twin import Twin
@@ -20,7 +20,7 @@ class Bench:
         self.sick: set[str] = set()
         self.doubted: dict[str, float] = {}
         self.ranker = Ranker(100.0, seeded(7))
-        places = Places(OWN, deny=("denied.test",))
+        places = AddressPolicy(OWN, deny=("denied.test",))
         self.candidates = Candidates(
             places, self.ranker, lambda name: name not in self.sick | set(self.doubted), self.doubted.get
         )
@@ -50,7 +50,7 @@ def test_permitted() -> None:
 )
 def test_none_permitted(relays: tuple[str, ...], why: str) -> None:
     """The requester reads why."""
-    with pytest.raises(PlaceRefused) as refused:
+    with pytest.raises(AddressForbidden) as refused:
         Bench().candidates.choose(twin(*relays), 0.0)
     assert str(refused.value) == f"destination twin 9 cannot be reached through its relays: {why}"
 

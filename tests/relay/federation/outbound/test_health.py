@@ -7,13 +7,13 @@ from hypothesis import strategies as st
 from relay.federation.outbound.health import (
     ERROR_CHARS_MAX,
     RETRY_AFTER_S_MAX,
+    BackoffRange,
     BreakerState,
-    Pause,
     RelayHealth,
     read_health,
 )
 
-PAUSE = Pause(1.0, 60.0)
+PAUSE = BackoffRange(1.0, 60.0)
 
 
 def fail(health: RelayHealth, now_s: float, random: float = 0.0, after_s: float = 0.0) -> RelayHealth:

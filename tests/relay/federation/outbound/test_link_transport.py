@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from relay.federation.address_policy import PlaceRefused
-from relay.federation.outbound.link_transport import LinkRefused, LinkSpeaker, LinkTarget
+from relay.federation.address_policy import AddressForbidden
+from relay.federation.outbound.link_transport import LinkRefused, LinkTarget, RelayLinkTransport
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, OutcomeCode, Window
@@ -35,9 +35,9 @@ def is_again(outcome: PostResult, reason: str) -> bool:
 
 
 @asynccontextmanager
-async def link(far: FarRelay, **options: Any) -> AsyncIterator[LinkSpeaker]:
+async def link(far: FarRelay, **options: Any) -> AsyncIterator[RelayLinkTransport]:
     numbers = count()
-    speaker = LinkSpeaker(NAME, far.way, lambda: {"X-Proof": str(next(numbers))}, **options)
+    speaker = RelayLinkTransport(NAME, far.way, lambda: {"X-Proof": str(next(numbers))}, **options)
     try:
         yield speaker
     finally:
@@ -238,9 +238,9 @@ async def test_a_place_that_must_not_be_spoken_to() -> None:
     """It is refused for ever, as by posts."""
 
     async def way() -> LinkTarget:
-        raise PlaceRefused("far.test is at an address that is not public")
+        raise AddressForbidden("far.test is at an address that is not public")
 
-    speaker = LinkSpeaker(NAME, way, lambda: {})
+    speaker = RelayLinkTransport(NAME, way, lambda: {})
     text = "remote relay rejected permanently: far.test is at an address that is not public"
     assert await speaker.deliver(batch(2)) == [Rejected("forbidden", text)] * 2
     await speaker.close()
@@ -258,7 +258,7 @@ async def test_nobody_is_there() -> None:
         async def way() -> LinkTarget:
             return LinkTarget(f"ws://localhost:{port}/", ["127.0.0.1", "127.0.0.1"])
 
-        speaker = LinkSpeaker(NAME, way, dict)
+        speaker = RelayLinkTransport(NAME, way, dict)
         outcomes = await speaker.deliver(batch(2))
         assert all(is_again(outcome, "unreachable") for outcome in outcomes)
         await speaker.close()
@@ -272,7 +272,7 @@ async def test_the_first_address_does_not_answer() -> None:
         async def way() -> LinkTarget:
             return LinkTarget(f"ws://localhost:{port}/", ["127.0.0.2", "127.0.0.1"])  # bound to the second one only
 
-        speaker = LinkSpeaker(NAME, way, dict)
+        speaker = RelayLinkTransport(NAME, way, dict)
         assert await speaker.deliver(batch(1)) == [Accepted()]
         await speaker.close()
 

@@ -9,14 +9,14 @@ from typing import Any
 import aiohttp
 import pytest
 
-from relay.federation.address_policy import PlaceRefused, Places
-from relay.federation.outbound.post_transport import FAILURES_MAX, PostSpeaker, open_session
+from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.federation.outbound.post_transport import FAILURES_MAX, PostTransport, open_session
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
 from relay.federation.resolver import CheckedResolver
 from tests.support.federation import queued
 from tests.support.rmb_rs_relay import RmbRsRelay, Whim, rmb_rs_relay
 
-HOME = Places(frozenset({"localhost:1"}), at_home=True)
+HOME = AddressPolicy(frozenset({"localhost:1"}), at_home=True)
 
 
 @pytest.fixture
@@ -31,8 +31,8 @@ async def session() -> AsyncIterator[aiohttp.ClientSession]:
         yield opened
 
 
-def speaker(session: aiohttp.ClientSession, name: str, places: Places = HOME, **options: Any) -> PostSpeaker:
-    return PostSpeaker(name, session, places, **{"parallel": 4, "answer_s_max": 60.0, **options})
+def speaker(session: aiohttp.ClientSession, name: str, places: AddressPolicy = HOME, **options: Any) -> PostTransport:
+    return PostTransport(name, session, places, **{"parallel": 4, "answer_s_max": 60.0, **options})
 
 
 def batch(*destinations: int) -> list[QueuedEnvelope]:
@@ -74,7 +74,7 @@ async def test_nobody_there(session: aiohttp.ClientSession) -> None:
 
 async def test_no_tls(far: RmbRsRelay) -> None:
     """A relay whose certificate cannot be checked is not trusted."""
-    places = Places(frozenset({"localhost:1"}), at_home=True, places={"b.test": f"https://{far.name}/"})
+    places = AddressPolicy(frozenset({"localhost:1"}), at_home=True, places={"b.test": f"https://{far.name}/"})
     async with open_session(places, 60.0) as session:
         [outcome] = await speaker(session, "b.test", places).deliver(batch(9))
     assert isinstance(outcome, TryAgain)
@@ -145,7 +145,7 @@ async def test_forbidden(session: aiohttp.ClientSession) -> None:
 
 async def test_names_that_lead_inside(far: RmbRsRelay) -> None:
     """The address decides, when the name has been resolved: no connection is made."""
-    public = Places(frozenset({"a.test"}))
+    public = AddressPolicy(frozenset({"a.test"}))
     async with open_session(public, 60.0) as session:
         port = far.name.partition(":")[2]
         inside = _Inside(public, far.name)
@@ -158,10 +158,10 @@ async def test_names_that_lead_inside(far: RmbRsRelay) -> None:
 
 async def test_the_resolver() -> None:
     """Only addresses that pass; none is an error that says why."""
-    refusing = CheckedResolver(Places(frozenset({"a.test"})))
+    refusing = CheckedResolver(AddressPolicy(frozenset({"a.test"})))
     passing = CheckedResolver(HOME)
     try:
-        with pytest.raises(PlaceRefused, match="not public"):
+        with pytest.raises(AddressForbidden, match="not public"):
             await refusing.resolve("localhost", 80)
         found = await passing.resolve("localhost", 80)
         assert found
@@ -182,14 +182,14 @@ async def test_a_post_that_is_broken_off(session: aiohttp.ClientSession, far: Rm
         await delivering
 
 
-async def _deliver(post: PostSpeaker, entries: list[QueuedEnvelope]) -> list[PostResult]:
+async def _deliver(post: PostTransport, entries: list[QueuedEnvelope]) -> list[PostResult]:
     return list(await post.deliver(entries))
 
 
-class _Inside(Places):
+class _Inside(AddressPolicy):
     """Says yes to a name whose address nobody has looked at."""
 
-    def __init__(self, inner: Places, name: str) -> None:
+    def __init__(self, inner: AddressPolicy, name: str) -> None:
         super().__init__(frozenset())
         self._name = name
 

@@ -14,7 +14,7 @@ from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.outbox import NEWEST, OutboxFailed, OutboxPage
 from relay.federation.outbound.ranker import Ranker
 from relay.federation.outbound.sender import RelaySender
-from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Speaker, TryAgain
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, RelayTransport, TryAgain
 from relay.federation.settings import FederationSettings
 from tests.support.federation import queued
 from tests.support.relay import until
@@ -54,7 +54,7 @@ class Fallbacks:
         return False
 
 
-class Flaky(Speaker):
+class Flaky(RelayTransport):
     """Fails so often, then takes everything."""
 
     def __init__(self, failures: int) -> None:

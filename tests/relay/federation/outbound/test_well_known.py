@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 from aiohttp import web
 
-from relay.federation.address_policy import Places
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.outbound.post_transport import open_session
 from relay.federation.outbound.well_known import ANSWER_BYTES_MAX, WellKnown
 from relay.federation.peers import KeyUnknown
@@ -68,7 +68,7 @@ async def remote() -> AsyncIterator[Remote]:
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def source() -> AsyncIterator[WellKnown]:
-    places = Places(frozenset({"localhost:1"}), at_home=True, deny=["evil.test"])
+    places = AddressPolicy(frozenset({"localhost:1"}), at_home=True, deny=["evil.test"])
     async with open_session(places, 5.0) as session:
         yield WellKnown(session, places)
 
@@ -138,7 +138,7 @@ async def test_a_packed_file_is_not_unpacked(source: WellKnown, remote: Remote) 
 
 async def test_the_time_is_limited(remote: Remote) -> None:
     """A relay that says nothing is left alone, for now."""
-    places = Places(frozenset({"localhost:1"}), at_home=True)
+    places = AddressPolicy(frozenset({"localhost:1"}), at_home=True)
     async with open_session(places, 5.0) as session:
         found = await failure(WellKnown(session, places, 0.05), remote.name)
     assert found == (f"{remote.name} did not answer within 0.05 s", False)
@@ -177,7 +177,7 @@ async def test_places_that_are_not_asked(source: WellKnown, name: str) -> None:
 async def test_loopback_is_not_asked_by_a_public_relay(remote: Remote) -> None:
     """Otherwise strangers could make it talk to what listens on its own machine."""
     remote.says(json.dumps(CARD))
-    places = Places(frozenset({"relay.example.org"}))
+    places = AddressPolicy(frozenset({"relay.example.org"}))
     async with open_session(places, 5.0) as session:
         assert (await failure(WellKnown(session, places), remote.name))[1]
     assert remote.asked == []

@@ -7,13 +7,20 @@ from typing import Any
 import orjson
 import pytest
 
-from relay.federation.address_policy import Places
-from relay.federation.expected_responses import AwaitedAnswers
+from relay.federation.address_policy import AddressPolicy
+from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
-from relay.federation.outbound.choosing import POSTS_S, UNKNOWN_S, Card, LinkOrPosts, Speakers, offers_link
 from relay.federation.outbound.link_transport import LinkRefused
 from relay.federation.outbound.post_transport import open_session
-from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, Speaker, TryAgain
+from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, RelayTransport, TryAgain
+from relay.federation.outbound.transport_selection import (
+    POSTS_S,
+    UNKNOWN_S,
+    Card,
+    LinkOrPosts,
+    RelayTransportFactory,
+    offers_link,
+)
 from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
 from tests.support.far_relay import far_relay
@@ -26,7 +33,7 @@ LINK: Card = {"protocols": ["rmb.1", "rmb.2"], "federation": {"link": True}}
 NO_LINK: Card = {"relay_key": "abce"}
 
 
-class Recorder(Speaker):
+class Recorder(RelayTransport):
     """Takes everything, or refuses to.
 
     Attributes:
@@ -162,17 +169,17 @@ def test_what_offers_a_link(card: dict[str, Any], offered: bool) -> None:
 async def test_what_a_relay_publishes_is_asked(redis: Any) -> None:
     """A name of this relay that it does not know is recognised by its key; a relay without a link gets posts, and so
     does one that cannot say what it offers."""
-    places = Places(frozenset({"localhost:1"}), at_home=True)
+    places = AddressPolicy(frozenset({"localhost:1"}), at_home=True)
     resolver, identity = CheckedResolver(places), RelayIdentity(bytes(32))
     async with rmb_rs_relay() as mirror, far_relay() as silent, open_session(places, 60.0) as session:
-        speakers = Speakers(
+        speakers = RelayTransportFactory(
             session,
             resolver,
             places,
             FederationSettings(answer_s_max=60.0),
             identity=identity,
             own_name="a.test",
-            awaited=AwaitedAnswers(redis, time.time),
+            awaited=ExpectedResponses(redis, time.time),
             now_s=time.time,
             clock=time.monotonic,
         )

@@ -5,13 +5,13 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from relay.federation.address_policy import Places
-from relay.federation.expected_responses import AwaitedAnswers
+from relay.federation.address_policy import AddressPolicy
+from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import IdentityFailed, RelayIdentity, identity_in_file, identity_in_store
+from relay.federation.inbound.allowlist import ListedRelays
+from relay.federation.inbound.dedup import PostDeduplicator
 from relay.federation.inbound.gate import PostGate
-from relay.federation.inbound.kept_keys import StoredKeys
-from relay.federation.inbound.listed import ListedRelays
-from relay.federation.inbound.repeats import Repeats
+from relay.federation.inbound.key_store import StoredKeys
 from relay.federation.inbound.settings import InboundSettings
 from relay.federation.outbound.post_transport import open_session
 from relay.federation.outbound.well_known import WellKnown
@@ -38,11 +38,11 @@ async def open_identity(key_file: Path | None, store: Store) -> RelayIdentity:
 async def open_gate(
     store: Store,
     settings: InboundSettings,
-    places: Places,
+    places: AddressPolicy,
     *,
     connect_s_max: float,
     domains: frozenset[str],
-    awaited: AwaitedAnswers,
+    awaited: ExpectedResponses,
     metrics: Metrics,
     now_s: Callable[[], float],
     clock: Callable[[], float] = time.monotonic,
@@ -70,7 +70,7 @@ async def open_gate(
             domains=domains,
             keys=keys,
             listed=ListedRelays(settings.listed, clock),
-            repeats=Repeats(store),
+            repeats=PostDeduplicator(store),
             awaited=awaited,
             metrics=metrics,
             now_s=now_s,

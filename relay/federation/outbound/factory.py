@@ -7,19 +7,19 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from relay.delivery.error_replies import TellSender
-from relay.federation.address_policy import Places
-from relay.federation.expected_responses import AwaitedAnswers
+from relay.federation.address_policy import AddressPolicy
+from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound.candidates import Candidates
-from relay.federation.outbound.choosing import Speakers
 from relay.federation.outbound.fallbacks import DeliverHere, Fallbacks
 from relay.federation.outbound.federation import Federation
 from relay.federation.outbound.known_relays import KnownRelays
-from relay.federation.outbound.mailbox_migration import MailHere, MovedMail
+from relay.federation.outbound.mailbox_migration import LocalMailboxes, MailboxMigrator
 from relay.federation.outbound.outbox import Outboxes
 from relay.federation.outbound.post_transport import open_session
 from relay.federation.outbound.ranker import Ranker
 from relay.federation.outbound.sender_pool import SenderPool
+from relay.federation.outbound.transport_selection import RelayTransportFactory
 from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
 from rmb_peer.registry.lookup import RefreshingLookup
@@ -31,15 +31,15 @@ async def open_federation(
     outboxes: Outboxes,
     settings: FederationSettings,
     *,
-    places: Places,
+    places: AddressPolicy,
     domains: frozenset[str],
     lookup: RefreshingLookup,
     tell: TellSender,
     deliver_here: DeliverHere,
-    here: MailHere,
+    here: LocalMailboxes,
     identity: RelayIdentity,
     own_name: str,
-    awaited: AwaitedAnswers,
+    awaited: ExpectedResponses,
     now_s: Callable[[], float] = time.time,
     payers: Callable[[bytes], str] = lambda data: "",
 ) -> AsyncIterator[Federation]:
@@ -65,7 +65,7 @@ async def open_federation(
     candidates = Candidates(places, ranker, relays.works, relays.doubted_since)
     session = open_session(places, settings.connect_s_max)
     resolver = CheckedResolver(places)
-    speakers = Speakers(
+    speakers = RelayTransportFactory(
         session,
         resolver,
         places,
@@ -85,7 +85,7 @@ async def open_federation(
         random=random.random,
         now_s=now_s,
     )
-    moved_mail = MovedMail(here, outboxes, candidates, lookup, domains=domains, wake=senders.wake, now_s=now_s)
+    moved_mail = MailboxMigrator(here, outboxes, candidates, lookup, domains=domains, wake=senders.wake, now_s=now_s)
     federation = Federation(
         outboxes,
         candidates,

@@ -13,14 +13,14 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from relay.federation.address_policy import Places
-from relay.federation.expected_responses import AwaitedAnswers
+from relay.federation.address_policy import AddressPolicy
+from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
 from relay.federation.link_signature import NONCE_BYTES, sign_link
-from relay.federation.outbound.link_transport import LinkRefused, LinkSpeaker, LinkTarget
-from relay.federation.outbound.post_transport import PostSpeaker
-from relay.federation.outbound.posting import REJECTED
-from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, Speaker
+from relay.federation.outbound.link_transport import LinkRefused, LinkTarget, RelayLinkTransport
+from relay.federation.outbound.post_responses import REJECTED
+from relay.federation.outbound.post_transport import PostTransport
+from relay.federation.outbound.transport import PostResult, QueuedEnvelope, Rejected, RelayTransport
 from relay.federation.outbound.well_known import FIELD, WellKnown
 from relay.federation.peers import KeyUnknown
 from relay.federation.resolver import CheckedResolver
@@ -53,14 +53,14 @@ def offers_link(card: Card) -> bool:
     )
 
 
-class LinkOrPosts(Speaker):
+class LinkOrPosts(RelayTransport):
     """A transport to one relay that uses a link when available and falls back to HTTP posts."""
 
     def __init__(
         self,
         name: str,
-        link: Speaker,
-        posts: Speaker,
+        link: RelayTransport,
+        posts: RelayTransport,
         ask: Callable[[], Awaitable[Card | None]],
         own_key: str,
         clock: Callable[[], float],
@@ -106,19 +106,19 @@ class LinkOrPosts(Speaker):
         await self._posts.close()
 
 
-class Speakers:
+class RelayTransportFactory:
     """A factory of transports, one per remote relay, that share HTTP connections and resolver threads."""
 
     def __init__(
         self,
         session: aiohttp.ClientSession,
         resolver: CheckedResolver,
-        places: Places,
+        places: AddressPolicy,
         settings: FederationSettings,
         *,
         identity: RelayIdentity,
         own_name: str,
-        awaited: AwaitedAnswers,
+        awaited: ExpectedResponses,
         now_s: Callable[[], float],
         clock: Callable[[], float],
     ) -> None:
@@ -146,21 +146,21 @@ class Speakers:
         self._clock = clock
         self._well_known = WellKnown(session, places)
 
-    def speaker(self, name: str) -> Speaker:
+    def speaker(self, name: str) -> RelayTransport:
         """Return a new, unconnected transport to relay `name`."""
         own_key = self._identity.public_key.hex()
         return LinkOrPosts(
             name, self._link(name), self._posts(name), partial(self._fetch_card, name), own_key, self._clock
         )
 
-    def _link(self, name: str) -> LinkSpeaker:
+    def _link(self, name: str) -> RelayLinkTransport:
         def prove() -> Mapping[str, str]:
             return sign_link(self._identity, self._own_name, name, secrets.token_bytes(NONCE_BYTES), self._now_s())
 
-        return LinkSpeaker(name, partial(self._link_target, name), prove)
+        return RelayLinkTransport(name, partial(self._link_target, name), prove)
 
-    def _posts(self, name: str) -> PostSpeaker:
-        return PostSpeaker(
+    def _posts(self, name: str) -> PostTransport:
+        return PostTransport(
             name,
             self._session,
             self._places,

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.federation.outbound.posting import REJECTED, outcome_of, wait_s
+from relay.federation.outbound.post_responses import REJECTED, outcome_of, wait_s
 from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain
 from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.federation.inbound.listed import AGAIN_S, RESOLVED_S, ListedRelays, parse_listed, resolve
+from relay.federation.inbound.allowlist import AGAIN_S, RESOLVED_S, ListedRelays, parse_listed, resolve
 from relay.limits.client_address import read_address
 from rmb_peer.protocol.errors import BadRequest
 

@@ -10,7 +10,7 @@ _KEY_BYTES = 32
 
 
 class StoredKeys:
-    """The Redis implementation of `peers.KeptKeys`. Redis errors count as cache misses."""
+    """The Redis implementation of `peers.RelayKeyStore`. Redis errors count as cache misses."""
 
     def __init__(self, store: Store) -> None:
         """Use `store`, which the caller closes."""

@@ -50,7 +50,7 @@ return ''
 _LOG = get_logger("relay.federation")
 
 
-class MarksFailed(Exception):
+class DeduplicationFailed(Exception):
     """A post cannot be deduplicated because Redis is unavailable."""
 
 
@@ -90,7 +90,7 @@ def post_of(caller: str, body: bytes, signature: bytes) -> Post:
     return Post(posted_key(digest.hexdigest()), signature.hex())
 
 
-class Repeats:
+class PostDeduplicator:
     """A deduplicator that records the state of each post (in progress, stored, rejected) in Redis."""
 
     def __init__(self, store: Store, stored_ms: int = STORED_MS, refused_ms: int = REFUSED_MS) -> None:
@@ -113,7 +113,7 @@ class Repeats:
             async with self._calls:
                 found: Any = await self._script(keys=[post.key], args=[post.signature, BEGUN_MS, attempt])
         except STORE_ERRORS as error:
-            raise MarksFailed(str(error)) from error
+            raise DeduplicationFailed(str(error)) from error
         return Seen(found)
 
     async def stored(self, post: Post) -> None:
