@@ -22,7 +22,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
-from rmb_peer.registry.persistent_cache import KeptTwins
+from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.urls import REGISTRY_PATH
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.tasks import end_tasks
@@ -146,25 +146,27 @@ def _chain_nodes(config: RelayConfig) -> tuple[str, ...]:
     return config.substrate or ((config.registry,) if config.registry.startswith(("ws://", "wss://")) else ())
 
 
-def _persistent_cache(store: Store, urls: Sequence[str]) -> KeptTwins:
+def _persistent_cache(store: Store, urls: Sequence[str]) -> PersistentTwinCache:
     """Return a persistent cache of a remote registry's records, so that the relay can start while that is down."""
-    return KeptTwins(store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=STALE_S, failures=STORE_ERRORS)
+    return PersistentTwinCache(
+        store.execute_command, twin_key, " ".join(sorted(urls)), keep_s=STALE_S, failures=STORE_ERRORS
+    )
 
 
 def _open_chain(
-    stack: AsyncExitStack, nodes: tuple[str, ...], catchup_blocks_max: int, metrics: Metrics, kept: KeptTwins
+    stack: AsyncExitStack, nodes: tuple[str, ...], catchup_blocks_max: int, metrics: Metrics, kept: PersistentTwinCache
 ) -> RefreshingLookup:
     from relay.registry.chain_feed import ChainFeed
     from rmb_peer.registry.opening import open_tfchain
     from rmb_peer.registry.tfchain.follower import ChainFollower
-    from rmb_peer.registry.tfchain.following import Following
+    from rmb_peer.registry.tfchain.head_tracker import HeadTracker
     from rmb_peer.registry.tfchain.reading import ChainCheck
 
     cached = _open_cache(stack, open_tfchain(*nodes), metrics, kept)
     follower = ChainFollower(
         nodes,
         ChainFeed(cached, metrics),
-        following=Following(catchup_blocks_max=catchup_blocks_max, clock=time.monotonic),
+        following=HeadTracker(catchup_blocks_max=catchup_blocks_max, clock=time.monotonic),
         check=ChainCheck(),
     )
     follower.start()
@@ -172,7 +174,9 @@ def _open_chain(
     return cached
 
 
-def _open_cache(stack: AsyncExitStack, registry: Registry, metrics: Metrics, kept: KeptTwins | None) -> CachedRegistry:
+def _open_cache(
+    stack: AsyncExitStack, registry: Registry, metrics: Metrics, kept: PersistentTwinCache | None
+) -> CachedRegistry:
     cached = CachedRegistry(registry, kept=kept)
     metrics.cache_entries = lambda: len(cached)
     stack.push_async_callback(cached.close)

@@ -24,7 +24,7 @@ from relay.settings.parser import SettingsParser, add_config_flag, read_settings
 from relay.store.settings import add_process_flags
 from rmb_peer import __version__
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
-from rmb_peer.registry.tfchain.following import CATCHUP_BLOCKS_MAX
+from rmb_peer.registry.tfchain.head_tracker import CATCHUP_BLOCKS_MAX
 from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.relay_values import relay_name
 from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, whole_number

@@ -55,7 +55,7 @@ from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.opening import open_registry
-from rmb_peer.registry.persistent_cache import KeptTwins
+from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.tfchain.records import chain_relays
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.reloads import Reloads
@@ -170,7 +170,7 @@ class Gateway:
                 event(_LOG, logging.INFO, "http listening", address=address)
             registry = await stack.enter_async_context(self._registry())
             registry.remember(KnownTwins.in_redis(queues.call))
-            kept = KeptTwins(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
+            kept = PersistentTwinCache(queues.call, twin_key, self._registry_label, keep_s=STALE_S)
             cache = CachedRegistry(registry, kept=kept)
             stack.push_async_callback(cache.close)
             own_record = OwnRecord(cache, queues, self._identity, self._desired_record(), self._registry_label)

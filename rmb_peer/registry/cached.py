@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin
     from rmb_peer.registry.known_twins import KnownTwins
     from rmb_peer.registry.persistent_cache import (
-        KeptTwins,  # imports redis, which only gateways need
+        PersistentTwinCache,  # imports redis, which only gateways need
     )
 
 FRESH_S = 300.0
@@ -116,7 +116,7 @@ class CachedRegistry(Registry):
         stale_s: float = STALE_S,
         entries_max: int = ENTRIES_MAX,
         lookups_max: int = LOOKUPS_MAX,
-        kept: "KeptTwins | None" = None,
+        kept: "PersistentTwinCache | None" = None,
     ) -> None:
         """Wrap `inner` in a cache. The module's constants of the same names describe the times and limits.
 
@@ -291,7 +291,7 @@ class CachedRegistry(Registry):
             self._warn_of_outage(f"no answer within {self._hurry_s:g} s")
             return old.twin
 
-    async def _look_up_or_use_persisted(self, twin_id: int, kept: "KeptTwins") -> Twin | None:
+    async def _look_up_or_use_persisted(self, twin_id: int, kept: "PersistentTwinCache") -> Twin | None:
         """Query an uncached twin; if the registry is slow or unavailable, fall back to the persistent cache."""
         try:
             async with asyncio.timeout(self._hurry_s):

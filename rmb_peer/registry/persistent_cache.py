@@ -36,7 +36,7 @@ Call = Callable[..., Awaitable[Any]]
 """A function that sends one Redis command, such as `execute_command` of redis-py."""
 
 
-class KeptTwins:
+class PersistentTwinCache:
     """A persistent cache of one registry's records, with one expiring Redis string per twin."""
 
     def __init__(

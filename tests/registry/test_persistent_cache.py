@@ -9,7 +9,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.registry.persistent_cache import WRITE_AGAIN_S, KeptTwins, decode_twin, encode_twin
+from rmb_peer.registry.persistent_cache import WRITE_AGAIN_S, PersistentTwinCache, decode_twin, encode_twin
 from tests.support.hosted_registry import signer
 
 KEY = bytes([2]) * 33
@@ -70,8 +70,8 @@ def clock() -> Clock:
     return Clock()
 
 
-def keep(store: Store, clock: Clock, registry: str = "http://r.test") -> KeptTwins:
-    return KeptTwins(store.call, str, registry, keep_s=STALE_S, wall_clock=clock)
+def keep(store: Store, clock: Clock, registry: str = "http://r.test") -> PersistentTwinCache:
+    return PersistentTwinCache(store.call, str, registry, keep_s=STALE_S, wall_clock=clock)
 
 
 @pytest.mark.parametrize("hangs", [False, True])

@@ -17,7 +17,7 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.tfchain.block_events import EventReader, EventsMissing, EventsUnreadable, TwinEvent
 from rmb_peer.registry.tfchain.connection import CONNECT_S_MAX, accept_any, dial_node
 from rmb_peer.registry.tfchain.errors import NodeFailed, NodeRefused
-from rmb_peer.registry.tfchain.following import Ask, Decision, Flush, Following, Replay
+from rmb_peer.registry.tfchain.head_tracker import Decision, FetchHeader, Flush, HeadTracker, Replay
 from rmb_peer.registry.tfchain.header import BadHeader, Header, read_header
 from rmb_peer.registry.tfchain.node import Node
 from rmb_peer.registry.tfchain.urls import shown_url
@@ -74,7 +74,7 @@ class ChainFollower:
         urls: Sequence[str],
         listener: ChainListener,
         *,
-        following: Following,
+        following: HeadTracker,
         check: Check = accept_any,
         dial: Dial = dial_node,
         connect_s_max: float = CONNECT_S_MAX,
@@ -190,7 +190,7 @@ class ChainFollower:
     def _execute(self, node: Node, reader: EventReader, decision: Decision) -> None:
         while not self._stopping.is_set():
             node.limit(ANSWER_S_MAX)
-            if isinstance(decision, Ask):
+            if isinstance(decision, FetchHeader):
                 decision = self._fetch_header(node, decision.hash)
             elif isinstance(decision, Replay):
                 if decision.forget:

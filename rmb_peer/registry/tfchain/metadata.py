@@ -12,7 +12,10 @@ from scalecodec.base import RuntimeConfigurationObject, ScaleBytes
 from scalecodec.type_registry import load_type_registry_preset
 from substrateinterface import SubstrateInterface
 
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
+
+keep_former_names(__name__)
 
 REMEMBERED_MAX = 4
 """Maximum number of runtimes with cached metadata (tens of megabytes each): both sides of an upgrade, plus spares."""
@@ -36,7 +39,7 @@ class OwnTypes(RuntimeConfigurationObject):  # type: ignore[misc, unused-ignore]
         return {one for one in written if isinstance(one, type) and class_ in one.__mro__[1:]}
 
 
-class RememberingInterface(SubstrateInterface):  # type: ignore[misc, unused-ignore] # without type information
+class CachingInterface(SubstrateInterface):  # type: ignore[misc, unused-ignore] # without type information
     """A `SubstrateInterface` that caches decoded metadata."""
 
     def get_block_metadata(self, block_hash: str | None = None, decode: bool = True) -> Any:

@@ -128,10 +128,10 @@ class Node:
 
 
 def _interface(socket: NodeSocket) -> "SubstrateInterface":
-    from rmb_peer.registry.tfchain.metadata import OwnTypes, RememberingInterface
+    from rmb_peer.registry.tfchain.metadata import CachingInterface, OwnTypes
 
     # No auto-discovery: it would select legacy types by the chain's self-reported name.
-    return RememberingInterface(
+    return CachingInterface(
         websocket=socket, ss58_format=SS58_PREFIX, auto_discover=False, auto_reconnect=False, runtime_config=OwnTypes()
     )
 

@@ -11,7 +11,7 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.tfchain.block_events import TwinEvent
 from rmb_peer.registry.tfchain.connection import accept_any
 from rmb_peer.registry.tfchain.follower import ChainFollower, Stage
-from rmb_peer.registry.tfchain.following import Following
+from rmb_peer.registry.tfchain.head_tracker import HeadTracker
 from rmb_peer.registry.tfchain.reading import ChainCheck
 from tests.support.chain import Drop, Fail, Hold, Ignore, Raw, Result, StandIn, needs_chain_data, stand_in_node
 
@@ -75,7 +75,7 @@ async def followed(*nodes: StandIn, **options: Any) -> AsyncIterator[Heard]:
     follower = ChainFollower(
         [node.url for node in nodes],
         heard,
-        following=Following(clock=asyncio.get_running_loop().time, **waits),
+        following=HeadTracker(clock=asyncio.get_running_loop().time, **waits),
         pauses=Backoff(0.01, 0.05, lambda: 0.0),
         **options,
     )
@@ -252,7 +252,7 @@ async def test_stopping_waits_for_nobody(method: str) -> None:
     async with stand_in_node() as node:
         hold = node.faults.on(method, Hold())
         heard = Heard()
-        following = Following(clock=asyncio.get_running_loop().time)
+        following = HeadTracker(clock=asyncio.get_running_loop().time)
         follower = ChainFollower([node.url], heard, following=following, check=accept_any)
         follower.start()
         if method == EVENTS:

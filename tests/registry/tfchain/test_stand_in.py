@@ -13,7 +13,7 @@ from substrateinterface.exceptions import SubstrateRequestException
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
-from rmb_peer.registry.tfchain.metadata import RememberingInterface
+from rmb_peer.registry.tfchain.metadata import CachingInterface
 from tests.support.chain import (
     TFT_UNITS,
     Delay,
@@ -51,7 +51,7 @@ async def node() -> AsyncIterator[StandIn]:
 
 
 async def talk(
-    node: StandIn, act: Callable[[SubstrateInterface], T], library: type[SubstrateInterface] = RememberingInterface
+    node: StandIn, act: Callable[[SubstrateInterface], T], library: type[SubstrateInterface] = CachingInterface
 ) -> T:
     """Run something with the library connected, in a thread, since it blocks.
 

@@ -31,15 +31,15 @@ class Rest:
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
-    """The decision to fetch the header of block `hash` and pass it to `Following.on_header`."""
+class FetchHeader:
+    """The decision to fetch the header of block `hash` and pass it to `HeadTracker.on_header`."""
 
     hash: str
 
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """The decision to apply the events of these blocks in order, calling `Following.on_replayed` after each.
+    """The decision to apply the events of these blocks in order, calling `HeadTracker.on_replayed` after each.
 
     Attributes:
         blocks: oldest first; each is the parent of the next.
@@ -62,7 +62,7 @@ class Flush:
     reason: str
 
 
-Decision = Rest | Ask | Replay | Flush
+Decision = Rest | FetchHeader | Replay | Flush
 
 
 @dataclass(slots=True)
@@ -71,7 +71,7 @@ class _Done:
     twins: frozenset[int] = field(default=frozenset())
 
 
-class Following:
+class HeadTracker:
     """A state machine that tracks a follower's position on the chain, across reconnects.
 
     Attributes:
@@ -128,7 +128,7 @@ class Following:
         return self._go_back()
 
     def on_header(self, header: Header) -> Decision:
-        """Handle the header that an `Ask` decision requested, and return the next action."""
+        """Handle the header that an `FetchHeader` decision requested, and return the next action."""
         assert self._pending, "no header was asked for"
         child = self._pending[-1]
         if header.hash != child.parent or header.number != child.number - 1:
@@ -153,14 +153,14 @@ class Following:
         self._progress_at = self._clock()
 
     def _go_back(self) -> Decision:
-        """Return `Replay` if the collected headers reach a known block, `Flush` if they cannot, else `Ask`."""
+        """Return `Replay` if the collected headers reach a known block, `Flush` if they cannot, else `FetchHeader`."""
         oldest = self._pending[-1]
         known = self._position_of(oldest.parent)
         if known is not None:
             return self._replay(known)
         if oldest.number <= self._done[0].header.number + 1:
             return self._flush_at_head("the chain was reorganised too deep")
-        return Ask(oldest.parent)
+        return FetchHeader(oldest.parent)
 
     def _replay(self, known: int) -> Replay:
         forget: frozenset[int] = frozenset()

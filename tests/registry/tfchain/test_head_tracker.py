@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.registry.tfchain.following import STALL_S, Ask, Decision, Flush, Following, Replay, Rest
+from rmb_peer.registry.tfchain.head_tracker import STALL_S, Decision, FetchHeader, Flush, HeadTracker, Replay, Rest
 from rmb_peer.registry.tfchain.header import Header
 
 NOBODY: frozenset[int] = frozenset()
@@ -26,17 +26,17 @@ def block(number: int, branch: str = "a", parent_branch: str | None = None) -> H
     return Header(number, f"{branch}{number}", f"{parent_branch or branch}{number - 1}")
 
 
-def following(**changes: int | float) -> Following:
+def following(**changes: int | float) -> HeadTracker:
     options: dict[str, int | float] = {"catchup_blocks_max": 5, "remembered_blocks": 4} | changes
     clock = Clock()
-    return Following(
+    return HeadTracker(
         clock=clock,
         catchup_blocks_max=int(options["catchup_blocks_max"]),
         remembered_blocks=int(options["remembered_blocks"]),
     )
 
 
-def replay(position: Following, decision: Decision, twins: frozenset[int] = NOBODY) -> list[int]:
+def replay(position: HeadTracker, decision: Decision, twins: frozenset[int] = NOBODY) -> list[int]:
     """Carry a replay out; the numbers of its blocks."""
     assert isinstance(decision, Replay)
     for one in decision.blocks:
@@ -44,7 +44,7 @@ def replay(position: Following, decision: Decision, twins: frozenset[int] = NOBO
     return [one.number for one in decision.blocks]
 
 
-def at(number: int, **changes: int | float) -> Following:
+def at(number: int, **changes: int | float) -> HeadTracker:
     """A follower that has followed branch `a` from block 1 up to a block."""
     position = following(**changes)
     position.on_head(block(1))
@@ -79,13 +79,13 @@ def test_skipped_heads_are_asked_for_back_to_the_last_one() -> None:
     position = at(3)
     decision = position.on_head(block(7))
     for number in (6, 5, 4):
-        assert decision == Ask(f"a{number}")
+        assert decision == FetchHeader(f"a{number}")
         decision = position.on_header(block(number))
     assert replay(position, decision) == [4, 5, 6, 7]
     assert position.last == block(7)
 
 
-@pytest.mark.parametrize(("missed", "expected"), [(5, Ask), (6, Flush)])
+@pytest.mark.parametrize(("missed", "expected"), [(5, FetchHeader), (6, Flush)])
 def test_the_catch_up_threshold(missed: int, expected: type[Decision]) -> None:
     """As many missed blocks as the threshold are asked for; one more, and everything is doubtful."""
     position = at(3)
@@ -103,8 +103,8 @@ def test_a_reorganised_head_undoes_the_abandoned_blocks() -> None:
     """What blocks 3 and 4 said about twins is forgotten, then the branch is replayed from its root."""
     position = at(4)
     decision = position.on_head(block(5, "b"))
-    assert decision == Ask("b4")
-    assert position.on_header(block(4, "b")) == Ask("b3")
+    assert decision == FetchHeader("b4")
+    assert position.on_header(block(4, "b")) == FetchHeader("b3")
     decision = position.on_header(block(3, "b", "a"))
     assert decision == Replay((block(3, "b", "a"), block(4, "b"), block(5, "b")), frozenset({3, 4}))
     assert replay(position, decision) == [3, 4, 5]
@@ -139,7 +139,7 @@ def test_headers_that_do_not_fit_are_a_flush() -> None:
     """Another hash than asked for, or a number that jumps."""
     for wrong in (block(6, "x"), Header(5, "a6", "a5")):
         position = at(3)
-        assert position.on_head(block(7)) == Ask("a6")
+        assert position.on_head(block(7)) == FetchHeader("a6")
         assert isinstance(position.on_header(wrong), Flush)
         assert position.last == block(7)
 
@@ -164,14 +164,14 @@ def test_a_lost_connection_goes_on_where_it_was() -> None:
     position.on_header(block(4))
     position.on_replayed(block(4), NOBODY)
     position.connected()
-    assert position.on_head(block(6)) == Ask("a5")
+    assert position.on_head(block(6)) == FetchHeader("a5")
     assert replay(position, position.on_header(block(5))) == [5, 6]
 
 
 def test_patience_is_from_the_last_news() -> None:
     """A new block renews it, a repeated head does not, a new connection does."""
     clock = Clock()
-    position = Following(clock=clock)
+    position = HeadTracker(clock=clock)
     assert position.patience_s() == STALL_S
     clock.now += 10
     position.on_head(block(1))
@@ -227,7 +227,7 @@ def test_what_is_believed_is_what_the_best_chain_says(
 ) -> None:
     """Whatever grows, branches, is skipped or gets lost: after each head, nothing wrong is believed."""
     world = World()
-    position = Following(clock=Clock(), catchup_blocks_max=threshold, remembered_blocks=remembered)
+    position = HeadTracker(clock=Clock(), catchup_blocks_max=threshold, remembered_blocks=remembered)
     believed: dict[int, str] = {}
     best, names = "root", ["root"]
     for op, number, twins in steps:
@@ -249,7 +249,7 @@ def test_what_is_believed_is_what_the_best_chain_says(
 
 
 def carry_out(
-    world: World, position: Following, head: Header, believed: dict[int, str], fails_after: int | None
+    world: World, position: HeadTracker, head: Header, believed: dict[int, str], fails_after: int | None
 ) -> None:
     """What the driver does; with `fails_after`, the connection is lost after so many answers."""
     left = fails_after
@@ -258,7 +258,7 @@ def carry_out(
         if isinstance(decision, Flush):
             believed.clear()
             return None
-        if isinstance(decision, Ask):
+        if isinstance(decision, FetchHeader):
             if left == 0:
                 return position.connected()
             decision = position.on_header(world.header(decision.hash))
