@@ -9,7 +9,7 @@ from rmb_peer.remaphore import config_file, options
 from rmb_peer.remaphore.core import command_line, configuration, subjects
 from rmb_peer.remaphore.core.command_line import Flag, Parsed, Usage
 from rmb_peer.remaphore.core.settings import Settings
-from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.runtime.command import run_command
 from rmb_peer.runtime.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.init_process import leave_process_1
@@ -48,12 +48,14 @@ def main(argv: Sequence[str] | None = None) -> int:
         leave_process_1()
         write_no_core_dumps()
     arguments = list(sys.argv[1:] if argv is None else argv)
-    notes = Notes(os.path.basename(sys.argv[0]) or "remaphore")  # noqa: PTH119 - text, not a path
+    notes = StderrWriter(os.path.basename(sys.argv[0]) or "remaphore")  # noqa: PTH119 - text, not a path
     command = _COMMANDS.get(arguments[0]) if arguments else None
     return run_command(lambda: _dispatch(command, arguments, notes))
 
 
-def _dispatch(command: "Callable[[Sequence[str], Notes], int] | None", arguments: Sequence[str], notes: Notes) -> int:
+def _dispatch(
+    command: "Callable[[Sequence[str], Notes], int] | None", arguments: Sequence[str], notes: StderrWriter
+) -> int:
     try:
         return command(arguments[1:], notes) if command else _main(arguments, notes)
     except _Exit as end:
@@ -85,12 +87,12 @@ def _stderr_is_terminal() -> bool:
     return sys.stderr is not None and sys.stderr.isatty()
 
 
-def _usage_error(notes: Notes, text: str) -> NoReturn:
+def _usage_error(notes: StderrWriter, text: str) -> NoReturn:
     notes.say(text)
     raise _Exit(BAD_USAGE)
 
 
-def _settings(path: str, notes: Notes, print_warnings: bool) -> tuple[Settings, list[str]]:
+def _settings(path: str, notes: StderrWriter, print_warnings: bool) -> tuple[Settings, list[str]]:
     """Read the configuration and print its warnings; return the settings and the content warnings. Exit if invalid.
 
     Content warnings are printed only on request or if stderr is a terminal, so that a sender in a shell loop does not
@@ -107,7 +109,7 @@ def _settings(path: str, notes: Notes, print_warnings: bool) -> tuple[Settings, 
     return settings, doubts
 
 
-def _run(notes: Notes, settings: Settings, start: Callable[[list[str]], Coroutine[Any, Any, int]]) -> int:
+def _run(notes: StderrWriter, settings: Settings, start: Callable[[list[str]], Coroutine[Any, Any, int]]) -> int:
     """Load the NATS library, run a coroutine in an event loop, and return the exit code.
 
     Args:
@@ -139,7 +141,7 @@ def _run(notes: Notes, settings: Settings, start: Callable[[list[str]], Coroutin
 # --- the command of the Go program ------------------------------------------------------------------------------------
 
 
-def _main(argv: Sequence[str], notes: Notes) -> int:
+def _main(argv: Sequence[str], notes: StderrWriter) -> int:
     flags = _flags(options.MAIN, argv)
     if flags.on("C"):
         return _example()
@@ -160,7 +162,7 @@ def _example() -> int:
     return OK
 
 
-def _send(chosen: options.Main, settings: Settings, notes: Notes) -> int:
+def _send(chosen: options.Main, settings: Settings, notes: StderrWriter) -> int:
     import secrets
 
     def start(urls: list[str]) -> Coroutine[Any, Any, int]:
@@ -186,13 +188,13 @@ def _send(chosen: options.Main, settings: Settings, notes: Notes) -> int:
     return _run(notes, settings, start)
 
 
-def _receive(chosen: options.Main, settings: Settings, notes: Notes) -> int:
+def _receive(chosen: options.Main, settings: Settings, notes: StderrWriter) -> int:
     def start(urls: list[str]) -> Coroutine[Any, Any, int]:
         from rmb_peer.remaphore.links import Dialer
-        from rmb_peer.remaphore.receiving import Receiving, receive
+        from rmb_peer.remaphore.receiving import ReceiveOptions, receive
 
         subject = subjects.subject(settings.subject, chosen.flags.text("S"))
-        what = Receiving(
+        what = ReceiveOptions(
             settings=settings,
             passing=chosen.filter(settings),
             subject=subjects.check_subject(subject, wildcards=True),
@@ -209,7 +211,7 @@ def _receive(chosen: options.Main, settings: Settings, notes: Notes) -> int:
 # --- subcommands that the Go program lacks ----------------------------------------------------------------------------
 
 
-def _wait(argv: Sequence[str], notes: Notes) -> int:
+def _wait(argv: Sequence[str], notes: StderrWriter) -> int:
     from rmb_peer.remaphore.core.quorum import Impossible, Quorum, group, read_count
 
     flags = _flags(options.WAIT, argv, " wait")
@@ -235,16 +237,16 @@ def _wait(argv: Sequence[str], notes: Notes) -> int:
 
     def start(urls: list[str]) -> Coroutine[Any, Any, int]:
         from rmb_peer.remaphore.links import Dialer
-        from rmb_peer.remaphore.waiting import Waiting, wait
+        from rmb_peer.remaphore.waiting import WaitOptions, wait
 
         subject = subjects.check_subject(subjects.subject(settings.subject, flags.text("S")), wildcards=True)
-        what = Waiting(settings, passing, subject, quorum, flags.number("t"), flags.number("retention"))
+        what = WaitOptions(settings, passing, subject, quorum, flags.number("t"), flags.number("retention"))
         return wait(what, Dialer(urls, settings.credentials), notes)
 
     return _run(notes, settings, start)
 
 
-def _lock(argv: Sequence[str], notes: Notes) -> int:
+def _lock(argv: Sequence[str], notes: StderrWriter) -> int:
     from rmb_peer.remaphore.core import durations, lease
 
     flags = _flags(options.LOCK, argv, " lock NAME [flags] -- COMMAND")
@@ -261,15 +263,15 @@ def _lock(argv: Sequence[str], notes: Notes) -> int:
 
     def start(urls: list[str]) -> Coroutine[Any, Any, int]:
         from rmb_peer.remaphore.links import Dialer
-        from rmb_peer.remaphore.locking import Locking, lock
+        from rmb_peer.remaphore.locking import LockOptions, lock
 
-        what = Locking(settings, name, lease_s, flags.number("t"), flags.arguments)
+        what = LockOptions(settings, name, lease_s, flags.number("t"), flags.arguments)
         return lock(what, Dialer(urls, settings.credentials), notes)
 
     return _run(notes, settings, start)
 
 
-def _keys(argv: Sequence[str], notes: Notes) -> int:
+def _keys(argv: Sequence[str], notes: StderrWriter) -> int:
     import secrets
 
     from rmb_peer.remaphore.core.settings import Peer
@@ -289,7 +291,7 @@ def _keys(argv: Sequence[str], notes: Notes) -> int:
     return OK
 
 
-def _check(argv: Sequence[str], notes: Notes) -> int:
+def _check(argv: Sequence[str], notes: StderrWriter) -> int:
     flags = _flags(options.CHECK, argv, " check")
     if flags.arguments:
         _usage_error(notes, "check takes no arguments")
@@ -309,7 +311,7 @@ def _check(argv: Sequence[str], notes: Notes) -> int:
     return _run(notes, settings, start)
 
 
-_COMMANDS: dict[str, Callable[[Sequence[str], Notes], int]] = {
+_COMMANDS: dict[str, Callable[[Sequence[str], StderrWriter], int]] = {
     "wait": _wait,
     "lock": _lock,
     "keys": _keys,

@@ -6,7 +6,7 @@ import time
 from rmb_peer.remaphore.core.text import to_bytes, without_controls
 
 
-class Notes:
+class StderrWriter:
     """A writer of diagnostic lines to stderr that escapes control characters."""
 
     def __init__(self, program: str) -> None:

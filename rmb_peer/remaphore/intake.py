@@ -9,8 +9,8 @@ from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.seen import Full, SeenSet, key_of
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
-from rmb_peer.remaphore.diagnostics import Notes
-from rmb_peer.remaphore.replay_cache import EarlierRuns, file_of_user
+from rmb_peer.remaphore.diagnostics import StderrWriter
+from rmb_peer.remaphore.replay_cache import ReplayCache, file_of_user
 
 CLOCK_DESTINATION = b"**.remaphore-clock"
 """The destination of clock requests. It matches no node (section 8); this implementation replies with its time."""
@@ -22,7 +22,12 @@ class Intake:
     """The pipeline that checks each received message's signature, timestamp, filter match and replay status."""
 
     def __init__(
-        self, settings: Settings, passing: Filter, notes: Notes, accept: Accept, asked_for_time: Accept | None = None
+        self,
+        settings: Settings,
+        passing: Filter,
+        notes: StderrWriter,
+        accept: Accept,
+        asked_for_time: Accept | None = None,
     ) -> None:
         """Create the pipeline; `arrived` and `kept` feed it.
 
@@ -39,7 +44,7 @@ class Intake:
         self._accept = accept
         self._asked_for_time = asked_for_time
         self._seen = SeenSet()
-        self._earlier = EarlierRuns(file_of_user, notes.log)
+        self._earlier = ReplayCache(file_of_user, notes.log)
         self._subscribed_ns: int | None = None
 
     def subscribing(self) -> None:

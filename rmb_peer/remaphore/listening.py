@@ -5,7 +5,7 @@ from typing import Any
 
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
-from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import DurableMessages
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
@@ -21,7 +21,7 @@ class Listener:
         subject: str,
         passing: Filter,
         intake: Intake,
-        notes: Notes,
+        notes: StderrWriter,
         retention_ns: int | None,
     ) -> None:
         """Create the listener; `run` connects it.

@@ -27,11 +27,14 @@ from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.lease import Lease
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
-from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import JETSTREAM_S, ask, knows_message_ttl, open_bucket
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
-from rmb_peer.remaphore.timeouts import Patience
+from rmb_peer.remaphore.timeouts import RunDeadlines
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.program import end_with_parent, kill_group
+
+keep_former_names(__name__)
 
 BUCKET_BYTES_MAX = 64 * 1024 * 1024
 """Size limit of the locks bucket: an estimated 200,000 locks."""
@@ -55,7 +58,7 @@ class Taken(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Locking:
+class LockOptions:
     """The options of `remaphore lock`: the lock's name, lease and wait timeout, and the command to run."""
 
     settings: Settings
@@ -68,7 +71,7 @@ class Locking:
 class Lock:
     """A client that acquires, renews and releases one distributed lock, reconnecting as needed."""
 
-    def __init__(self, what: Locking, dialer: Dialer, notes: Notes) -> None:
+    def __init__(self, what: LockOptions, dialer: Dialer, notes: StderrWriter) -> None:
         self._what = what
         self._dialer = dialer
         self._notes = notes
@@ -238,7 +241,7 @@ class Lock:
             self._notes.log(f"lock {self._what.name} could not be released; it expires by itself")
 
 
-async def lock(what: Locking, dialer: Dialer, notes: Notes) -> int:
+async def lock(what: LockOptions, dialer: Dialer, notes: StderrWriter) -> int:
     """Acquire the lock, run the command, and release the lock.
 
     Returns:
@@ -252,7 +255,7 @@ async def lock(what: Locking, dialer: Dialer, notes: Notes) -> int:
     if program is None:
         notes.error(f"{what.command[0]}: command not found")
         return EXIT_NOT_FOUND
-    deadlines = Patience(what.timeout_ns)
+    deadlines = RunDeadlines(what.timeout_ns)
     held = Lock(what, dialer, notes)
     try:
         try:
@@ -270,7 +273,7 @@ async def lock(what: Locking, dialer: Dialer, notes: Notes) -> int:
         await held.close()
 
 
-async def _run(what: Locking, program: str, held: Lock, lease: Lease, notes: Notes) -> int:
+async def _run(what: LockOptions, program: str, held: Lock, lease: Lease, notes: StderrWriter) -> int:
     variables = {
         "REMAPHORE_LOCK": what.name,
         "REMAPHORE_LOCK_TOKEN": str(held.revision),
@@ -319,7 +322,7 @@ class _Forwarding:
             kill_group(self._pid, number)
 
 
-async def _until_ended(what: Locking, held: Lock, lease: Lease, process: asyncio.subprocess.Process) -> int:
+async def _until_ended(what: LockOptions, held: Lock, lease: Lease, process: asyncio.subprocess.Process) -> int:
     ended = asyncio.ensure_future(process.wait())
     try:
         why = await _hold(held, lease, process, ended)

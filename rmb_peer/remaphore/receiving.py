@@ -13,11 +13,14 @@ from rmb_peer.remaphore.core.envelopes import CannotSign, sign_reply
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
-from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import FLUSH_S, Dialer, LinkError, Lost
 from rmb_peer.remaphore.listening import Listener, until_ready
-from rmb_peer.remaphore.timeouts import Patience
+from rmb_peer.remaphore.timeouts import RunDeadlines
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024
@@ -33,7 +36,7 @@ CLOCK_ANSWER = b"0,clock"
 
 
 @dataclass(frozen=True, slots=True)
-class Receiving:
+class ReceiveOptions:
     """The options of receive mode.
 
     Attributes:
@@ -55,7 +58,7 @@ class Receiving:
 class Receiver:
     """A worker that handles accepted messages one at a time: it runs the command and sends the reply."""
 
-    def __init__(self, what: Receiving, dialer: Dialer, notes: Notes) -> None:
+    def __init__(self, what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> None:
         self._what = what
         self._notes = notes
         self._command = [os.fsencode(word) for word in what.command]
@@ -170,7 +173,7 @@ class Receiver:
             self._notes.log(f"Reply error: {error}")
 
 
-async def receive(what: Receiving, dialer: Dialer, notes: Notes) -> int:
+async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> int:
     """Run receive mode until it is done or times out.
 
     Returns:
@@ -179,7 +182,7 @@ async def receive(what: Receiving, dialer: Dialer, notes: Notes) -> int:
     Raises:
         LinkError: a fatal NATS error.
     """
-    deadlines = Patience(what.timeout_ns)
+    deadlines = RunDeadlines(what.timeout_ns)
     receiver = Receiver(what, dialer, notes)
     listening = asyncio.ensure_future(receiver.listener.run())
     working = asyncio.ensure_future(receiver.work())

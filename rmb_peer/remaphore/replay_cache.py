@@ -32,7 +32,7 @@ def file_of_user() -> Path:
     return (Path(state) if state else home / ".local" / "state") / "remaphore" / "seen"
 
 
-class EarlierRuns:
+class ReplayCache:
     """A file-based replay cache that all receivers of one user share."""
 
     def __init__(self, path: Callable[[], Path], tell: Callable[[str], None]) -> None:

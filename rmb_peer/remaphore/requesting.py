@@ -11,10 +11,13 @@ from rmb_peer.remaphore.core import replies, subjects, wire
 from rmb_peer.remaphore.core.envelopes import Refused, open_reply
 from rmb_peer.remaphore.core.settings import Peer, Settings
 from rmb_peer.remaphore.core.text import to_text
-from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
-from rmb_peer.remaphore.sending import Outgoing, Sending, timed_out
-from rmb_peer.remaphore.timeouts import Patience
+from rmb_peer.remaphore.sending import Outgoing, PendingPublish, timed_out
+from rmb_peer.remaphore.timeouts import RunDeadlines
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 TELL_AFTER_S = 5.0
 """Delay after which a request without `-t` prints the peers that it is still waiting for."""
@@ -47,14 +50,14 @@ class Printer:
         self.count += 1
 
 
-class Answers:
+class ReplyCollector:
     """The collector of one request's replies: it verifies and prints them, and tracks the peers still expected.
 
     Attributes:
         question: the uuid that binds replies to the request.
     """
 
-    def __init__(self, settings: Settings, expected: list[Peer], printer: Printer, notes: Notes) -> None:
+    def __init__(self, settings: Settings, expected: list[Peer], printer: Printer, notes: StderrWriter) -> None:
         self._settings = settings
         self.expected = expected
         self._printer = printer
@@ -94,7 +97,9 @@ class Answers:
             self.complete.set()
 
 
-async def request(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, expected: list[Peer], notes: Notes) -> int:
+async def request(
+    outgoing: Outgoing, dialer: Dialer, timeout_ns: int, expected: list[Peer], notes: StderrWriter
+) -> int:
     """Publish a request (`-r`) and print replies until all expected peers have replied or the timeout expires.
 
     Returns:
@@ -104,9 +109,9 @@ async def request(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, expected:
         LinkError: the request could not be published.
         BrokenPipeError: stdout was closed by its reader.
     """
-    deadlines = Patience(timeout_ns)
-    sending, printer = Sending(outgoing, notes), Printer()
-    answers = Answers(outgoing.settings, expected, printer, notes)
+    deadlines = RunDeadlines(timeout_ns)
+    sending, printer = PendingPublish(outgoing, notes), Printer()
+    answers = ReplyCollector(outgoing.settings, expected, printer, notes)
     reporting = asyncio.ensure_future(_report_missing(answers, notes)) if deadlines.end_s is None else None
     try:
         while not answers.complete.is_set():
@@ -136,7 +141,7 @@ async def request(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, expected:
 
 
 async def _subscribe_and_publish(
-    sending: Sending, connection: Connection, answers: Answers, settings: Settings
+    sending: PendingPublish, connection: Connection, answers: ReplyCollector, settings: Settings
 ) -> None:
     encoded = sending.encoded or sending.sign()
     answers.question = wire.name_of_question(encoded)
@@ -147,7 +152,7 @@ async def _subscribe_and_publish(
         await sending.publish(connection)
 
 
-async def _wait(connection: Connection, answers: Answers) -> None:
+async def _wait(connection: Connection, answers: ReplyCollector) -> None:
     complete = asyncio.ensure_future(answers.complete.wait())
     try:
         both: list[asyncio.Future[Any]] = [complete, connection.lost]
@@ -158,7 +163,7 @@ async def _wait(connection: Connection, answers: Answers) -> None:
         raise Lost(connection.why_lost)
 
 
-async def _report_missing(answers: Answers, notes: Notes) -> None:
+async def _report_missing(answers: ReplyCollector, notes: StderrWriter) -> None:
     await asyncio.sleep(TELL_AFTER_S)
     names = ", ".join(to_text(peer.destination) for peer in answers.expected)
     notes.say(f"waiting without a limit (no -t) for: {names}")

@@ -7,10 +7,13 @@ from dataclasses import dataclass
 from rmb_peer.remaphore.core import durations, envelopes, wire
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.core.settings import Identity, Settings
-from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS, DurableMessages
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
-from rmb_peer.remaphore.timeouts import Patience
+from rmb_peer.remaphore.timeouts import RunDeadlines
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,10 +31,10 @@ class Outgoing:
     retention_ns: int | None
 
 
-class Sending:
+class PendingPublish:
     """The state of publishing one message across reconnects. It is signed once, after the first connection."""
 
-    def __init__(self, outgoing: Outgoing, notes: Notes) -> None:
+    def __init__(self, outgoing: Outgoing, notes: StderrWriter) -> None:
         self._outgoing = outgoing
         self._notes = notes
         self.encoded = b""
@@ -71,15 +74,15 @@ class Sending:
         self.published = True
 
 
-async def send(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, notes: Notes) -> int:
+async def send(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, notes: StderrWriter) -> int:
     """Publish one message (`-s`), reconnecting as needed, and return exit code 0 once the server has it.
 
     Raises:
         LinkError: the message was rejected, or not confirmed in time.
     """
-    sending = Sending(outgoing, notes)
+    sending = PendingPublish(outgoing, notes)
     try:
-        async with asyncio.timeout_at(Patience(timeout_ns).publish_s):
+        async with asyncio.timeout_at(RunDeadlines(timeout_ns).publish_s):
             while not sending.published:
                 connection = await dialer.dial()
                 try:

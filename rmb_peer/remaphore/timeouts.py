@@ -14,7 +14,7 @@ UNREACHABLE_S = 10.0
 """Timeout for sending when `-t` is not given (section 13)."""
 
 
-class Patience:
+class RunDeadlines:
     """The deadlines of one run, in event loop time, measured from this object's creation."""
 
     def __init__(self, timeout_ns: int) -> None:

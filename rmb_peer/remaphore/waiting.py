@@ -8,16 +8,19 @@ from rmb_peer.remaphore.core.quorum import Quorum
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.core.wire import Message
-from rmb_peer.remaphore.diagnostics import Notes
+from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import Dialer
 from rmb_peer.remaphore.listening import Listener, until_ready
 from rmb_peer.remaphore.requesting import Printer
-from rmb_peer.remaphore.timeouts import Patience
+from rmb_peer.remaphore.timeouts import RunDeadlines
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class WaitOptions:
     """The options of `remaphore wait`: the message filter, subject, quorum, timeout and retention."""
 
     settings: Settings
@@ -28,7 +31,7 @@ class Waiting:
     retention_ns: int
 
 
-async def wait(what: Waiting, dialer: Dialer, notes: Notes) -> int:
+async def wait(what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> int:
     """Print each peer that reports, until the quorum is reached.
 
     Returns:
@@ -38,7 +41,7 @@ async def wait(what: Waiting, dialer: Dialer, notes: Notes) -> int:
         LinkError: a fatal NATS error.
         BrokenPipeError: stdout was closed by its reader.
     """
-    deadlines = Patience(what.timeout_ns)
+    deadlines = RunDeadlines(what.timeout_ns)
     printer, quorum = Printer(), what.quorum
     reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 

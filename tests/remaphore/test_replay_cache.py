@@ -11,7 +11,7 @@ from rmb_peer.remaphore.core import envelopes, subjects, wire
 from rmb_peer.remaphore.core.configuration import parse
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.core.settings import BOUND_ANSWERS
-from rmb_peer.remaphore.replay_cache import FILE_BYTES_MAX, EarlierRuns, file_of_user
+from rmb_peer.remaphore.replay_cache import FILE_BYTES_MAX, ReplayCache, file_of_user
 from tests.support.remaphore import Nodes, nats
 
 A, B = "com.example.us.a", "com.example.us.b"
@@ -73,8 +73,8 @@ def test_a_peer_with_bound_answers_is_read_from_the_file(tmp_path: Path) -> None
     assert settings.peers[0].binds_answers and not doubts
 
 
-def remembering(told: list[str] | None = None) -> EarlierRuns:
-    return EarlierRuns(file_of_user, [].append if told is None else told.append)
+def remembering(told: list[str] | None = None) -> ReplayCache:
+    return ReplayCache(file_of_user, [].append if told is None else told.append)
 
 
 def test_the_file_stays_small_and_survives_a_cut_write(memory_of_runs: Path) -> None:
