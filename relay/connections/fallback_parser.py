@@ -18,7 +18,7 @@ TEXT, CLOSE = 0x81, 0x88
 
 
 @dataclass(frozen=True, slots=True)
-class Broken:
+class ProtocolViolation:
     """A client's violation of RFC 6455, or an oversized message.
 
     Attributes:
@@ -30,7 +30,7 @@ class Broken:
     reason: str
 
 
-class Judge:
+class FallbackParser:
     """Parser for the frames of one connection that the fast `Splitter` does not handle.
 
     Attributes:
@@ -43,7 +43,7 @@ class Judge:
 
         Messages over `message_bytes_max` are rejected when their header arrives.
         """
-        self.broken: Broken | None = None
+        self.broken: ProtocolViolation | None = None
         self.closed = False
         self._protocol = ServerProtocol(state=State.OPEN, max_size=message_bytes_max)
         self._message = bytearray()
@@ -62,7 +62,9 @@ class Judge:
         error = self._protocol.parser_exc
         if error is not None and self.broken is None:
             code = self._protocol.close_sent.code if self._protocol.close_sent else CloseCode.PROTOCOL_ERROR
-            self.broken = Broken(code, "message is too large" if isinstance(error, PayloadTooBig) else str(error))
+            self.broken = ProtocolViolation(
+                code, "message is too large" if isinstance(error, PayloadTooBig) else str(error)
+            )
         return found
 
     def _add_frame(self, frame: Frame, found: list[tuple[int, bytes]]) -> None:
@@ -82,7 +84,7 @@ class Judge:
             try:
                 message.decode()
             except UnicodeDecodeError as error:  # RFC 6455, 8.1
-                self.broken = Broken(CloseCode.INVALID_DATA, f"{error.reason} at position {error.start}")
+                self.broken = ProtocolViolation(CloseCode.INVALID_DATA, f"{error.reason} at position {error.start}")
                 return
         found.append((self._kind, message))
 

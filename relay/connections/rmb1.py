@@ -17,7 +17,7 @@ from collections.abc import Coroutine, Sequence
 from relay.connections.connection import Connection
 from relay.connections.ends import LOST, NO_ENVELOPE, End
 from relay.connections.interfaces import LinkProtocol
-from relay.connections.session import ClientSession, Common
+from relay.connections.session import ClientSession, ConnectionContext
 from relay.mailboxes.base import EntryId
 from relay.routing.rmb1_intake import Rmb1Intake
 from rmb_peer.protocol.envelope import Envelope
@@ -67,7 +67,7 @@ _LOG = get_logger("relay")
 class Rmb1(LinkProtocol):
     """Handler of the rmb.1 protocol for one client connection."""
 
-    def __init__(self, connection: Connection, session: ClientSession, common: Common) -> None:
+    def __init__(self, connection: Connection, session: ClientSession, common: ConnectionContext) -> None:
         self._connection = connection
         self._session = session
         self._mailboxes = common.mailboxes

@@ -16,7 +16,7 @@ from relay.connections.connection import Connection
 from relay.connections.ends import LOST, End
 from relay.connections.frames import WINDOW, Frames, frame_bytes_max
 from relay.connections.interfaces import LinkProtocol
-from relay.connections.session import ClientSession, Common
+from relay.connections.session import ClientSession, ConnectionContext
 from relay.delivery.handover import Handover, OnLink
 from relay.routing.policy import ClientPolicy
 from relay.routing.rmb2_intake import Rmb2Intake
@@ -61,7 +61,7 @@ class Rmb2(LinkProtocol):
         self._closing = False
 
     @classmethod
-    def for_client(cls, connection: Connection, session: ClientSession, common: Common) -> "Rmb2":
+    def for_client(cls, connection: Connection, session: ClientSession, common: ConnectionContext) -> "Rmb2":
         """Create the handler for an authenticated client, and attach a `Handover` to its session."""
         exchange = common.exchange
         link: Link[OnLink] = Link(

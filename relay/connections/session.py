@@ -21,7 +21,10 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+
+keep_former_names(__name__)
 
 READ_RETRY_S_FIRST, READ_RETRY_S_MAX = 0.05, 2.0
 """Initial and maximum backoff between attempts to read the mailbox while Redis fails. Estimates."""
@@ -33,7 +36,7 @@ _LOG = get_logger("relay")
 
 
 @dataclass(frozen=True, slots=True)
-class Common:
+class ConnectionContext:
     """Dependencies and settings shared by all connections of this process.
 
     Attributes:
@@ -65,7 +68,7 @@ class ClientSession(Peer):
         handover: direct delivery from memory; `None` over rmb.1.
     """
 
-    def __init__(self, owner: Address, common: Common) -> None:
+    def __init__(self, owner: Address, common: ConnectionContext) -> None:
         """Create the session of a client with a valid token. The caller must call `closed` later."""
         exchange = common.exchange
         self.owner = owner

@@ -21,7 +21,7 @@ from aiohttp import WSCloseCode, hdrs, web
 from multidict import CIMultiDictProxy
 from websockets.utils import accept_key
 
-from relay.connections.fallback_parser import CLOSE, Broken, Judge, close_payload
+from relay.connections.fallback_parser import CLOSE, FallbackParser, ProtocolViolation, close_payload
 from relay.connections.frame_writer import FrameWriter
 from relay.connections.splitter import BINARY, PING, PONG, RAW, Splitter
 from relay.connections.upgrade import drained, read_on, takes_no_more
@@ -121,13 +121,13 @@ class ClientSocket:
         self._reported_bytes_max = told_bytes_max
         self._outgoing = FrameWriter(transport)
         self._splitter = Splitter(message_bytes_max)
-        self._fallback: Judge | None = None
+        self._fallback: FallbackParser | None = None
         self._received: list[Heard] = []
         """Queue of received frames. A list, because an empty deque is larger than the rest of this object."""
         self._unread_bytes = 0
         self._reading_paused = False
         self._lost = False
-        self._broken: Broken | None = None
+        self._broken: ProtocolViolation | None = None
         self._closing = False
         self._waiter: asyncio.Future[None] | None = None
         self._sent_bytes = 0
@@ -291,7 +291,7 @@ class ClientSocket:
     def _parse_raw(self, data: bytes) -> bool:
         """Feed raw bytes to the fallback parser. Return true after a Close frame or a protocol violation."""
         if self._fallback is None:
-            self._fallback = Judge(self._message_bytes_max)
+            self._fallback = FallbackParser(self._message_bytes_max)
         self._received += self._fallback.feed(data)
         if self._fallback.closed or self._fallback.broken is not None:
             self._broken = self._fallback.broken
@@ -315,7 +315,7 @@ class ClientSocket:
         await self._send_frame(close_payload(code, text), CLOSE)
         self._closing = True
 
-    async def _close_on_violation(self, broken: Broken) -> Heard:
+    async def _close_on_violation(self, broken: ProtocolViolation) -> Heard:
         """Send a Close frame for a protocol violation, wait briefly for the disconnect, and return `BROKEN`."""
         reason = broken.reason
         if broken.code == WSCloseCode.MESSAGE_TOO_BIG:

@@ -17,7 +17,7 @@ from relay.connections.ends import KEY_ENDED, NOT_ADMITTED
 from relay.connections.frames import frame_bytes_max
 from relay.connections.rmb1 import Rmb1
 from relay.connections.rmb2 import Rmb2
-from relay.connections.session import ClientSession, Common
+from relay.connections.session import ClientSession, ConnectionContext
 from relay.connections.session_log import SessionLog
 from relay.connections.upgrade import AtEnd, Upgraded
 from relay.connections.websocket import BadHandshake, ClientSocket, check_handshake, offers, wants_websocket
@@ -114,7 +114,9 @@ class Server:
         self._gate = gate
         self._admits = admits
         self._message_bytes_max = message_bytes_max
-        self._common = Common(exchange, sessions, mailboxes, rhythm, message_bytes_max, direct_s_max, session_log)
+        self._common = ConnectionContext(
+            exchange, sessions, mailboxes, rhythm, message_bytes_max, direct_s_max, session_log
+        )
         self._well_known = orjson.dumps(well_known)
         self._well_known_to_all = orjson.dumps(well_known | {"software": f"rmb-relay {PUBLIC_VERSION}"})
         self._links: Occupancy[str] = Occupancy(LINKS_PER_RELAY_MAX)

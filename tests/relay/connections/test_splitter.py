@@ -12,7 +12,7 @@ from websockets.protocol import State
 from websockets.server import ServerProtocol
 from websockets.utils import apply_mask
 
-from relay.connections.fallback_parser import Judge
+from relay.connections.fallback_parser import FallbackParser
 from relay.connections.frame_writer import frame_of
 from relay.connections.splitter import BINARY, PING, PONG, RAW, Splitter
 
@@ -103,7 +103,7 @@ def test_a_message_at_the_limit_is_plain_and_a_larger_one_is_not() -> None:
 @pytest.mark.parametrize("size_bytes", [2**30, 2**63 - 1, 2**64 - 1])
 def test_an_announced_gibibyte_is_never_held(size_bytes: int) -> None:
     """Whatever the header says; the judge refuses it as too large, or as no length at all."""
-    splitter, judge = Splitter(MAX), Judge(MAX)
+    splitter, judge = Splitter(MAX), FallbackParser(MAX)
     head = bytes((BINARY, 0x80 | 127)) + size_bytes.to_bytes(8) + bytes(4)
     found = splitter.feed(head)
     assert found == [(RAW, head)]
@@ -116,7 +116,7 @@ def test_an_announced_gibibyte_is_never_held(size_bytes: int) -> None:
 
 def read_by_both(pieces: list[bytes]) -> tuple[list[tuple[int, bytes]], int | None]:
     """What a server gets: messages, pings and pongs; and the code of the Close that breaks the connection off."""
-    splitter, judge = Splitter(MAX), Judge(MAX)
+    splitter, judge = Splitter(MAX), FallbackParser(MAX)
     heard: list[tuple[int, bytes]] = []
     for piece in pieces:
         for first, data in splitter.feed(piece):
