@@ -20,7 +20,7 @@ from aiohttp import web
 
 from relay.connections.session_log import SessionLog
 from relay.delivery.delivery import Delivery
-from relay.delivery.dropped import Dropping
+from relay.delivery.dropped import DropHandler
 from relay.delivery.error_replies import ErrorReplies
 from relay.delivery.redis_presence import RedisPresence
 from relay.delivery.sender_epochs import SenderEpochs
@@ -139,7 +139,7 @@ class RelayApp:
         self._redis = RedisSetup(config)
         self.mailboxes: RedisMailboxes
         self.error_replies: ErrorReplies
-        self._dropping: Dropping | None = None
+        self._dropping: DropHandler | None = None
         self._janitor: Janitor | None = None
         self.identity: RelayIdentity
         self.federation: Federation | None = None
@@ -424,7 +424,7 @@ class RelayApp:
     ) -> tuple[Mailboxes, Janitor]:
         """Build the expiry-filtered view of the mailboxes, and the janitor that expires entries in unread ones."""
         age_s = self._config.retention.age_s
-        self._dropping = Dropping(self.error_replies, self.metrics, age_s)
+        self._dropping = DropHandler(self.error_replies, self.metrics, age_s)
         expiry_filter = partial(ExpiryFilter, stored, Expiry(age_s, earlier_ms), self._dropping.gone, self._now_s)
         client = self._redis.connect(stack, url, timeout_s=None)
         self._janitor = Janitor(

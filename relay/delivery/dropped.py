@@ -6,9 +6,12 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import EXPIRED
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 
-class Dropping:
+class DropHandler:
     """Handler that counts dropped envelopes and notifies their requesters."""
 
     def __init__(self, error_replies: ErrorReplies, metrics: Metrics, retain_age_s: int) -> None:

@@ -11,6 +11,9 @@ from typing import Any, cast
 from relay.store.client import Store
 from relay.store.keys import JOINS, PROCESSES, PROCESSES_CHANNEL
 from relay.store.settings import LIFE_S
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 _BEAT = """
 local time = redis.call('TIME')
@@ -32,7 +35,7 @@ return {lived, joins, redis.call('ZRANGE', KEYS[1], 0, -1), tonumber(until_ms or
 
 
 @dataclass(frozen=True, slots=True)
-class Beat:
+class HeartbeatResult:
     """The membership state that Redis returned for one heartbeat.
 
     Attributes:
@@ -57,7 +60,7 @@ class Members:
         self._life_ms = int(life_s * 1000)
         self._joins = self._until_ms = 0
 
-    async def beat(self, *, joining: bool = False) -> Beat:
+    async def beat(self, *, joining: bool = False) -> HeartbeatResult:
         """Send a heartbeat and return the current membership state.
 
         Raises:
@@ -70,7 +73,7 @@ class Members:
         rolled_back = joins < self._joins or 0 < found_ms < self._until_ms
         self._joins, self._until_ms = self._joins + 1 if joins < self._joins else joins, until_ms
         others = frozenset(name.decode() for name in living) - {self._process}
-        return Beat(bool(lived), self._joins, others, rolled_back)
+        return HeartbeatResult(bool(lived), self._joins, others, rolled_back)
 
     async def joins(self) -> int:
         """Return the total number of process joins.

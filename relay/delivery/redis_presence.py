@@ -19,7 +19,7 @@ from typing import Any, Literal
 
 from redis.asyncio import Redis
 
-from relay.delivery.members import Beat, Members
+from relay.delivery.members import HeartbeatResult, Members
 from relay.delivery.sender_epochs import UNKNOWN, SenderEpochs
 from relay.delivery.sessions import Session, Sessions
 from relay.log_lines import printable
@@ -288,7 +288,7 @@ class RedisPresence:
                 self._check_soon.set()
             self._apply_heartbeat(beat)
 
-    def _apply_heartbeat(self, beat: Beat) -> None:
+    def _apply_heartbeat(self, beat: HeartbeatResult) -> None:
         if beat.others != self._others:
             event(_LOG, logging.INFO, "relay processes sharing this Redis", others=len(beat.others))
             if beat.others - self._others:

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from relay.delivery.delivery import Delivery
-from relay.delivery.dropped import Dropping
+from relay.delivery.dropped import DropHandler
 from relay.delivery.error_replies import ErrorReplies
 from relay.delivery.sessions import Sessions
 from relay.mailboxes.base import START, Mailboxes, MailboxFailed, StoredEnvelope, Why
@@ -157,7 +157,7 @@ async def test_senders_are_told_why(why: Why, text: str) -> None:
     mailboxes, metrics = MemoryMailboxes(), Metrics()
     delivery = Delivery(mailboxes, Sessions(10), metrics)
     telling = ErrorReplies(delivery, Directory(7), frozenset({DOMAIN}), metrics, lambda: T0)
-    dropping = Dropping(telling, metrics, 1000)
+    dropping = DropHandler(telling, metrics, 1000)
     if why == "cap":
         dropping.made_room(request(7, 9, "u").SerializeToString())
         dropping.made_room(b"\xff no envelope")
