@@ -47,7 +47,7 @@ from relay.limits.senders import Senders, Via
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import RateLimiter
 from relay.mailboxes.base import Limit, Mailboxes, MailboxFailed
-from relay.mailboxes.expiring import ExpiringMailboxes, Expiry, ExpiryFilter
+from relay.mailboxes.expiry import ExpiringMailboxes, Expiry, ExpiryFilter
 from relay.mailboxes.forged import is_forged
 from relay.mailboxes.janitor import Janitor
 from relay.mailboxes.redis_mailboxes import RedisMailboxes

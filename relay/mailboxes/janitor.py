@@ -20,7 +20,7 @@ from redis.exceptions import ResponseError
 
 from relay.log_lines import printable
 from relay.mailboxes.base import LOOK_THROUGH_S, Limit, MailboxFailed, StorageUsage
-from relay.mailboxes.expiring import ExpiryFilter
+from relay.mailboxes.expiry import ExpiryFilter
 from relay.mailboxes.upkeep import Upkeep
 from relay.store.client import STORE_ERRORS
 from relay.store.lease import Lease

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from relay.mailboxes.appending import RETRY_S, Append, Appender
+from relay.mailboxes.appender import RETRY_S, Append, Appender
 from relay.mailboxes.base import (
     APPEND_S_MAX,
     LIFETIME_S,

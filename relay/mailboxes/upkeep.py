@@ -22,6 +22,9 @@ from relay.store.keys import (
     twin_of_stored,
 )
 from rmb_peer.protocol.address import Address
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 SCAN_KEYS = 200
 """Keys per SCAN step, which takes well under a millisecond."""
@@ -31,7 +34,7 @@ CHECK_MAILBOXES = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ScanPage:
     """One page of a mailbox scan.
 
     Attributes:
@@ -127,7 +130,7 @@ class Upkeep:
             due += [part[number - 1] for number in numbers]
         return due
 
-    async def walk(self, owner: Address, begin_until_s: int | None) -> Step:
+    async def walk(self, owner: Address, begin_until_s: int | None) -> ScanPage:
         """Read and recount the next page of a mailbox scan.
 
         Args:
@@ -140,7 +143,7 @@ class Upkeep:
         entries = [
             StoredEnvelope(read_id(each), fields[1]) for each, fields in page if len(fields) == 2 and fields[0] == FIELD
         ]
-        return Step(entries, len(page), bool(ended))
+        return ScanPage(entries, len(page), bool(ended))
 
     async def settle(self, owner: Address, again_s: int) -> None:
         """Finish a mailbox scan, and record `again_s` as the Unix time of the next one."""

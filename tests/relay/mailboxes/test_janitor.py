@@ -10,7 +10,7 @@ import pytest_asyncio
 from redis.asyncio import Redis
 
 from relay.mailboxes.base import MailboxFull, StorageUsage
-from relay.mailboxes.expiring import Expiry, ExpiryFilter
+from relay.mailboxes.expiry import Expiry, ExpiryFilter
 from relay.mailboxes.janitor import AGAIN_ENTRY_S, AGAIN_S, ENTRY_S, HURRIED_MAX, Janitor
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
 from relay.mailboxes.retention import Retention

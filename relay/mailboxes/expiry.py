@@ -13,9 +13,6 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.signatures import SIGNATURE_BYTES
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 OnGone = Callable[[Envelope, Why], None]
 """Callback that receives a dropped envelope and the reason."""

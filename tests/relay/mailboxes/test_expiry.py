@@ -9,7 +9,7 @@ from relay.delivery.dropped import DropHandler
 from relay.delivery.error_replies import ErrorReplies
 from relay.delivery.sessions import Sessions
 from relay.mailboxes.base import START, Mailboxes, MailboxFailed, StoredEnvelope, Why
-from relay.mailboxes.expiring import ExpiringMailboxes, Expiry, ExpiryFilter
+from relay.mailboxes.expiry import ExpiringMailboxes, Expiry, ExpiryFilter
 from relay.monitoring.metrics import Metrics
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
