@@ -88,12 +88,12 @@ async def _run(flags: argparse.Namespace) -> int:
         if flags.command == "detach":
             return await _detach(flags, store)
         if await answer_of(store.exists(keys.AGREED_POSITION)):
-            from relay.registry.replicated.registry import NO_DELETING, AgreedRegistry
+            from relay.registry.replicated.registry import NO_DELETING, ReplicatedRegistry
 
             if flags.command == "delete":
                 raise RegistryRefused(NO_DELETING)
             socket = await answer_of(store.hget(keys.AGREED_POSITION, "socket"))
-            registry = AgreedRegistry(store, Path(os.fsdecode(socket or b"")))
+            registry = ReplicatedRegistry(store, Path(os.fsdecode(socket or b"")))
         if flags.command == "add":
             return await _add(flags, registry)
         return await _change(flags, registry, suspensions)

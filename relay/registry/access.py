@@ -16,6 +16,9 @@ from relay.signin.token import ticket_of
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.credentials import proven_account
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 MEMBERS_ONLY = (
     "only members may read this registry: say who you are with --mnemonic-file or --relay-ticket-file; for other "
@@ -23,14 +26,14 @@ MEMBERS_ONLY = (
 )
 
 
-class Stranger(RegistryRefused):
+class NotAMember(RegistryRefused):
     """Error for a request that does not prove membership; the message names what is missing."""
 
 
 def raise_if_refused(outcome: object) -> None:
-    """Raise `Stranger` if `outcome` is a `Refusal`, or `RegistryUnavailable` if the reason is a Redis outage."""
+    """Raise `NotAMember` if `outcome` is a `Refusal`, or `RegistryUnavailable` if the reason is a Redis outage."""
     if isinstance(outcome, Refusal):
-        raise (RegistryUnavailable if outcome is STORE_AWAY else Stranger)(outcome.text)
+        raise (RegistryUnavailable if outcome is STORE_AWAY else NotAMember)(outcome.text)
 
 
 class RegistryAccess:
@@ -77,7 +80,7 @@ class RegistryAccess:
         try:
             return proven_account(request.headers.get(hdrs.AUTHORIZATION, ""), self._names, self._now_s())
         except (BadRequest, InvalidSignature) as error:
-            raise Stranger(str(error)) from None
+            raise NotAMember(str(error)) from None
 
     async def check_reader(self, request: web.Request, about: bytes | None = None) -> None:
         """Check that a request may read. Any client may query its own account (`about`), the first step of registering.
@@ -90,7 +93,7 @@ class RegistryAccess:
         account = self.account_of(request)
         if account is None:
             if ticket_of(request) is None:
-                raise Stranger(MEMBERS_ONLY)
+                raise NotAMember(MEMBERS_ONLY)
             await self.check_member(request, None)
         elif account != about:
             await self.check_member(request, await self._store.id_of_signer(account))

@@ -29,7 +29,7 @@ from aiohttp import web
 from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import Network, read_address, within
 from relay.limits.senders import block_of
-from relay.registry.access import RegistryAccess, Stranger, raise_if_refused
+from relay.registry.access import NotAMember, RegistryAccess, raise_if_refused
 from relay.registry.provisional import ProvisionalIds
 from relay.registry.store import (
     Changes,
@@ -387,7 +387,7 @@ class _RegistryApi:
             await self._store.catch_up()
 
     async def _by_ticket(self, request: web.Request, twin_id: int | None) -> bool:
-        """Check the request's ticket and return true, or raise `Stranger`. Return false if tickets do not apply."""
+        """Check the request's ticket and return true, or raise `NotAMember`. Return false if tickets do not apply."""
         if self._access is None or not (self._admission.closed and self._admission.takes_ticket(twin_id)):
             return False
         await self._access.check_member(request, twin_id)
@@ -413,7 +413,7 @@ def _with_error_responses(handler: _Handler) -> _Handler:
             return await handler(request)
         except _Refused as error:
             return error.response
-        except Stranger as error:
+        except NotAMember as error:
             return _json(401, {"error": error.detail}, {"WWW-Authenticate": SCHEME})
         except BadRequest as error:
             return _json(400, {"error": str(error)})

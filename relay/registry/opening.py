@@ -112,10 +112,10 @@ async def _open_store(
             )
         return RegistryStore(redis, twins_max=config.twins_max)
     from relay.registry.replicated.member import RelayMember, member_settings
-    from relay.registry.replicated.registry import AgreedRegistry
+    from relay.registry.replicated.registry import ReplicatedRegistry
 
     settings = member_settings(config.registry)
-    registry = AgreedRegistry(redis, settings.socket, twins_max=config.twins_max)
+    registry = ReplicatedRegistry(redis, settings.socket, twins_max=config.twins_max)
     member = RelayMember(settings, redis, registry.stir)
     await stack.enter_async_context(member.running(tasks))
     stack.push_async_callback(registry.close)

@@ -14,10 +14,10 @@ from tests.support.px_members import PATIENCE_S
 
 
 @asynccontextmanager
-async def agreed(redis: Any, config: Path, **limits: Any) -> AsyncIterator[registry.AgreedRegistry]:
+async def agreed(redis: Any, config: Path, **limits: Any) -> AsyncIterator[registry.ReplicatedRegistry]:
     """The registry and its member, with the patience that a loaded machine needs."""
     settings = member_settings(f"px:{config}")
-    found = registry.AgreedRegistry(redis, settings.socket, watch_poll_s=0.01, **limits)
+    found = registry.ReplicatedRegistry(redis, settings.socket, watch_poll_s=0.01, **limits)
     stack = AsyncExitStack()
     try:
         patched = stack.enter_context(pytest.MonkeyPatch.context())

@@ -8,7 +8,7 @@ from typing import Any
 
 from relay.registry.replicated.log import RegistryLog
 from relay.registry.replicated.migration import bring_in_earlier
-from relay.registry.replicated.replica import BadCheckpoint, Copy, Position, checksum_of, position_of
+from relay.registry.replicated.replica import BadCheckpoint, Position, RegistryReplica, checksum_of, position_of
 from relay.registry.store import answer_of, until_happened
 from relay.store import keys
 from rmb_peer.px.node import Node
@@ -54,7 +54,7 @@ class Follower:
             event(_LOG, logging.INFO, "the registry waits for the other relays; `px status` lists the missing members")
         while not (cluster := self._node.status()["cluster"]):  # noqa: ASYNC110 - px has no event for it
             await asyncio.sleep(RETRY_S)
-        copy, trouble = Copy(self._redis, cluster), ""
+        copy, trouble = RegistryReplica(self._redis, cluster), ""
         while True:
             self._log.grown.clear()
             try:
@@ -72,7 +72,7 @@ class Follower:
                 trouble = ""
                 await until_happened(LOOK_S, self._log.grown)
 
-    async def _follow(self, copy: Copy, cluster: str) -> None:
+    async def _follow(self, copy: RegistryReplica, cluster: str) -> None:
         position = await position_of(self._redis)
         if position.cluster == cluster and await self._log_went_back(position):
             text = "the px cluster went back to an earlier state; rebuilding the copy and resubmitting its twins"
@@ -121,7 +121,7 @@ class Follower:
                 "Redis, or continue with --registry hosted. Nothing was changed"
             )
 
-    async def _apply_all(self, copy: Copy) -> None:
+    async def _apply_all(self, copy: RegistryReplica) -> None:
         log, before = self._log, self.number
         while self.number < log.last:
             if self.number < (base := log.base):

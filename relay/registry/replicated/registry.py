@@ -34,7 +34,7 @@ _POLL_S_FIRST, _POLL_S_MAX = 0.002, 0.05
 _NO_MAJORITY = "the replicated registry is unavailable: this relay reaches no majority, or is catching up"
 
 
-class AgreedRegistry(RegistryStore):
+class ReplicatedRegistry(RegistryStore):
     """`RegistryStore` that commits writes through px and reads from the local replica.
 
     A record found in the replica is returned immediately. A miss is reported only after the replica has caught up.

@@ -77,7 +77,7 @@ async def position_of(redis: Any) -> Position:
     return Position(name.removeprefix(SHARED_FEED_PREFIX), int(number), whole == b"1", checksum)
 
 
-class Copy(RegistryStore):
+class RegistryReplica(RegistryStore):
     """Writer of the registry replica, for one caller at a time.
 
     Every write states the position that it expects, and raises `RegistryUnavailable` at any other. So no entry is

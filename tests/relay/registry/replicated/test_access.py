@@ -19,7 +19,7 @@ def _agreed(monkeypatch):
     with cluster_files() as [config]:
         monkeypatch.setattr(hosted, "RelayConfig", partial(RelayConfig, registry=f"px:{config}"))
         monkeypatch.setattr(
-            hosted, "RegistryStore", partial(registry.AgreedRegistry, socket=read_settings(config).socket)
+            hosted, "RegistryStore", partial(registry.ReplicatedRegistry, socket=read_settings(config).socket)
         )
         monkeypatch.setattr(registry, "AGREE_S_MAX", PATIENCE_S)
         yield

@@ -11,7 +11,7 @@ import pytest
 from redis.asyncio import Redis
 
 from relay.registry.replicated import entries, log, registry
-from relay.registry.replicated.replica import BadCheckpoint, Copy, position_of
+from relay.registry.replicated.replica import BadCheckpoint, RegistryReplica, position_of
 from relay.registry.store import Claimed, RegistryFull, RegistryStore
 from relay.store import keys
 from rmb_peer.protocol.errors import BadRequest
@@ -191,7 +191,7 @@ def odd_records() -> list[SignedTwin]:
 
 async def test_what_a_dishonest_member_puts_into_the_log_changes_nothing(stores) -> None:
     """And stops nothing. The rule for odd signatures is part of the format."""
-    copy = Copy(stores[0], "cluster")
+    copy = RegistryReplica(stores[0], "cluster")
     await copy.begin()
     good, taken = record("a", 1), record("thief", 1, 9)
     hostile = [
@@ -211,7 +211,7 @@ async def test_what_a_dishonest_member_puts_into_the_log_changes_nothing(stores)
 
 async def test_a_checkpoint_brings_only_signed_records(stores) -> None:
     """And writes no other key."""
-    copy = Copy(stores[0], "cluster")
+    copy = RegistryReplica(stores[0], "cluster")
     await copy.begin()
     good = orjson.dumps(record("a", 1).to_json()).decode()
     for piece in (
