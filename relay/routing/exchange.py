@@ -11,7 +11,7 @@ from relay.limits.senders import Senders
 from relay.limits.twin_rates import TwinRates
 from relay.limits.windows import RateLimiter
 from relay.monitoring.metrics import Metrics
-from relay.routing.fair_scheduler import Turns
+from relay.routing.fair_scheduler import FairScheduler
 from relay.signin.admission import AdmissionRule
 from rmb_peer.registry.lookup import TwinLookup
 
@@ -48,4 +48,4 @@ class Exchange:
     epochs: SenderEpochs = field(default_factory=SenderEpochs)
     admission: AdmissionRule = field(default_factory=AdmissionRule)
     senders: Senders = field(default_factory=Senders)
-    turns: Turns = field(default_factory=Turns)
+    turns: FairScheduler = field(default_factory=FairScheduler)

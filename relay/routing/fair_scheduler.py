@@ -21,7 +21,7 @@ LOOKS_MAX, LOOK_S = 3, 0.001
 """Number and length of the waits for Redis before a turn; bounded because a remote or fsyncing Redis needs batches."""
 
 
-class Turns:
+class FairScheduler:
     """Round-robin scheduler for the busy senders of one process."""
 
     def __init__(self) -> None:

@@ -9,7 +9,7 @@ from relay.delivery.sessions import Session
 from relay.mailboxes.base import Receipt
 from relay.routing.exchange import Exchange
 from relay.routing.policy import ClientPolicy
-from relay.routing.routing import Routing
+from relay.routing.routing import Router
 from relay.routing_rules import STORE_FAILED, Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, parse_envelope, relay_error, turn_ping
@@ -43,7 +43,7 @@ class Rmb1Intake:
                 stored, or it was rejected and its sender is being notified.
         """
         policy = ClientPolicy(owner, exchange)
-        self._routing = Routing(exchange, policy, self, spawn)
+        self._routing = Router(exchange, policy, self, spawn)
         self.backpressure = self._routing.backpressure
         self.frames = 0
         self._allowance = policy.allowance

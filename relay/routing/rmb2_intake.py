@@ -12,7 +12,7 @@ from relay.limits.windows import WINDOW_S
 from relay.log_lines import log_routed
 from relay.routing.exchange import Exchange
 from relay.routing.policy import SenderPolicy
-from relay.routing.routing import Routing
+from relay.routing.routing import Router
 from relay.routing_rules import RATE_LIMITED, Refusal, no_envelope, too_large
 from rmb_peer.protocol.envelope import Envelope, turn_ping
 from rmb_peer.protocol.errors import InvalidPayloadData
@@ -45,7 +45,7 @@ class Rmb2Intake:
             send_back: sends a pong to this connection; not needed if the policy rejects pings.
             since: returns the sender's epoch, which becomes known shortly after it connects; see `SenderEpochs`.
         """
-        self._routing = Routing(exchange, policy, self, spawn)
+        self._routing = Router(exchange, policy, self, spawn)
         self._backpressure = self._routing.backpressure
         self._allowance = policy.allowance
         self._via = policy.via

@@ -1,7 +1,7 @@
 """Routes each envelope of one sender, in the order of spec rmb 6.3 and 6.4.
 
 Every envelope follows this path, regardless of its sender and protocol. Two parts are pluggable: the sender's rules
-(`policy`), and how outcomes are reported to it (`Answers`: `rmb1_intake`, `rmb2_intake`). Nothing here blocks; an
+(`policy`), and how outcomes are reported to it (`OutcomeReporter`: `rmb1_intake`, `rmb2_intake`). Nothing here blocks; an
 envelope that needs a registry lookup is queued in order, per destination.
 """
 
@@ -23,9 +23,12 @@ from rmb_peer.protocol.envelope import Envelope, destination_of
 from rmb_peer.protocol.lifetime import envelope_ttl_s
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup_queue import LookupQueue, LookupResult
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 
-class Answers(Protocol):
+class OutcomeReporter(Protocol):
     """Interface for reporting routing outcomes to a sender. A ticket here is an envelope's sequence number."""
 
     def pong(self, envelope: Envelope, ticket: int) -> None:
@@ -49,7 +52,7 @@ class Answers(Protocol):
         ...
 
 
-class Routing:
+class Router:
     """Router for the envelopes of one sender.
 
     Attributes:
@@ -60,7 +63,7 @@ class Routing:
         self,
         exchange: Exchange,
         policy: SenderPolicy,
-        answers: Answers,
+        answers: OutcomeReporter,
         spawn: Callable[[Coroutine[None, None, None]], object],
     ) -> None:
         """Create the router for a new connection.

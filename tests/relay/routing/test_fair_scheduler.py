@@ -2,17 +2,17 @@
 
 import asyncio
 
-from relay.routing.fair_scheduler import CROWD, LONG_TURN, SHORT_TURN, UNSTORED_MAX, Turns
+from relay.routing.fair_scheduler import CROWD, LONG_TURN, SHORT_TURN, UNSTORED_MAX, FairScheduler
 from rmb_peer.runtime.tasks import end_tasks
 
 
 async def test_one_sender_has_long_turns_whatever_the_store_does():
-    turns = Turns()
+    turns = FairScheduler()
     assert [await turns.take(lambda: 1000) for _ in range(3)] == [LONG_TURN] * 3
 
 
 async def test_a_crowd_goes_round_and_others_come_in_between():
-    turns, seen = Turns(), []
+    turns, seen = FairScheduler(), []
 
     async def flood(name):
         while True:
@@ -28,7 +28,7 @@ async def test_a_crowd_goes_round_and_others_come_in_between():
 
 async def test_a_crowd_waits_for_the_store(monkeypatch):
     monkeypatch.setattr("relay.routing.fair_scheduler.LOOKS_MAX", 100_000)
-    turns, unstored = Turns(), UNSTORED_MAX
+    turns, unstored = FairScheduler(), UNSTORED_MAX
     crowd = [asyncio.create_task(turns.take(lambda: unstored)) for _ in range(CROWD)]
     for _ in range(100):
         await asyncio.sleep(0)
@@ -38,7 +38,7 @@ async def test_a_crowd_waits_for_the_store(monkeypatch):
 
 
 async def test_neither_a_slow_store_nor_one_who_leaves_stops_the_line():
-    turns = Turns()
+    turns = FairScheduler()
     crowd = [asyncio.create_task(turns.take(lambda: 1000)) for _ in range(CROWD + 2)]
     await asyncio.sleep(0)
     await end_tasks(crowd[:2])
