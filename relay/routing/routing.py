@@ -1,8 +1,8 @@
 """Routes each envelope of one sender, in the order of spec rmb 6.3 and 6.4.
 
 Every envelope follows this path, regardless of its sender and protocol. Two parts are pluggable: the sender's rules
-(`policy`), and how outcomes are reported to it (`OutcomeReporter`: `rmb1_intake`, `rmb2_intake`). Nothing here blocks; an
-envelope that needs a registry lookup is queued in order, per destination.
+(`policy`), and how outcomes are reported to it (`OutcomeReporter`: `rmb1_intake`, `rmb2_intake`). Nothing here blocks;
+an envelope that needs a registry lookup is queued in order, per destination.
 """
 
 import asyncio

@@ -77,7 +77,7 @@ def restore_command(
     folder: Path,
     advice: str = "",
     *,
-    work: "Callable[[Redis], tuple[Copied, list[str]]] | None" = None,
+    work: "Callable[[Redis], tuple[CopyResult, list[str]]] | None" = None,
 ) -> int:
     """Run the `restore` command and return its exit code. Shared arguments are as for `back_up_command`.
 

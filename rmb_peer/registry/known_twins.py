@@ -152,7 +152,7 @@ class KnownTwins:
                 )
             return {}
         except _FAILURES as error:
-            raise RegistryUnavailable(f"cannot read the pinned keys: {error or 'no response'}") from None
+            raise RegistryUnavailable(f"cannot read the pinned keys: {str(error) or 'no response'}") from None
         pins: dict[int, Pin] = {}
         for twin_id, raw in zip(list(twin_ids) * len(self._names), found, strict=True):
             pin = _decode(raw)

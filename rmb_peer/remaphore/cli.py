@@ -54,7 +54,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _dispatch(
-    command: "Callable[[Sequence[str], Notes], int] | None", arguments: Sequence[str], notes: StderrWriter
+    command: "Callable[[Sequence[str], StderrWriter], int] | None", arguments: Sequence[str], notes: StderrWriter
 ) -> int:
     try:
         return command(arguments[1:], notes) if command else _main(arguments, notes)

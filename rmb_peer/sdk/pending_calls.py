@@ -51,7 +51,7 @@ class PendingCall:
         about: int | None = None,
         traceparent: str | None = None,
     ) -> None:
-        """Record a response and queue its outcome for the caller. The arguments are those of `ResponseTracker.heard`."""
+        """Record a response and queue its outcome for the caller. Arguments: see `ResponseTracker.heard`."""
         seconds = time.monotonic() - self.began_s
         outcome = self.awaited.heard(source, payload, schema, error, seconds, about, traceparent)
         if error is not None:

@@ -17,6 +17,7 @@ from rmb_peer.sdk import DirectClient
 from tests.support.bridge_programs import running
 from tests.support.bridges import Side
 from tests.support.nats import connected, make_stream, nats_server
+from tests.support.ports import CLOSED
 from tests.support.programs import new_secret
 from tests.support.relay_process import RelayProcess
 
@@ -94,11 +95,11 @@ async def test_skipped_messages_are_shown(tmp_path, relay, capsys):
 async def test_health_tells_when_nats_is_away(tmp_path, relay):
     """rhio says Running all the same; here a probe may believe it."""
     settings = BridgeSettings(
-        nats=NatsLogin(("127.0.0.1:1",)), relays=(relay.url,), register=True, data=tmp_path, http="127.0.0.1:0",
+        nats=NatsLogin((f"127.0.0.1:{CLOSED}",)), relays=(relay.url,), register=True, data=tmp_path, http="127.0.0.1:0",
         publish=(Publication("a", "A"),),
     )  # fmt: skip
     async with running(settings, 1) as bridge:
-        await until(lambda: "127.0.0.1:1" in bridge.status()["nats"])
+        await until(lambda: f"127.0.0.1:{CLOSED}" in bridge.status()["nats"])
         code, document = health(bridge.status())
         assert (code, document["status"]) == (500, "Error")
         assert document["streams"]["published"][0]["status"] == "Inactive"

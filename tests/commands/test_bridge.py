@@ -10,6 +10,7 @@ from rmb_peer.bridges.app import STATUS
 from rmb_peer.bridges.positions import open_positions
 from rmb_peer.commands import bridge
 from rmb_peer.commands.bridge_status import print_buckets
+from tests.support.ports import CLOSED
 
 ENTRY = {
     "source": "twin 12", "subject": "plant.>", "stream": "PLANT", "positions": {"PLANT": 7}, "behind_messages": 0,
@@ -39,12 +40,12 @@ def test_variables_win_over_the_file(config, tmp_path, capsys, monkeypatch):
     """As for the gateway, whose file it is."""
     monkeypatch.setenv("RMB_REDIS", "'embedded'")
     file = tmp_path / "gateway.toml"
-    file.write_text(f"redis = 'redis://127.0.0.1:1'\ndata = '{tmp_path}'\n")
+    file.write_text(f"redis = 'redis://127.0.0.1:{CLOSED}'\ndata = '{tmp_path}'\n")
     assert bridge.main(["status", "--config", config]) == 1
     assert "no bridge runs with this file" in capsys.readouterr().err
     monkeypatch.setenv("RMB_REDIS", "")
     assert bridge.main(["status", "--config", config]) == 1
-    assert "cannot use Redis at redis://127.0.0.1:1: " in capsys.readouterr().err
+    assert f"cannot use Redis at redis://127.0.0.1:{CLOSED}: " in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("link", "way"), [(LINK, "direct link, 12 ms"), (NO_LINK, "relay"), (None, "relay")])

@@ -19,6 +19,7 @@ from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.sdk import client as client_module
 from rmb_peer.sdk.client import REPLY_LIST_PREFIX
 from tests.support.gateway_script import response, scripted_gateway
+from tests.support.ports import CLOSED
 from tests.support.processes import Ended, background, exit_code, run_peer, start_peer
 from tests.support.schemas import faults
 
@@ -243,9 +244,9 @@ async def test_redis_may_restart_while_the_answer_is_awaited(tmp_path: Path) -> 
 
 async def test_an_unreachable_redis_is_named_without_its_password() -> None:
     """Exit code 1, one line that says which URL and which flag, and no password."""
-    ended = await run_peer("call", "7", "x", "-r", "redis://me:s3cret@127.0.0.1:1/0")
+    ended = await run_peer("call", "7", "x", "-r", f"redis://me:s3cret@127.0.0.1:{CLOSED}/0")
     assert (ended.code, ended.out) == (1, b"")
-    assert "redis://127.0.0.1:1/0" in ended.err
+    assert f"redis://127.0.0.1:{CLOSED}/0" in ended.err
     assert "--redis URL" in ended.err
     assert "s3cret" not in ended.err
     assert ended.err.count("\n") == 1

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from rmb_peer.commands import doctor
+from tests.support.ports import CLOSED
 from tests.support.processes import Ended, run_here, run_peer
 from tests.support.programs import Network
 from tests.support.shared_network import shared_network, tidy_network
@@ -57,7 +58,7 @@ async def test_settings_that_lead_nowhere(net: Network) -> None:
     """Each step that fails is told once, with what to do; those behind it are left out."""
     a, _ = net.sites
     env = {"RMB_MNEMONIC": a.gateway._env["RMB_MNEMONIC"]}
-    settings = (*ED25519, "--redis", "redis://127.0.0.1:1", "--relay", "ws://127.0.0.1:1", "--json")
+    settings = (*ED25519, "--redis", f"redis://127.0.0.1:{CLOSED}", "--relay", f"ws://127.0.0.1:{CLOSED}", "--json")
     ended = await run_here(doctor.main, *settings, env=env)
     assert ended.code == 1
     assert [(one["what"], one["result"]) for one in json.loads(ended.out)] == [

@@ -13,6 +13,7 @@ from aiohttp import ClientSession
 from rmb_peer.commands import join, service
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, read_invitation
+from tests.support.ports import CLOSED
 from tests.support.processes import background, run_here, run_peer, start_peer
 from tests.support.relay_process import RelayProcess
 
@@ -99,7 +100,7 @@ async def test_mistakes(tmp_path: Path) -> None:
     folder = ("--folder", str(tmp_path / "x"))
     ended = await run_here(join.main, "hello", *folder)
     assert ended.code == 2 and "no invitation found" in ended.err
-    ended = await run_here(join.main, Invitation("ws://127.0.0.1:1", bytes(32)).text(), *folder)
+    ended = await run_here(join.main, Invitation(f"ws://127.0.0.1:{CLOSED}", bytes(32)).text(), *folder)
     assert ended.code == 3 and "the relay does not respond" in ended.err
     assert not (tmp_path / "x").exists()
 

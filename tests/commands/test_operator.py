@@ -19,6 +19,7 @@ from rmb_peer.gateway.http import parse_http_address
 from rmb_peer.inspection.store_reader import span_text
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
+from tests.support.ports import CLOSED
 from tests.support.processes import Ended, exit_code, run_here, run_peer
 from tests.support.programs import Network, network
 from tests.support.shared_network import shared_network, tidy_network
@@ -376,7 +377,7 @@ async def test_a_damaged_store_harms_no_command(
 @pytest.mark.parametrize("command", [["where", "x"], ["status"], ["queues"], ["dead", "list"]])
 async def test_no_redis_is_a_code_of_its_own(command: list[str]) -> None:
     """Exit code 5 and one line without the password."""
-    ended = await run_peer(*command, "--redis", "redis://user:hidden@127.0.0.1:1/0")
+    ended = await run_peer(*command, "--redis", f"redis://user:hidden@127.0.0.1:{CLOSED}/0")
     assert ended.code == 5
     assert ended.err.count("\n") == 1
     assert "hidden" not in ended.err

@@ -19,6 +19,7 @@ from rmb_peer.embedded.folder import free_port
 from rmb_peer.queues import keys
 from rmb_peer.registry.lookup_queue import LOOKUP_S_MAX
 from tests.support.gateways import request_json
+from tests.support.ports import CLOSED
 from tests.support.processes import exit_code
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret, running, site
 from tests.support.services import valkey
@@ -101,9 +102,11 @@ def test_wrong_usage_as_a_process(tmp_path: Path) -> None:
 
 def test_no_redis_is_exit_code_1_and_says_where(tmp_path: Path) -> None:
     """The URL without its password, and the flag to change it."""
-    result = run("-m", SEED, "--redis", "redis://user:hidden@127.0.0.1:1/0", "--registry", "memory:", cwd=tmp_path)
+    result = run(
+        "-m", SEED, "--redis", f"redis://user:hidden@127.0.0.1:{CLOSED}/0", "--registry", "memory:", cwd=tmp_path
+    )
     assert result.returncode == 1
-    assert "no Redis at redis://127.0.0.1:1/0" in result.stderr
+    assert f"no Redis at redis://127.0.0.1:{CLOSED}/0" in result.stderr
     assert "--redis" in result.stderr
     assert "hidden" not in result.stderr
     assert "Traceback" not in result.stderr

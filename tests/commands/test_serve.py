@@ -18,6 +18,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.cli import main
 from rmb_peer.embedded.valkey import EmbeddedValkey
+from tests.support.ports import CLOSED
 from tests.support.processes import background, exit_code, run_peer, start_peer
 from tests.support.schemas import faults
 
@@ -299,10 +300,10 @@ async def test_redis_may_go_away_and_come_back(tmp_path: Path) -> None:
 
 async def test_it_waits_for_a_redis_that_is_not_there_yet_and_can_be_stopped() -> None:
     """Without Redis it keeps trying, names the URL without its password, and still stops at once."""
-    async with serving("redis://u:s3cret@127.0.0.1:1", "--", "cat") as process, asyncio.timeout(60):
+    async with serving(f"redis://u:s3cret@127.0.0.1:{CLOSED}", "--", "cat") as process, asyncio.timeout(60):
         assert process.stderr is not None
         line = await process.stderr.readline()
-        assert json.loads(line)["redis"] == "redis://127.0.0.1:1"
+        assert json.loads(line)["redis"] == f"redis://127.0.0.1:{CLOSED}"
         assert b"s3cret" not in line
         process.send_signal(signal.SIGTERM)
         assert await process.wait() == 0

@@ -10,6 +10,7 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.protocol.fingerprint import fingerprint
 from tests.support.hosted_registry import record, scripted_host, signer
+from tests.support.ports import CLOSED
 from tests.support.processes import exit_code, run_peer
 
 ACCOUNT = "5EWpy8kzz8ZjnevdVo1aL6fpm3DBRCBzrunjq97gzuhKW2AX"
@@ -65,10 +66,10 @@ def test_no_such_twin(capsys: pytest.CaptureFixture[str]) -> None:
 
 async def test_a_silent_registry_is_exit_code_3_as_a_process() -> None:
     """Neither a relay nor a registry answers: one line that names it and the flags, and no traceback."""
-    for flags in (["--relay", "ws://127.0.0.1:1"], ["--registry", "http://127.0.0.1:1"]):
+    for flags in (["--relay", f"ws://127.0.0.1:{CLOSED}"], ["--registry", f"http://127.0.0.1:{CLOSED}"]):
         ended = await run_peer("twin", "show", "7", *flags)
         assert (ended.code, ended.out, ended.err.count("\n")) == (3, b"", 1)
-        assert "http://127.0.0.1:1" in ended.err
+        assert f"http://127.0.0.1:{CLOSED}" in ended.err
         assert "--registry, --substrate or --relay" in ended.err
 
 

@@ -10,6 +10,7 @@ import pytest
 from rmb_peer.cli import main
 from tests.support.chain import StandIn, needs_chain_data, stand_in_node
 from tests.support.chain_client import have_twin, new_identity, vectors
+from tests.support.ports import CLOSED
 from tests.support.processes import Ended, run_here, run_peer
 
 pytestmark = [needs_chain_data, pytest.mark.timeout(300)]  # processes that load the library, on a busy machine
@@ -58,7 +59,7 @@ async def test_what_is_missing_is_said(node: StandIn, secret: Path) -> None:
 async def test_create(node: StandIn, secret: Path) -> None:
     """Terms and twin at once, over the second node of the list; the port is left out. A second twin is refused."""
     node.fund(bytes.fromhex(ED25519[0]))
-    chain = ("--substrate", "ws://127.0.0.1:1", "--substrate", node.url)
+    chain = ("--substrate", f"ws://127.0.0.1:{CLOSED}", "--substrate", node.url)
     terms = ("--accept-terms", "https://example.org/t", "ab12")
     ended = await twin("create", *chain, *CREATE, *terms, secret=secret, process=True)
     assert (ended.code, ended.err) == (0, "")
@@ -111,7 +112,7 @@ async def test_list(node: StandIn) -> None:
 async def test_no_node() -> None:
     """Exit code 3, one line with the reason and the flags, no traceback."""
     for action in (["show", "7"], ["list"]):
-        ended = await twin(*action, "--substrate", "ws://127.0.0.1:1", process=True)
+        ended = await twin(*action, "--substrate", f"ws://127.0.0.1:{CLOSED}", process=True)
         assert (ended.code, ended.out, ended.err.count("\n")) == (3, b"", 1)
-        assert "ws://127.0.0.1:1" in ended.err
+        assert f"ws://127.0.0.1:{CLOSED}" in ended.err
         assert "--substrate" in ended.err

@@ -8,8 +8,9 @@ import pytest
 from rmb_peer.commands import keys
 from rmb_peer.commands.join import TICKET, prepare
 from rmb_peer.protocol.invitation import Invitation
+from tests.support.ports import CLOSED
 
-INVITATION = Invitation("ws://localhost:1", bytes(32), ticket="new")
+INVITATION = Invitation(f"ws://localhost:{CLOSED}", bytes(32), ticket="new")
 
 
 @pytest.mark.parametrize("text", ["abandon " * 11 + "about", "rmbtopic1abc", "a.example one\nb.example two"])

@@ -16,6 +16,7 @@ from rmb_peer.queues.messages import local_error
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.gateways import Node, new_identity, request_json, response_json, running_node, two_nodes
+from tests.support.ports import CLOSED_2
 from tests.support.scripted_relay import ScriptedRelay, scripted_relay
 from tests.support.workers import running
 
@@ -73,7 +74,7 @@ async def test_registry_unavailable() -> None:
 async def test_expired_while_relays_are_down() -> None:
     """Code 500 with the known text, for requests too, once the lifetime is over without a relay (C 15)."""
     registry = MemoryRegistry()
-    async with running_node(registry, ["ws://localhost:9"], wait_connected=False) as a:
+    async with running_node(registry, [f"ws://localhost:{CLOSED_2}"], wait_connected=False) as a:
         a.request(a.twin.id, exp=1)
         assert await a.popped("my-ret") == error(500, "other: response has expired before sending!")
         await a.until_idle()

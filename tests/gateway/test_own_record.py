@@ -23,6 +23,7 @@ from rmb_peer.transport.outgoing_envelope import LinkStatus
 from tests.support.gateways import new_identity
 from tests.support.hosted_registry import PATIENCE_S, hosted, signer, until
 from tests.support.memory_queues import MemoryQueues
+from tests.support.ports import CLOSED
 from tests.support.services import valkey
 
 A, B = "a.test", "b.test"
@@ -171,7 +172,7 @@ async def test_a_gateway_begins_anew_under_another_id(tmp_path: Path, monkeypatc
         await other.close()
         before_us = {key: await redis.dump(key) for key in await redis.keys("rmb:registry:*")}
         await redis.flushall()
-        config = GatewayConfig(key_type="ed25519", redis=store.url, relay=("ws://127.0.0.1:1",), registry=url)
+        config = GatewayConfig(key_type="ed25519", redis=store.url, relay=(f"ws://127.0.0.1:{CLOSED}",), registry=url)
         gateway = Gateway(config, new_identity())
         running = asyncio.create_task(gateway.run())
         await until(lambda: gateway.twin is not None)

@@ -11,6 +11,7 @@ from rmb_peer.protocol.errors import OtherError
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.gateways import new_identity
+from tests.support.ports import CLOSED
 
 
 class BothAtOnce(Endpoint):
@@ -24,7 +25,7 @@ class BothAtOnce(Endpoint):
 async def test_an_answer_after_a_failure_is_ignored() -> None:
     """The first ending counts; the second one raises nothing into the task that delivers."""
     async with asyncio.TaskGroup() as tasks:
-        who, relays = LocalTwin(1, new_identity()), Relays(["ws://localhost:1"])
+        who, relays = LocalTwin(1, new_identity()), Relays([f"ws://localhost:{CLOSED}"])
         endpoint = BothAtOnce(who, relays, CachedRegistry(MemoryRegistry()), tasks)
         endpoint.pool.anyone_connected.set()
         prober = Prober(endpoint, clock=lambda: 0.0, random_bytes=bytes)

@@ -16,6 +16,7 @@ import pytest
 from redis.asyncio import Redis
 
 from tests.support.gateway_script import response, scripted_gateway
+from tests.support.ports import CLOSED
 from tests.support.processes import ROOT, Ended, background, environment
 from tests.support.schemas import faults
 from tests.support.services import emptied
@@ -94,7 +95,7 @@ async def test_a_client_reports_an_error_answer(client: list[str], store: tuple[
 
 async def test_a_client_explains_wrong_usage(client: list[str]) -> None:
     """Exit code 2 and how it is meant."""
-    ended = await run(*client, "127.0.0.1:1")
+    ended = await run(*client, f"127.0.0.1:{CLOSED}")
     assert (ended.code, ended.out) == (2, b"")
     assert ended.err.startswith("usage: ")
 

@@ -12,6 +12,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
 from rmb_peer.registry.persistent_cache import encode_twin
 from tests.support.gateways import new_identity
+from tests.support.ports import CLOSED
 from tests.support.services import valkey
 
 
@@ -28,7 +29,11 @@ async def test_a_gateway_that_waits_for_its_store_can_be_stopped(tmp_path: Path)
         await redis.set(keys.OWN_RECORD, encode_twin(twin, f"file:{twins}"))
         await redis.config_set("maxmemory", "1")
         config = GatewayConfig(
-            key_type="ed25519", redis=store.url, relay=("ws://127.0.0.1:1",), registry=f"file:{twins}", no_update=True
+            key_type="ed25519",
+            redis=store.url,
+            relay=(f"ws://127.0.0.1:{CLOSED}",),
+            registry=f"file:{twins}",
+            no_update=True,
         )
         gateway = Gateway(config, identity)
         with pytest.MonkeyPatch.context() as patch:

@@ -7,6 +7,7 @@ import pytest
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from tests.support.chain import needs_chain_data, stand_in_node
 from tests.support.chain_client import vectors
+from tests.support.ports import CLOSED
 from tests.support.programs import GatewayProgram
 
 pytestmark = [needs_chain_data, pytest.mark.timeout(300)]  # processes that load the library, on a busy machine
@@ -25,7 +26,7 @@ async def test_start_without_twin_and_without_chain(tmp_path: Path) -> None:
     try:
         async with stand_in_node() as node:
             flags = ("--substrate", node.url, "-k", "ed25519")
-            gateway = GatewayProgram(["ws://localhost:1"], store.url, PHRASE, *flags)
+            gateway = GatewayProgram([f"ws://localhost:{CLOSED}"], store.url, PHRASE, *flags)
             with pytest.raises(AssertionError, match="no twin found on this network with given key"):
                 await gateway.start()
             assert await gateway.ended() == 1

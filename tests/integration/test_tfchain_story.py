@@ -22,6 +22,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from tests.support.chain import data, real, stand_in_node
 from tests.support.chain.development import fund, new_blocks
+from tests.support.ports import CLOSED
 from tests.support.processes import Ended, run_here
 from tests.support.programs import RelayProgram, new_secret, payload, running, site
 
@@ -141,7 +142,7 @@ async def test_gateways_meet_over_a_relay(chain: str, tmp_path: Path) -> None:
 
 def _gateway(somebody: Somebody, relay: RelayProgram, folder: Path) -> Any:
     """A connected gateway in somebody's name, as an asynchronous context of a `Site`; its first node is dead."""
-    nobody = "ws://127.0.0.1:1"
+    nobody = f"ws://127.0.0.1:{CLOSED}"
     flags = ("--substrate", nobody, "--substrate", somebody.chain, "--key-type", somebody.key_type)
     place: Any = site(folder, [relay.url], *flags, secret=somebody.secret)
     return place

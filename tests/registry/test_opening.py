@@ -17,6 +17,7 @@ from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.urls import RegistryUrl, http_of_relay, parse_registry_url
 from tests.support.hosted_registry import Listener, scripted_host, signer, until
+from tests.support.ports import CLOSED_2
 
 WELL_KNOWN = "GET /.well-known/rmb"
 RELAYS = frozenset({"relay.test"})
@@ -280,7 +281,7 @@ async def test_watching_begins_when_a_registry_is_found(monkeypatch: pytest.Monk
 
 async def test_closed_before_found() -> None:
     """A registry that was closed before it was found says so, and asks nobody."""
-    registry = Found().discover("http://127.0.0.1:9")
+    registry = Found().discover(f"http://127.0.0.1:{CLOSED_2}")
     await registry.close()
     with pytest.raises(RegistryUnavailable, match="closed"):
         await registry.get(1)

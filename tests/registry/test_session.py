@@ -10,6 +10,7 @@ import pytest
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
 from tests.support.forward_proxy import ForwardProxy, forget_proxies
+from tests.support.ports import CLOSED
 
 ANSWER = b'HTTP/1.1 200 OK\r\nContent-Length: 8\r\nConnection: close\r\n\r\n{"a": 1}'
 
@@ -76,14 +77,14 @@ async def test_a_socks_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_socks_without_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is said what to install."""
     monkeypatch.setitem(sys.modules, "aiohttp_socks", None)
-    monkeypatch.setenv("socks_proxy", "socks5h://127.0.0.1:1")
+    monkeypatch.setenv("socks_proxy", f"socks5h://127.0.0.1:{CLOSED}")
     with pytest.raises(RegistryUnavailable, match="a SOCKS proxy needs the package aiohttp-socks"):
         await ask("http://relay.test")
 
 
 async def test_no_proxy_at_all(monkeypatch: pytest.MonkeyPatch) -> None:
     """What is wrong with the environment is said."""
-    monkeypatch.setenv("http_proxy", "ftp://127.0.0.1:1")
+    monkeypatch.setenv("http_proxy", f"ftp://127.0.0.1:{CLOSED}")
     with pytest.raises(RegistryUnavailable, match="invalid proxy in the environment"):
         await ask("http://relay.test")
 

@@ -14,6 +14,7 @@ from nats.aio.msg import Msg
 from rmb_peer.remaphore.core import envelopes, subjects
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.intake import CLOCK_DESTINATION
+from tests.support.ports import CLOSED, CLOSED_2
 from tests.support.processes import environment
 from tests.support.remaphore import Nodes, nats, open_gate
 
@@ -433,19 +434,19 @@ async def test_refused_publish_and_subscribe_are_errors(tmp_path: Path) -> None:
 
 async def no_server_at_all(tmp_path: Path) -> None:
     """-t covers connecting: a sender ends with 3 and the cause, a receiver with 1 and a sentence."""
-    nodes = Nodes(tmp_path, "nats://127.0.0.1:1", [A, B])
+    nodes = Nodes(tmp_path, f"nats://127.0.0.1:{CLOSED}", [A, B])
     ended = await asyncio.gather(
         nodes.run(A, "-s", "-t", "1s", "x"), nodes.run(A, "-r", "-t", "1s", "x"), nodes.run(B, "-t", "1s")
     )
     assert [end.code for end in ended] == [3, 3, 1]
-    assert all("ERROR: nats: timeout (nats://127.0.0.1:1: " in end.err for end in ended[:2])
+    assert all(f"ERROR: nats: timeout (nats://127.0.0.1:{CLOSED}: " in end.err for end in ended[:2])
     assert "no server was reached in time" in ended[2].err
 
 
 async def test_one_of_several_servers_is_enough(tmp_path: Path) -> None:
     """Dead ones in the list are passed over."""
     async with nats(tmp_path) as server:
-        nodes = Nodes(tmp_path, f"nats://127.0.0.1:1, {server.url},127.0.0.1:2", [A, B])
+        nodes = Nodes(tmp_path, f"nats://127.0.0.1:{CLOSED}, {server.url},127.0.0.1:{CLOSED_2}", [A, B])
         receiver = await (await nodes.start(B, "-o", "-t", "30s")).ready()
         assert (await nodes.run(A, "-s", "x")).code == 0
         assert (await receiver.end()).code == 0

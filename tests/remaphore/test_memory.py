@@ -10,6 +10,7 @@ import nats as nats_library
 import pytest
 
 from rmb_peer.remaphore.core.configuration import show
+from tests.support.ports import CLOSED
 from tests.support.processes import Ended
 from tests.support.remaphore import Nodes, Running, nats, open_gate
 
@@ -198,7 +199,7 @@ async def test_signals_reach_the_command_and_free_the_lock(tmp_path: Path) -> No
 
 async def test_a_lock_without_server_or_command(tmp_path: Path) -> None:
     """An unreachable server is an expired wait, a missing command 127 before anything is locked."""
-    nodes = Nodes(tmp_path, "nats://127.0.0.1:1", ["a"])
+    nodes = Nodes(tmp_path, f"nats://127.0.0.1:{CLOSED}", ["a"])
     ended = await asyncio.gather(
         run(nodes, "a", "lock", "L", "-t", "1s", "--", "true"), run(nodes, "a", "lock", "L", "--", "/nonexistent")
     )
@@ -287,7 +288,7 @@ async def test_check_without_answers(tmp_path: Path) -> None:
     async with nats(tmp_path) as server:
         nodes = Nodes(tmp_path, server.url, ["a", "b"])
         alone, nowhere = await asyncio.gather(
-            run(nodes, "a", "check"), run(Nodes(tmp_path, "127.0.0.1:1", ["c", "d"]), "c", "check", "-t", "1s")
+            run(nodes, "a", "check"), run(Nodes(tmp_path, f"127.0.0.1:{CLOSED}", ["c", "d"]), "c", "check", "-t", "1s")
         )
     assert (alone.code, "no peer answered" in alone.out.decode()) == (0, True)
     assert (nowhere.code, "FAIL no server was reached" in nowhere.out.decode()) == (3, True)

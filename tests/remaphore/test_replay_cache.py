@@ -12,6 +12,7 @@ from rmb_peer.remaphore.core.configuration import parse
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.core.settings import BOUND_ANSWERS
 from rmb_peer.remaphore.replay_cache import FILE_BYTES_MAX, ReplayCache, file_of_user
+from tests.support.ports import CLOSED
 from tests.support.remaphore import Nodes, nats
 
 A, B = "com.example.us.a", "com.example.us.b"
@@ -68,7 +69,7 @@ async def test_an_old_answer_is_none_to_a_new_question(tmp_path: Path) -> None:
 
 def test_a_peer_with_bound_answers_is_read_from_the_file(tmp_path: Path) -> None:
     """It stands among the verbs, where the Go program reads over it."""
-    nodes = Nodes(tmp_path, "nats://127.0.0.1:1", [A, B], verbs=(b"ping", BOUND_ANSWERS))
+    nodes = Nodes(tmp_path, f"nats://127.0.0.1:{CLOSED}", [A, B], verbs=(b"ping", BOUND_ANSWERS))
     settings, doubts = parse(nodes.path(A).read_bytes())
     assert settings.peers[0].binds_answers and not doubts
 

@@ -33,6 +33,7 @@ from rmb_peer.sdk import client as client_module
 from rmb_peer.sdk.calls import DESTINATIONS_MAX
 from rmb_peer.sdk.pending_calls import CALLS_MAX
 from tests.support.gateway_script import response, scripted_gateway
+from tests.support.ports import CLOSED
 from tests.support.schemas import faults
 
 
@@ -188,7 +189,7 @@ async def test_noise_on_the_list(redis_url: str, redis: Redis) -> None:
 
 async def test_a_store_that_is_away() -> None:
     """Said at once, without the password."""
-    async with Client("redis://me:s3cret@127.0.0.1:1") as client:
+    async with Client(f"redis://me:s3cret@127.0.0.1:{CLOSED}") as client:
         with pytest.raises(StoreUnavailable, match=r"redis://127\.0\.0\.1:1") as caught:
             await client.call(7, "x")
     assert "s3cret" not in str(caught.value)

@@ -32,6 +32,7 @@ from rmb_peer.sdk import direct as module
 from tests.support.direct_peer import direct_peer
 from tests.support.gateways import new_identity, running_node
 from tests.support.hosted_registry import hosted
+from tests.support.ports import CLOSED
 from tests.support.relay import DOMAIN, Directory, relay, until
 from tests.support.scripted_relay import ScriptedRelay, scripted_relay
 
@@ -226,13 +227,13 @@ async def test_it_connects_again() -> None:
 async def test_what_hinders_connecting_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     """No twin with this key, no relay; and who never connected cannot ask."""
     registry = MemoryRegistry()
-    unknown = DirectClient(new_identity(), ["ws://127.0.0.1:1"], registry=registry)
+    unknown = DirectClient(new_identity(), [f"ws://127.0.0.1:{CLOSED}"], registry=registry)
     with pytest.raises(RelayUnavailable, match="register=True"):
         await unknown.__aenter__()
     with pytest.raises(RelayUnavailable, match="not connected"):
         await unknown.call(1, "x")
     monkeypatch.setattr(module, "CONNECT_S_MAX", 0.3)
-    lonely = DirectClient(new_identity(), ["ws://127.0.0.1:1"], registry=registry, register=True)
+    lonely = DirectClient(new_identity(), [f"ws://127.0.0.1:{CLOSED}"], registry=registry, register=True)
     with pytest.raises(RelayUnavailable, match=r"no answer within 0\.3 s"):
         await lonely.__aenter__()
 

@@ -19,6 +19,7 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.script import Script
 from tests.support.certificates import issue
+from tests.support.ports import CLOSED
 from tests.support.services import valkey
 
 Answer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -287,7 +288,7 @@ async def test_noise_ends_the_connection_and_not_the_client(tmp_path: Path) -> N
 
 async def test_a_client_of_redis_py_is_only_described(tmp_path: Path) -> None:
     """Taking over an address opens no connection, and keeps passwords out of what is printed."""
-    redis = Redis.from_url("redis://user:hidden@127.0.0.1:1/2")
+    redis = Redis.from_url(f"redis://user:hidden@127.0.0.1:{CLOSED}/2")
     address = StoreAddress.of(redis)
     assert ("AUTH", "user", "hidden") in address.hello
     assert "hidden" not in repr(address)
@@ -304,7 +305,7 @@ async def test_clients_that_only_read_leave_it_too(tmp_path: Path) -> None:
         admin: Any = redis
         libraries: list[Any] = [open_redis(server.url) for _ in range(2)]
         before = [await reader.call(("CLIENT", "ID")), *[await library.client_id() for library in libraries]]
-        await admin.replicaof("127.0.0.1", 1)
+        await admin.replicaof("127.0.0.1", CLOSED)
         slow = asyncio.create_task(reader.call(("EVAL", "for i = 1, 1e6 do end return 7", 0)))
         with pytest.raises(exceptions.ReadOnlyError):
             await writer.call(("SET", "key", "x"))
@@ -324,7 +325,7 @@ async def test_a_demoted_server_is_left(tmp_path: Path) -> None:
         admin: Any = redis
         before = await client.call(("CLIENT", "ID"))
         assert await client.call(("CLIENT", "ID")) == before
-        await admin.replicaof("127.0.0.1", 1)
+        await admin.replicaof("127.0.0.1", CLOSED)
         with pytest.raises(exceptions.ReadOnlyError):
             await client.call(("SET", "key", "x"))
         assert await client.call(("CLIENT", "ID")) != before

@@ -9,6 +9,7 @@ import pytest
 from redis import exceptions
 
 from rmb_peer.store.library import open_redis, open_synchronous_redis
+from tests.support.ports import CLOSED
 from tests.support.services import valkey
 
 
@@ -21,7 +22,7 @@ async def test_a_demoted_server_is_left(tmp_path: Path) -> None:
         await script(keys=["key"])
         before = await client.client_id()
         assert await client.client_id() == before
-        await admin.replicaof("127.0.0.1", 1)
+        await admin.replicaof("127.0.0.1", CLOSED)
         for write in (lambda: client.set("key", "x"), lambda: script(keys=["key"])):
             with pytest.raises(exceptions.ReadOnlyError):
                 await write()

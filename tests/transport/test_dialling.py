@@ -16,6 +16,7 @@ from rmb_peer.runtime.proxies import ProxyFailed
 from rmb_peer.transport.dialling import dial
 from tests.support.certificates import authority_pem, issue
 from tests.support.forward_proxy import ForwardProxy, forget_proxies
+from tests.support.ports import CLOSED
 from tests.support.silent_address import silent
 
 WAIT_S = 60.0
@@ -114,6 +115,6 @@ async def test_a_socks_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_socks_without_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is the failure of a connection, and says what to install."""
     monkeypatch.setitem(sys.modules, "python_socks", None)
-    monkeypatch.setenv("socks_proxy", "socks5h://127.0.0.1:1")
+    monkeypatch.setenv("socks_proxy", f"socks5h://127.0.0.1:{CLOSED}")
     with pytest.raises(ProxyFailed, match="needs the package aiohttp-socks"):
         await dial("ws://relay.test", (), MAX)

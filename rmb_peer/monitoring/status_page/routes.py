@@ -57,7 +57,7 @@ class Source:
         view: returns the current content, without the charts.
         numbers: returns the current values for the charts.
         series: the chart definitions.
-        find: returns the messages that match a name as JSON values, or raises `SourceUnavailable`; `None` disables search.
+        find: returns the messages that match a name, as JSON, or raises `SourceUnavailable`; `None` disables search.
         retry: retries the item that a cell names and returns whether it was waiting, or raises `SourceUnavailable`.
     """
 

@@ -11,6 +11,7 @@ from rmb_peer.runtime.tasks import end_tasks
 from tests.support.certificates import authority_pem, issue
 from tests.support.nats import connected, nats_server
 from tests.support.nats_login import make_operator
+from tests.support.ports import CLOSED
 from tests.support.scripted_streams import until
 
 PAIR = nkeys.from_seed(nkeys.encode_seed(bytes(32), nkeys.PREFIX_BYTE_USER))
@@ -74,7 +75,7 @@ async def test_a_tls_url_never_logs_in_without_tls(tmp_path):
 
 
 async def test_another_server_when_one_is_away(tmp_path):
-    async with nats_server(tmp_path) as server, connected(NatsLogin(("127.0.0.1:1", server.url))) as connection:
+    async with nats_server(tmp_path) as server, connected(NatsLogin((f"127.0.0.1:{CLOSED}", server.url))) as connection:
         assert connection.up.is_set()
 
 

@@ -24,6 +24,7 @@ from rmb_peer.bridges.s3.store import (
     StoreError,
     _body,
 )
+from tests.support.ports import CLOSED
 from tests.support.s3 import intercept, login_of, rejection, response, s3_server, s3_store
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -108,7 +109,7 @@ async def test_errors_say_what_is_wrong(server):
     with pytest.raises(StoreError, match="InvalidAccessKeyId"):
         [page async for page in stranger.pages("nowhere")]
     await stranger.close()
-    nobody = S3Store(S3Login("http://127.0.0.1:1", access_key="a", secret_key="b"))
+    nobody = S3Store(S3Login(f"http://127.0.0.1:{CLOSED}", access_key="a", secret_key="b"))
     with pytest.raises(StoreError, match=r"127\.0\.0\.1:1 does not respond"):
         await nobody.head("a", "b")
     await nobody.close()
@@ -285,7 +286,7 @@ async def test_rotated_credentials_are_read_after_a_reload_or_a_rejection(server
 
 
 async def test_a_missing_profile_is_found_without_a_request(aws):
-    login = S3Login("http://127.0.0.1:1", profile="p")
+    login = S3Login(f"http://127.0.0.1:{CLOSED}", profile="p")
     with pytest.raises(BadS3Login, match="no AWS profile 'p'"):
         login.verify()
     write_profile(aws, "a", "b")
@@ -294,13 +295,13 @@ async def test_a_missing_profile_is_found_without_a_request(aws):
 
 async def test_the_aws_configuration_and_the_system_certificates_apply(aws, monkeypatch):
     write_profile(aws, "a", "b")
-    (aws / "config").write_text("[profile p]\nregion = north\nendpoint_url = https://localhost:1\n")
+    (aws / "config").write_text(f"[profile p]\nregion = north\nendpoint_url = https://localhost:{CLOSED}\n")
     monkeypatch.setattr("ssl.get_default_verify_paths", lambda: SimpleNamespace(cafile="system.pem"))
     client = S3Login(profile="p").client(1)
     url = client.generate_presigned_url("get_object", {"Bucket": "reports", "Key": "k"})
-    assert url.startswith("https://localhost:1/reports/k")
+    assert url.startswith(f"https://localhost:{CLOSED}/reports/k")
     assert client._endpoint.http_session._verify == "system.pem"
-    assert S3Login("http://127.0.0.1:1", profile="p").client(1).meta.region_name == "north"
+    assert S3Login(f"http://127.0.0.1:{CLOSED}", profile="p").client(1).meta.region_name == "north"
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from rmb_peer.direct.twins import Twins
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import NoAnswer
 from rmb_peer.runtime.tasks import Stopped, until_stopped
+from tests.support.ports import CLOSED, CLOSED_2
 
 
 class Side:
@@ -164,7 +165,7 @@ async def test_the_side_that_cannot_be_dialled_dials(monkeypatch):
     monkeypatch.setattr(handshake, "DIAL_S", 1.0)
     async with sides() as (one, two):
         real = two.socket.address()
-        two.twins._own = lambda: type(real)(real.key, ("127.0.0.1:9",))
+        two.twins._own = lambda: type(real)(real.key, (f"127.0.0.1:{CLOSED_2}",))
         assert await one.links.ask(2, "echo", timeout_s=10) == b"1 echo "
         assert one.asked == ["rmb.direct"] * 2
 
@@ -221,8 +222,8 @@ async def test_the_missing_package_is_named(monkeypatch):
 
 async def test_an_iroh_relay_that_is_away_holds_nobody_up(monkeypatch):
     monkeypatch.setattr(quic, "RELAY_S", 0.2)
-    async with open_socket(bytes(32), "127.0.0.1:0", ["http://127.0.0.1:1"]) as socket:
-        assert (socket.relays, socket.address().relay) == (("http://127.0.0.1:1/",), "")
+    async with open_socket(bytes(32), "127.0.0.1:0", [f"http://127.0.0.1:{CLOSED}"]) as socket:
+        assert (socket.relays, socket.address().relay) == ((f"http://127.0.0.1:{CLOSED}/",), "")
     with pytest.raises(CannotListen, match="an iroh relay is named by its URL"):
         async with open_socket(bytes(32), "127.0.0.1:0", ["nonsense"]):
             pass

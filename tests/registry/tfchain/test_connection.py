@@ -12,6 +12,7 @@ from rmb_peer.registry.tfchain.connection import ChainConnection
 from rmb_peer.registry.tfchain.errors import ChainUnavailable, NodeFailed, NodeOfWrongChain, NodeRefused, WrongChain
 from rmb_peer.registry.tfchain.node import Node
 from tests.support.gateways import WAIT_S
+from tests.support.ports import CLOSED
 
 A, B = "ws://a", "ws://b"
 
@@ -332,7 +333,7 @@ def test_the_library_is_not_loaded_for_help() -> None:
         "import sys, relay.app, relay.commands.run, rmb_peer.commands.run, rmb_peer.commands.twin\n"
         "import rmb_peer.gateway.app\n"
         "for module in (rmb_peer.commands.run, rmb_peer.commands.twin, relay.commands.run): module.build_parser()\n"
-        "from rmb_peer.registry.opening import open_tfchain; open_tfchain('ws://127.0.0.1:1')\n"
+        f"from rmb_peer.registry.opening import open_tfchain; open_tfchain('ws://127.0.0.1:{CLOSED}')\n"
         "assert not {'substrateinterface', 'scalecodec'} & set(sys.modules)\n"
     )
     subprocess.run([sys.executable, "-c", script], check=True, env=environment())

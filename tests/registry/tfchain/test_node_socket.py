@@ -8,6 +8,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.registry.tfchain.node_socket import NodeSocket
 from tests.support.forward_proxy import ForwardProxy, forget_proxies
+from tests.support.ports import CLOSED
 
 
 @pytest.fixture(autouse=True)
@@ -48,6 +49,6 @@ def test_socks_without_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
         raise ImportError("requires python-socks")  # as the library does without it
 
     monkeypatch.setattr("websockets.sync.client.connect_socks_proxy", missing)
-    monkeypatch.setenv("socks_proxy", "socks5h://127.0.0.1:1")
+    monkeypatch.setenv("socks_proxy", f"socks5h://127.0.0.1:{CLOSED}")
     with pytest.raises(NodeFailed, match="needs the package aiohttp-socks"):
         ask("ws://node.test:1234")

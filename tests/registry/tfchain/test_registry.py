@@ -24,6 +24,7 @@ from rmb_peer.registry.tfchain.registry import TfchainRegistry
 from tests.support.chain import Drop, Fail, Hold, Ignore, Raw, Result, StandIn, needs_chain_data, stand_in_node
 from tests.support.chain import keys as chain_keys
 from tests.support.chain_client import TERMS, chain_registry, have_twin, new_identity
+from tests.support.ports import CLOSED, CLOSED_2
 
 pytestmark = needs_chain_data
 
@@ -193,8 +194,10 @@ async def test_a_silent_node_is_replaced(node: StandIn) -> None:
 
 async def test_no_node_at_all() -> None:
     """Reads fail with the list of what was tried."""
-    async with chain_registry("ws://127.0.0.1:1", "ws://127.0.0.1:2") as registry:
-        with pytest.raises(ChainUnavailable, match=r"ws://127.0.0.1:1: .*; ws://127.0.0.1:2: .*--substrate"):
+    async with chain_registry(f"ws://127.0.0.1:{CLOSED}", f"ws://127.0.0.1:{CLOSED_2}") as registry:
+        with pytest.raises(
+            ChainUnavailable, match=rf"ws://127.0.0.1:{CLOSED}: .*; ws://127.0.0.1:{CLOSED_2}: .*--substrate"
+        ):
             await registry.get(1)
         with pytest.raises(ChainUnavailable):
             await registry.put(new_identity().signer, LOCALHOST, None)

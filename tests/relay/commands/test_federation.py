@@ -13,6 +13,7 @@ from relay.cli import main
 from relay.commands.federation import fields_of
 from relay.federation.outbound.health import RelayHealth
 from relay.federation.outbound.outbox import OperatorFlags, OutboxView
+from tests.support.ports import CLOSED
 from tests.support.services import valkey
 
 B = "b.test"
@@ -60,7 +61,7 @@ async def test_mistakes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
         assert "no messages are queued for b.test" in capsys.readouterr().err
         assert await run("pause", "not a relay!", "--redis", server.url) == 2
         assert "expected host or host:port" in capsys.readouterr().err
-    assert await run("list", "--redis", "redis://127.0.0.1:1") == 1
+    assert await run("list", "--redis", f"redis://127.0.0.1:{CLOSED}") == 1
     error = capsys.readouterr().err
     assert error.startswith("rmb-relay federation: cannot use the Redis given by --redis (")
     assert error.count("\n") == 1

@@ -11,6 +11,7 @@ from relay.commands.scrape import Samples, parse_samples
 from relay.commands.status import summary
 from rmb_peer import __version__
 from tests.support.hosted_registry import serve
+from tests.support.ports import CLOSED
 from tests.support.relay import TestBed, receive_error, request, send
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -68,9 +69,9 @@ async def test_a_relay_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> 
 
 async def test_nobody_answers(capsys: pytest.CaptureFixture[str]) -> None:
     """Exit code 2, and one line that says what to try."""
-    assert await run("--url", "http://127.0.0.1:1") == 2
+    assert await run("--url", f"http://127.0.0.1:{CLOSED}") == 2
     assert capsys.readouterr().err == (
-        "rmb-relay status: no relay responds at http://127.0.0.1:1: Connection refused; "
+        f"rmb-relay status: no relay responds at http://127.0.0.1:{CLOSED}: Connection refused; "
         "is it running, and is --url right?\n"
     )
 

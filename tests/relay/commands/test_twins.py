@@ -12,6 +12,7 @@ from relay.registry.store import RegistryStore
 from relay.signin import suspensions
 from rmb_peer.protocol.ss58 import encode_account
 from tests.support.hosted_registry import record, signer
+from tests.support.ports import CLOSED
 from tests.support.relay import PATIENCE_S, Directory, relay
 from tests.support.services import valkey
 
@@ -83,5 +84,5 @@ async def test_mistakes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
     assert await run() == 2
     assert await run("list", "--data", str(tmp_path / "none")) == 1
     assert "is a relay running there?" in capsys.readouterr().err
-    assert await run("list", "--redis", "redis://127.0.0.1:1") == 1
+    assert await run("list", "--redis", f"redis://127.0.0.1:{CLOSED}") == 1
     assert capsys.readouterr().err.count("\n") == 1

@@ -11,6 +11,7 @@ import pytest
 from relay.commands.federation import main
 from relay.mailboxes.retention import Retention
 from tests.support.federation import nodes
+from tests.support.ports import CLOSED, CLOSED_2
 from tests.support.relay import receive, receive_error, request, response, send, until
 from tests.support.rmb_rs_relay import Whim, rmb_rs_relay
 
@@ -135,11 +136,11 @@ async def test_limits(tmp_path: Path) -> None:
                 await until(lambda: node.waiting_is(relay, count))
                 await until(lambda: node.waits_for(relay) == count)
 
-            await fill(9, "localhost:1", 5)
+            await fill(9, f"localhost:{CLOSED}", 5)
             await send(sender, request(7, 9, "over"))
-            full = "outbox for relay localhost:1 is full: 5 messages wait; try again in 5 s"
+            full = f"outbox for relay localhost:{CLOSED} is full: 5 messages wait; try again in 5 s"
             assert await receive_error(sender) == full
-            await fill(10, "localhost:2", 3)
+            await fill(10, f"localhost:{CLOSED_2}", 3)
             await send(sender, request(7, 10, "over all"))
             full = "too much waits for relays that have never answered; try again in 5 s"
             assert await receive_error(sender) == full
@@ -162,7 +163,7 @@ async def test_strangers_cannot_name_any_number_of_relays(tmp_path: Path) -> Non
                 "messages wait for 2 relays already that have never answered; try again in 5 s"
             )
             await send(sender, request(7, 9))
-            await until(lambda: node.waiting_is("localhost:1", 2))
+            await until(lambda: node.waiting_is(f"localhost:{CLOSED}", 2))
 
 
 async def test_a_stranger_cannot_stop_all_traffic(tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.envelope import parse_envelope
 from tests.support.calling_relay import CallingRelay, calling_relay
 from tests.support.federation import Node, nodes
+from tests.support.ports import CLOSED
 from tests.support.relay import metric, receive, request, response, send, until
 from tests.support.relay_process import RelayProcess
 
@@ -106,7 +107,9 @@ async def test_the_far_relay_is_killed_in_the_middle(tmp_path: Path) -> None:
         left, killed = batch(4000), False
         while left:
             # Its registry does not answer, so everything may belong there.
-            far = await RelayProcess.start(tmp_path, "--registry", "http://127.0.0.1:1", "--sender-share", "100")
+            far = await RelayProcess.start(
+                tmp_path, "--registry", f"http://127.0.0.1:{CLOSED}", "--sender-share", "100"
+            )
             async with AsyncExitStack() as ending:
                 ending.push_async_callback(far.end)
                 link = await ending.enter_async_context(speaking_to(far, calling))

@@ -27,6 +27,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.tasks import end_tasks
 from tests.support.cluster import ClusterNode, cluster
 from tests.support.hosted_registry import signer
+from tests.support.ports import CLOSED
 from tests.support.relay import ALONE, DOMAIN, Directory, receive, request, send, token, until
 from tests.support.rmb_rs_relay import rmb_rs_relay
 
@@ -75,7 +76,7 @@ async def beds(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Beds]:
 async def test_it_is_recognised(beds: Beds) -> None:
     """A server of a cluster says so; one that does not answer is no cluster."""
     assert await detect_cluster(beds.urls[0], 30.0)
-    assert not await detect_cluster("redis://127.0.0.1:1", 30.0)
+    assert not await detect_cluster(f"redis://127.0.0.1:{CLOSED}", 30.0)
 
 
 async def test_messages_cross_it(beds: Beds) -> None:

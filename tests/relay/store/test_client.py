@@ -11,16 +11,17 @@ from redis.asyncio.cluster import RedisCluster
 from redis.exceptions import ClusterDownError, ReadOnlyError, RedisClusterException, ResponseError
 
 from relay.store.client import CALLS_MAX, by_group, connect, connect_for_news, is_cluster, says_no
+from tests.support.ports import CLOSED, CLOSED_2
 from tests.support.services import valkey
 
 
 async def test_one_server_or_many() -> None:
     """What a connection is, is what was asked for."""
-    one = connect(["redis://127.0.0.1:1"], cluster=False, timeout_s=1.0)
-    many = connect(["redis://127.0.0.1:1", "redis://127.0.0.1:2"], cluster=True, timeout_s=1.0)
+    one = connect([f"redis://127.0.0.1:{CLOSED}"], cluster=False, timeout_s=1.0)
+    many = connect([f"redis://127.0.0.1:{CLOSED}", f"redis://127.0.0.1:{CLOSED_2}"], cluster=True, timeout_s=1.0)
     assert isinstance(one, Redis) and not is_cluster(one)
     assert isinstance(many, RedisCluster) and is_cluster(many)
-    assert isinstance(connect_for_news(many, ["redis://127.0.0.1:1"]), Redis)
+    assert isinstance(connect_for_news(many, [f"redis://127.0.0.1:{CLOSED}"]), Redis)
 
 
 async def test_more_calls_than_connections_wait(tmp_path: Path) -> None:

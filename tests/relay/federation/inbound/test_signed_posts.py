@@ -21,13 +21,14 @@ from relay.federation.settings import FederationSettings
 from relay.federation.signature import sign_post
 from relay.settings.config import RelayConfig
 from relay.store.keys import IDENTITY
+from tests.support.ports import CLOSED, CLOSED_2
 from tests.support.proxy import proxy
 from tests.support.relay import Directory, LogLines, TestBed, metric, relay, request, until
 from tests.support.services import valkey
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-HERE = "localhost:1"
+HERE = f"localhost:{CLOSED}"
 """The receiving relay's name; nobody connects to it by this name."""
 
 
@@ -160,14 +161,13 @@ async def test_clocks(pair: Pair) -> None:
 async def test_the_named_relay_does_not_answer(pair: Pair) -> None:
     """503 and when to try again: a relay whose web server restarts loses nothing."""
     body = envelope()
-    headers = sign_post(pair.near.app.identity, "localhost:9", HERE, body, time.time())
+    headers = sign_post(pair.near.app.identity, f"localhost:{CLOSED_2}", HERE, body, time.time())
     async with (
         aiohttp.ClientSession() as session,
         session.post(f"{pair.far.http}/", data=body, headers=headers) as answer,
     ):
-        text = (
-            "the signature of localhost:9 cannot be checked: localhost:9 cannot be asked for its key: no connection; "
-        )
+        text = f"the signature of localhost:{CLOSED_2} cannot be checked: "
+            f"localhost:{CLOSED_2} cannot be asked for its key: no connection; "
         assert (answer.status, await answer.text()) == (503, text + "try again in 10 s")
         assert answer.headers["Retry-After"] == "10"
 

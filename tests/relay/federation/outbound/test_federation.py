@@ -11,6 +11,7 @@ from rmb_peer.protocol.link.outcomes import IS_SAFE, OutcomeCode
 from rmb_peer.protocol.twin import Twin
 from tests.support.federation import Node, nodes
 from tests.support.link_client import link_client
+from tests.support.ports import CLOSED
 from tests.support.relay import PATIENCE_S, empty, receive, receive_error, request, response, send, until
 from tests.support.rmb_rs_relay import RmbRsRelay, Whim, rmb_rs_relay
 
@@ -231,10 +232,10 @@ async def test_offline_here_connected_there(node: Node, far: RmbRsRelay) -> None
 
 async def test_fail_fast_does_not_wait_for_a_relay(node: Node, far: RmbRsRelay) -> None:
     """It asks not to be stored: when no relay can be reached, the requester hears why at once."""
-    node.directory.add(9, relays=("localhost:1",))
+    node.directory.add(9, relays=(f"localhost:{CLOSED}",))
     async with node.client(7) as client:
         await send(client, request(7, 9, tags="fail-fast"))
-        assert (await receive_error(client)).startswith("relay localhost:1 cannot be reached: ")
+        assert (await receive_error(client)).startswith(f"relay localhost:{CLOSED} cannot be reached: ")
 
 
 @pytest.mark.parametrize(

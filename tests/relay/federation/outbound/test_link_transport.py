@@ -17,6 +17,7 @@ from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, OutcomeCode, Wi
 from rmb_peer.protocol.link.outcomes import LinkOutcome as Ended
 from rmb_peer.protocol.pb import link_pb2 as pb
 from tests.support.far_relay import FarRelay, far_relay
+from tests.support.ports import CLOSED
 from tests.support.relay import PATIENCE_S, request, until
 
 NAME = "far.test"
@@ -189,7 +190,7 @@ async def test_an_upgrade_that_is_refused(status: int) -> None:
     """There is no link for us; the text says why. A web server without its relay may refuse for now."""
     async with far_relay() as far, link(far) as speaker:
         for mark in ({}, {"RMB-Relay": "rmb.2"}):
-            far.refusal = status, {"Location": "http://127.0.0.1:1/", **mark}, b"not\nhere"
+            far.refusal = status, {"Location": f"http://127.0.0.1:{CLOSED}/", **mark}, b"not\nhere"
             with pytest.raises(LinkRefused, match=f"^it answered {status}{' to http' if mark else '$'}") as refused:
                 await speaker.deliver(batch(2))
             assert refused.value.for_now is (not mark and status not in (400, 426))

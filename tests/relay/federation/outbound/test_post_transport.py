@@ -14,9 +14,10 @@ from relay.federation.outbound.post_transport import FAILURES_MAX, PostTransport
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
 from relay.federation.resolver import CheckedResolver
 from tests.support.federation import queued
+from tests.support.ports import CLOSED
 from tests.support.rmb_rs_relay import RmbRsRelay, Whim, rmb_rs_relay
 
-HOME = AddressPolicy(frozenset({"localhost:1"}), at_home=True)
+HOME = AddressPolicy(frozenset({f"localhost:{CLOSED}"}), at_home=True)
 
 
 @pytest.fixture
@@ -74,7 +75,7 @@ async def test_nobody_there(session: aiohttp.ClientSession) -> None:
 
 async def test_no_tls(far: RmbRsRelay) -> None:
     """A relay whose certificate cannot be checked is not trusted."""
-    places = AddressPolicy(frozenset({"localhost:1"}), at_home=True, places={"b.test": f"https://{far.name}/"})
+    places = AddressPolicy(frozenset({f"localhost:{CLOSED}"}), at_home=True, places={"b.test": f"https://{far.name}/"})
     async with open_session(places, 60.0) as session:
         [outcome] = await speaker(session, "b.test", places).deliver(batch(9))
     assert isinstance(outcome, TryAgain)

@@ -25,6 +25,7 @@ from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
 from tests.support.far_relay import far_relay
 from tests.support.federation import queued
+from tests.support.ports import CLOSED
 from tests.support.rmb_rs_relay import rmb_rs_relay
 
 BATCH = [QueuedEnvelope("1", b"", 2**40)]
@@ -169,7 +170,7 @@ def test_what_offers_a_link(card: dict[str, Any], offered: bool) -> None:
 async def test_what_a_relay_publishes_is_asked(redis: Any) -> None:
     """A name of this relay that it does not know is recognised by its key; a relay without a link gets posts, and so
     does one that cannot say what it offers."""
-    places = AddressPolicy(frozenset({"localhost:1"}), at_home=True)
+    places = AddressPolicy(frozenset({f"localhost:{CLOSED}"}), at_home=True)
     resolver, identity = CheckedResolver(places), RelayIdentity(bytes(32))
     async with rmb_rs_relay() as mirror, far_relay() as silent, open_session(places, 60.0) as session:
         speakers = RelayTransportFactory(

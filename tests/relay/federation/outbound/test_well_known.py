@@ -13,6 +13,7 @@ from relay.federation.address_policy import AddressPolicy
 from relay.federation.outbound.post_transport import open_session
 from relay.federation.outbound.well_known import ANSWER_BYTES_MAX, WellKnown
 from relay.federation.peers import KeyUnknown
+from tests.support.ports import CLOSED
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 KEY = bytes(range(32))
@@ -68,7 +69,7 @@ async def remote() -> AsyncIterator[Remote]:
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def source() -> AsyncIterator[WellKnown]:
-    places = AddressPolicy(frozenset({"localhost:1"}), at_home=True, deny=["evil.test"])
+    places = AddressPolicy(frozenset({f"localhost:{CLOSED}"}), at_home=True, deny=["evil.test"])
     async with open_session(places, 5.0) as session:
         yield WellKnown(session, places)
 
@@ -138,7 +139,7 @@ async def test_a_packed_file_is_not_unpacked(source: WellKnown, remote: Remote) 
 
 async def test_the_time_is_limited(remote: Remote) -> None:
     """A relay that says nothing is left alone, for now."""
-    places = AddressPolicy(frozenset({"localhost:1"}), at_home=True)
+    places = AddressPolicy(frozenset({f"localhost:{CLOSED}"}), at_home=True)
     async with open_session(places, 5.0) as session:
         found = await failure(WellKnown(session, places, 0.05), remote.name)
     assert found == (f"{remote.name} did not answer within 0.05 s", False)
