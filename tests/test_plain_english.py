@@ -7,8 +7,8 @@ from tests.support.processes import ROOT
 DIALECT = re.compile(
     r"(?i)(?<![\w`-])(whoever|anew|under\s+way|other\s+makes|another\s+make|in\s+clear|is\s+away|hand\s+in|mend|patience)(?![\w`-])"
 )
-FIXED = re.compile(r'"(under way|in clear)"|\bmend\b(?=[(=:,)])|(?<=if )mend')
-"""Values in JSON output and a public argument, which programs rely on."""
+FIXED = re.compile(r'"(under way|in clear)"|\bmend\b(?=[(=:,)])|(?<=if )mend|PATIENCE = ')
+"""Values in JSON output, a public argument and a deprecated alias, which programs rely on."""
 
 PATTERNS = ("*.md", "docs/**/*.md", "schemas/*.md", "rmb_peer/**/*.py", "r*/**/*.md", "r*/**/*.lua", "relay/**/*.py")
 

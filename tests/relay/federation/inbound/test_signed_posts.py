@@ -167,7 +167,7 @@ async def test_the_named_relay_does_not_answer(pair: Pair) -> None:
         session.post(f"{pair.far.http}/", data=body, headers=headers) as answer,
     ):
         text = f"the signature of localhost:{CLOSED_2} cannot be checked: "
-            f"localhost:{CLOSED_2} cannot be asked for its key: no connection; "
+        text += f"localhost:{CLOSED_2} cannot be asked for its key: no connection; "
         assert (answer.status, await answer.text()) == (503, text + "try again in 10 s")
         assert answer.headers["Retry-After"] == "10"
 
